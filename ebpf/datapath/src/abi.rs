@@ -8,7 +8,7 @@
 
 /// Grows with every change to this file; kept in [`Config::abi`] so that a daemon recognises the
 /// maps of another release.
-pub const ABI_VERSION: u32 = 24;
+pub const ABI_VERSION: u32 = 25;
 
 /// Slots of a ring. A prime, and over 200 times the places of the services that have such a one:
 /// with fewer, more slots than must change their owner with each place that comes or goes. With the
@@ -349,7 +349,12 @@ pub struct Node {
     pub ifindex: u32,
     /// Largest IP packet that the path carries, in bytes.
     pub mtu: u32,
+    /// [`ANY_WAY`], or zero.
+    pub flags: u32,
 }
+
+/// Flag of a node: its packets may come by any interface and from any MAC.
+pub const ANY_WAY: u32 = 1;
 
 /// `ENDPOINTS[mac]`: a task of this node. The key is the task's MAC and two zero bytes.
 #[repr(C)]
@@ -602,7 +607,7 @@ const _: () = {
     assert!(size_of::<Slot>() == 8);
     assert!((1 + PREVIOUS_OWNERS) * BACKEND_BITS as usize <= 64);
     assert!(size_of::<Backend>() == 26);
-    assert!(size_of::<Node>() == 36);
+    assert!(size_of::<Node>() == 40);
     assert!(size_of::<Endpoint>() == 48);
     assert!(size_of::<PeerKey>() == 24);
     assert!(size_of::<Peer>() == 8);

@@ -15,7 +15,7 @@ use crate::{
     packet::{ethertype, macs},
     previous_owners::PreviousOwners,
     reply_xdp::return_reply,
-    tunnel::{Outer, is_udp},
+    tunnel::Outer,
 };
 
 /// Decides on a packet from the uplink.
@@ -25,7 +25,7 @@ pub fn ingress_xdp<P: Frame, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
     let sent = match ethertype(packet) {
         ETHERTYPE_IPV4 => match forward::<V4, _, _>(packet, tables) {
             // The tunnel's port is no frontend's.
-            Err((_, Reason::XdpForeign)) if is_udp(packet) && return_reply(packet, tables) => {
+            Err((_, Reason::XdpForeign)) if return_reply(packet, tables) => {
                 tables.count(Reason::XdpReturned, Counter { packets: 1, bytes });
                 return Verdict::TRANSMIT;
             }

@@ -52,6 +52,7 @@ pub mod protocol;
 mod reason;
 mod reply;
 mod reply_xdp;
+mod sender;
 mod skb;
 mod snat;
 mod snat_port;

@@ -1,6 +1,6 @@
 //! TC behind the tunnel: what is for local tasks, and replies on their way out to clients.
 //!
-//! Only nodes of the cluster are believed, by the outer source address; of a packet that a node has
+//! Only nodes of the cluster are believed, as [`sender`] tells them; of a packet that a node has
 //! sent on, also in what they say of its ingress node. A request carries all that is needed to
 //! deliver and to answer it, so this node may forget everything at any time. A reply leaves only
 //! with an address of this node as its source: nothing foreign comes from here.
@@ -20,6 +20,7 @@ use crate::{
     previous_owners::PreviousOwners,
     protocol::frontend_index,
     reply::to_client,
+    sender,
 };
 
 /// Decides on a packet out of a tunnel.
@@ -59,7 +60,7 @@ fn decide<F: Family, P: Skb, T: Tables>(
         return Err(Reason::MeshMalformed);
     }
     let tunnel = packet.tunnel().ok_or(Reason::MeshNoTunnel)?;
-    let node = tables.node_number(&tunnel.remote).ok_or(Reason::MeshStranger)?;
+    let node = u32::from(sender::behind_tunnel(packet, &tunnel, tables)?);
     let config = tables.config().ok_or(Reason::NotReady)?;
     // One call for all ways in: more would be more copies of all that follows.
     let (vni, ingress, is_daisy_chained) = match tunnel.vni {

@@ -216,6 +216,9 @@ reasons! {
     XdpRefused = 72, "xdp_refused", Dropped;
     /// A program dropped it: the node's configuration is not written yet.
     NotReady = 73, "not_ready", Dropped;
+    /// TC behind the tunnel dropped it: it has a node's address, but came by another interface or
+    /// from another MAC than lead to that node, and `data_path_allow` does not allow that.
+    MeshWrongWay = 74, "mesh_wrong_way", Dropped;
 }
 
 impl Reason {

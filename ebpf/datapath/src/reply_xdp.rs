@@ -11,19 +11,20 @@ use crate::{
     ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, mapped},
     packet::{Packet, Way},
     protocol::{SYN, TCP},
-    tunnel::{inner_type, is_from_node, put_frame, vni},
+    sender,
+    tunnel::{inner_type, may_bypass_device, put_frame, vni},
 };
 
 /// Sends a reply that another node's task has given on to its client; false, with nothing changed,
 /// for all other packets, and where the kernel does not know the way.
 #[inline(always)] // one caller
 pub(crate) fn return_reply<P: Frame, T: Tables>(packet: &mut P, tables: &T) -> bool {
+    if sender::at_uplink(packet, tables).is_none() || !may_bypass_device(packet) {
+        return false;
+    }
     let Some(config) = tables.config().filter(|config| config.flags & RETURN_BY_XDP != 0) else {
         return false;
     };
-    if !is_from_node(packet, tables) {
-        return false;
-    }
     let way = way_inside(packet);
     // A reply leaves only with an address of this node as its source.
     if way.length == 0 || !tables.serves(&way.source) {

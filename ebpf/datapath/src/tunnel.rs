@@ -18,6 +18,7 @@ use crate::{
     ip::{Coverage, ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, Ip, V4, mapped},
     packet::Packet,
     protocol::{Protocol, RST, TCP, UDP},
+    sender,
 };
 
 /// Name of the map by which `ingress_tc` finds `mesh_tc`, which goes on with what came out of the
@@ -155,15 +156,16 @@ fn fits<F: Family, P: Skb>(packet: &P, ip: &Ip<F>, node: &Node) -> bool {
     longest + OVERHEAD <= node.mtu
 }
 
-/// Takes a packet out of the tunnel that a node sent here; false, with nothing changed, for all
-/// others.
+/// Takes a packet out of the tunnel that a node sent here; false, with its bytes unchanged, for
+/// all others.
 #[inline(always)]
 pub(crate) fn decapsulate<P: Skb, T: Tables>(packet: &mut P, tables: &T) -> bool {
-    if !is_udp(packet) {
+    let Some(node) = sender::at_uplink(packet, tables) else {
         return false;
-    }
+    };
+    packet.vouch(node);
     packet.reach(READ);
-    if !is_from_node(packet, tables) {
+    if !may_bypass_device(packet) {
         return false;
     }
     let Some(head) = packet.head::<{ READ as usize }>() else {
@@ -192,31 +194,17 @@ pub(crate) fn inner_type<const N: usize>(head: &[u8; N]) -> u16 {
     u16::from_be_bytes(take(head, 62))
 }
 
-/// Whether it may be a packet in VXLAN, which tells most others apart.
+/// Whether a node's packet has nothing that it needs the VXLAN device for.
 #[inline(always)]
-pub(crate) fn is_udp<P: Packet>(packet: &P) -> bool {
-    packet.head::<42>().is_some_and(|head| head[23] == UDP)
-}
-
-/// Whether a packet in VXLAN came from a node, and our programs may take it out.
-///
-/// The kernel's rules for what arrives do not see it any more. So only what comes from where
-/// packets to that node go is taken: by the same interface, and between the same MACs.
-#[inline(always)]
-pub(crate) fn is_from_node<P: Packet, T: Tables>(packet: &P, tables: &T) -> bool {
-    let (Some(head), Some(config)) = (packet.head::<{ READ as usize }>(), tables.config()) else {
+pub(crate) fn may_bypass_device<P: Packet>(packet: &P) -> bool {
+    let Some(head) = packet.head::<{ READ as usize }>() else {
         return false;
     };
     let word = |at| u32::from_be_bytes(take(head, at));
-    if word(34) & 0xffff != u32::from(config.vxlan_port) || word(30) != V4::narrow(&config.address)
-    {
-        return false;
-    }
-    // A whole packet without options or checksum; congestion on the way is for the VXLAN device to
-    // tell. What that device has waits there for a moment. So it gets what must not overtake it:
-    // later parts, whose ports the first one tells, and resets.
-    let is_plain = word(14) >> 24 == 0x45
-        && word(14) >> 16 & 3 != 3
+    // A whole packet without checksum; congestion on the way is for the VXLAN device to tell. What
+    // that device has waits there for a moment. So it gets what must not overtake it: later parts,
+    // whose ports the first one tells, and resets.
+    let is_plain = word(14) >> 16 & 3 != 3
         && word(18) & 0x3fff == 0
         && word(38) & 0xffff == 0
         && word(42) == 0x0800_0000;
@@ -228,15 +216,7 @@ pub(crate) fn is_from_node<P: Packet, T: Tables>(packet: &P, tables: &T) -> bool
         }
         _ => false,
     };
-    if !is_plain || !may_overtake {
-        return false;
-    }
-    let (remote, macs) = (mapped(take(head, 26)), [take_mac(head, 0), take_mac(head, 6)]);
-    let number = tables.node_number(&remote).and_then(|number| u16::try_from(number).ok());
-    number.and_then(|number| tables.node(number)).is_some_and(|node| {
-        node.ifindex == packet.interface()
-            && [mac_words(&node.source), mac_words(&node.next_hop)] == macs
-    })
+    is_plain && may_overtake
 }
 
 /// Writes a frame's header.

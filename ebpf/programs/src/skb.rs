@@ -68,8 +68,8 @@ const PACKET_HOST: u32 = 0;
 /// number of segments there.
 ///
 /// In tests it holds these of every packet, in and out; what is redirected how, and where to, which
-/// on the way in is where the routes lead; whether the frame is another host's or tagged, and for
-/// which VLAN.
+/// on the way in is where the routes lead; whether the frame is another host's or tagged, for
+/// which VLAN, and which node it was vouched for.
 mod note {
     pub const VNI: usize = 0;
     pub const REMOTE: usize = 1;
@@ -81,6 +81,7 @@ mod note {
     pub const FRAME: usize = 4;
     pub const OTHER_HOST: u32 = 1;
     pub const TAGGED: u32 = 2;
+    pub const VOUCHED: u32 = 4;
     pub const VLAN: u32 = 16;
 }
 
@@ -286,13 +287,35 @@ impl shoal_datapath::Skb for Skb {
 
     #[inline(always)]
     fn claim(&mut self) {
-        // SAFETY: no reference into the packet outlives the exclusive borrow of `self`.
-        unsafe { bpf_skb_change_type(self.skb(), PACKET_HOST) };
+        if !self.is_for_this_host() {
+            // SAFETY: no reference into the packet outlives the exclusive borrow of `self`.
+            unsafe { bpf_skb_change_type(self.skb(), PACKET_HOST) };
+        }
+    }
+
+    #[inline(always)]
+    fn vouch(&mut self, node: u16) {
+        if TEST.load() == 1 {
+            self.note(note::FRAME, self.noted(note::FRAME) | u32::from(node) << note::VOUCHED);
+        }
+        // Not the packet's mark, by which the host's own rules and routes may go.
+        // SAFETY: the context is valid as long as the program runs.
+        unsafe { (&raw mut (*self.ctx.skb.skb).tc_index).write_volatile(node.into()) };
+    }
+
+    #[inline(always)]
+    fn vouched(&self) -> u16 {
+        if TEST.load() == 1 {
+            return self.noted(note::FRAME) as u16 >> note::VOUCHED;
+        }
+        // SAFETY: the context is valid as long as the program runs.
+        unsafe { (&raw const (*self.ctx.skb.skb).tc_index).read_volatile() as u16 }
     }
 
     #[inline(always)]
     fn tunnel(&self) -> Option<Tunnel> {
-        if TEST.load() == 1 {
+        // On the way to the VXLAN device, the stack clears the control block.
+        if TEST.load() == 1 || self.noted(note::KIND) == note::INSIDE {
             let (vni, remote) = (self.noted(note::VNI), self.noted(note::REMOTE));
             let tunnel = Tunnel { vni, remote: mapped(remote.to_be_bytes()) };
             return if vni == 0 { None } else { Some(tunnel) };
@@ -302,10 +325,7 @@ impl shoal_datapath::Skb for Skb {
         // SAFETY: the helper fills as many bytes as it is told, also when it fails.
         let rc = unsafe { bpf_skb_get_tunnel_key(self.skb(), key.as_mut_ptr(), size, 0) };
         if rc != 0 {
-            // The VXLAN device gives each packet a key. Without one it comes from `ingress_tc`.
-            let (vni, remote) = (self.noted(note::VNI), self.noted(note::REMOTE));
-            let tunnel = Tunnel { vni, remote: mapped(remote.to_be_bytes()) };
-            return if self.noted(note::KIND) == note::INSIDE { Some(tunnel) } else { None };
+            return None;
         }
         // SAFETY: filled.
         let key = unsafe { key.assume_init_ref() };

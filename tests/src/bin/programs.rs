@@ -76,11 +76,15 @@ fn nanoseconds(options: &[&str]) -> Result<ExitCode> {
                 "{}",
                 serde_json::json!({
                     "name": name, "flows": flows, "min_ns": min_ns, "median_ns": median_ns,
+                    "packets_per_second": figure.rate(),
                 })
             );
         }
     } else {
-        println!("{:<36} {:>6} {:>8} {:>8}", "ns/packet above empty", "FLOWS", "MIN", "MEDIAN");
+        println!(
+            "{:<36} {:>6} {:>8} {:>8} {:>11}",
+            "ns/packet above empty", "FLOWS", "MIN", "MEDIAN", "PACKETS/S"
+        );
         figures.iter().for_each(|figure| println!("{figure}"));
     }
     Ok(ExitCode::SUCCESS)

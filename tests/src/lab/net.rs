@@ -87,6 +87,16 @@ impl Lab {
         ))
     }
 
+    /// Sets how many bytes a host's link carries, at both of its ends.
+    ///
+    /// # Errors
+    /// No such host, or the kernel refuses the size.
+    pub fn set_mtu(&self, host: &str, mtu: u16) -> Result<()> {
+        self.check_host(host)?;
+        self.inside(SWITCH, || ip_batch(&format!("link set {host} mtu {mtu}\n")))??;
+        self.inside(host, || ip_batch(&format!("link set eth0 mtu {mtu}\n")))?
+    }
+
     /// Takes a host's link away at the switch, as if its cable were pulled.
     ///
     /// # Errors

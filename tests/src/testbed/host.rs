@@ -44,6 +44,7 @@ pub fn run(case: &Case) -> Outcome {
         verdict,
         packet: packet.bytes,
         tunnel: tunnel.map(|t| (t.vni, Ipv4Addr::from(unmapped(&t.remote)))),
+        vouched: packet.context.vouched,
         reasons: tables.reasons.into_inner(),
         services: tables.services.into_inner(),
         flows: tables.flows.into_inner().into_iter().map(|(key, flow)| (key, *flow)).collect(),
@@ -167,6 +168,14 @@ impl Skb for Buffer {
         self.claimed = true;
     }
 
+    fn vouch(&mut self, node: u16) {
+        self.context.vouched = node;
+    }
+
+    fn vouched(&self) -> u16 {
+        self.context.vouched
+    }
+
     fn tunnel(&self) -> Option<Tunnel> {
         let (vni, from) = self.context.tunnel?;
         Some(Tunnel { remote: mapped(from.octets()), vni })
@@ -222,7 +231,7 @@ impl Skb for Buffer {
 const NO_FRONTEND: Frontend = Frontend { service: 0, target_port: 0, backend: 0, flags: 0 };
 const NO_BACKEND: Backend = Backend { address: [0; 16], mac: [0; 6], node: 0, service: 0 };
 const NO_NODE: Node =
-    Node { address: [0; 16], next_hop: [0; 6], source: [0; 6], ifindex: 0, mtu: 0 };
+    Node { address: [0; 16], next_hop: [0; 6], source: [0; 6], ifindex: 0, mtu: 0, flags: 0 };
 
 /// Tables in memory. As in the kernel, an array has an entry, of zeros, where nothing was written.
 ///

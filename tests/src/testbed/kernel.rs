@@ -333,8 +333,8 @@ impl Loaded {
             ensure!(flow.answered == 0 || snat.contains_key(&key), "{flow:?} is still apart");
             snat.entry(key).or_insert(flow);
         }
-        let Run { verdict, packet, tunnel } = run;
-        Ok(Outcome { verdict, packet, tunnel, reasons, services, flows, fragments, snat })
+        let Run { verdict, packet, tunnel, vouched } = run;
+        Ok(Outcome { verdict, packet, tunnel, vouched, reasons, services, flows, fragments, snat })
     }
 }
 
@@ -428,6 +428,7 @@ struct Run {
     verdict: Verdict,
     packet: Vec<u8>,
     tunnel: Option<(u32, Ipv4Addr)>,
+    vouched: u16,
 }
 
 /// Most that a driver's metadata may take of the room before a packet.
@@ -460,7 +461,7 @@ fn run_xdp(program: &Xdp, case: &Case) -> Result<Run> {
         other => bail!("XDP answered {other}"),
     };
     output.truncate(usize::try_from(result.data_size_out)?);
-    Ok(Run { verdict, packet: output.split_off(metadata), tunnel: None })
+    Ok(Run { verdict, packet: output.split_off(metadata), tunnel: None, vouched: 0 })
 }
 
 /// `struct __sk_buff`, as far as a test run takes and gives it.
@@ -483,7 +484,10 @@ impl Context {
         }
         new.set(CONTROL + 12, context.route);
         let tag = context.vlan.map_or(0, |vlan| u32::from(vlan) << 16 | 2);
-        new.set(CONTROL + 16, tag | u32::from(context.other_host));
+        new.set(
+            CONTROL + 16,
+            tag | u32::from(context.vouched) << 4 | u32::from(context.other_host),
+        );
         if context.segments > 0 {
             new.set(SEGMENTS, context.segments);
             new.set(SEGMENT_SIZE, SEGMENT);
@@ -535,5 +539,6 @@ fn run_tc(program: &SchedClassifier, case: &Case) -> Result<Run> {
     let tunnel = matches!(verdict.action, Action::Redirect | Action::Inside)
         .then(|| (after.control(0), Ipv4Addr::from_bits(after.control(1))));
     output.truncate(usize::try_from(result.data_size_out)?);
-    Ok(Run { verdict, packet: output, tunnel })
+    let vouched = u16::try_from(after.control(4) >> 4 & 0xfff)?;
+    Ok(Run { verdict, packet: output, tunnel, vouched })
 }

@@ -38,6 +38,8 @@ use world::World;
 pub struct Context {
     /// The tunnel that it came in: number of the virtual network, outer source.
     pub tunnel: Option<(u32, Ipv4Addr)>,
+    /// The node that the uplink vouched for it to be from; 0 for none.
+    pub vouched: u16,
     /// The frame was addressed to another host's MAC.
     pub other_host: bool,
     /// The VLAN that the frame was tagged for.
@@ -79,6 +81,8 @@ pub struct Outcome {
     pub packet: Vec<u8>,
     /// The tunnel that a redirected packet leaves in.
     pub tunnel: Option<(u32, Ipv4Addr)>,
+    /// The node that it is vouched to be from; 0 for none.
+    pub vouched: u16,
     /// Counters by reason that are not zero.
     pub reasons: BTreeMap<Reason, Counter>,
     /// Counters by service that are not zero.
@@ -104,6 +108,7 @@ impl Case {
             verdict: Verdict::PASS,
             packet: packet.clone(),
             tunnel: None,
+            vouched: 0,
             reasons: BTreeMap::new(),
             services: BTreeMap::new(),
             flows: BTreeMap::new(),
@@ -127,6 +132,20 @@ impl Case {
     #[must_use]
     pub const fn through(mut self, vni: u32, from: Ipv4Addr) -> Self {
         self.context.tunnel = Some((vni, from));
+        self
+    }
+
+    /// The uplink has vouched that it is from this node.
+    #[must_use]
+    pub const fn vouched(mut self, node: u16) -> Self {
+        self.context.vouched = node;
+        self.vouches(node)
+    }
+
+    /// The node that it must be vouched to be from afterwards; 0 for none.
+    #[must_use]
+    pub const fn vouches(mut self, node: u16) -> Self {
+        self.expected.vouched = node;
         self
     }
 
@@ -287,6 +306,9 @@ impl fmt::Display for Difference<'_> {
         }
         if want.tunnel != got.tunnel {
             writeln!(f, "  tunnel {:?}, not {:?}", got.tunnel, want.tunnel)?;
+        }
+        if want.vouched != got.vouched {
+            writeln!(f, "  vouched for node {}, not {}", got.vouched, want.vouched)?;
         }
         if want.reasons != got.reasons {
             writeln!(f, "  counted {:?}, not {:?}", got.reasons, want.reasons)?;

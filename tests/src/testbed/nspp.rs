@@ -56,10 +56,17 @@ pub struct Figure {
     answer: u32,
 }
 
+impl Figure {
+    /// Packets a second of a core that does nothing but run the program.
+    pub fn rate(&self) -> i64 {
+        1_000_000_000 / self.median_ns.max(1)
+    }
+}
+
 impl fmt::Display for Figure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { name, flows, min_ns, median_ns, .. } = self;
-        write!(f, "{name:<36} {flows:>6} {min_ns:>8} {median_ns:>8}")
+        write!(f, "{name:<36} {flows:>6} {min_ns:>8} {median_ns:>8} {:>11}", self.rate())
     }
 }
 
@@ -94,7 +101,7 @@ fn subjects() -> Vec<Subject> {
     let wanted = frame(TASK_MAC, others.to_mac()).ipv4(CLIENT, THERE);
     let outward = frame(GATEWAY_MAC, REMOTE_MAC).ipv4(HERE, CLIENT);
     let reply = frame(GATEWAY_MAC, TASK_MAC).ipv4(TASK, CLIENT).tcp(90, 40_000).payload(&[7; 64]);
-    let through = |vni| Context { tunnel: Some((vni, THERE)), ..Context::default() };
+    let through = |vni| Context { tunnel: Some((vni, THERE)), vouched: 2, ..Context::default() };
     let plain = |name, hook, packet, answer| Subject {
         name,
         hook,

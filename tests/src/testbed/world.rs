@@ -14,9 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use shoal_datapath::abi::{
-    ABI_VERSION, ANY_IPV4, ANY_IPV6, Address, BIG_RING_SIZE, Backend, Client, Config, Endpoint,
-    Flow, FlowKey, FragmentKey, Frontend, Mac, Node, OUTSIDE, Peer, PeerKey, RESTRICTED, RING_SIZE,
-    SERVES, Slot, SnatEntry, SnatKey, Uplink,
+    ABI_VERSION, ANY_IPV4, ANY_IPV6, ANY_WAY, Address, BIG_RING_SIZE, Backend, Client, Config,
+    Endpoint, Flow, FlowKey, FragmentKey, Frontend, Mac, Node, OUTSIDE, Peer, PeerKey, RESTRICTED,
+    RING_SIZE, SERVES, Slot, SnatEntry, SnatKey, Uplink,
 };
 use shoal_datapath::ip::mapped;
 use shoal_datapath::protocol::Protocol;
@@ -225,6 +225,7 @@ impl World {
             source: UPLINK_MAC,
             ifindex,
             mtu: 1500,
+            flags: ANY_WAY,
         };
         let nodes = BTreeMap::from([
             (1, node(HERE, [0; 6], 0)),

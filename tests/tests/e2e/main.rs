@@ -20,6 +20,7 @@ mod outside;
 mod priority;
 mod programs;
 mod secrets;
+mod senders;
 mod sizes;
 mod soak;
 mod stack;

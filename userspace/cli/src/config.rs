@@ -213,6 +213,10 @@ settings! {{
     /// How log lines look.
     log_format: LogFormat, "SHOAL_LOG_FORMAT", "FORMAT", "text";
 } lists {
+    /// Network whose nodes' packets may come by any interface and from any MAC address, or 'none'.
+    /// Those of other nodes must come the way that leads to them.
+    data_path_allow: "data-path-allow", "SHOAL_DATA_PATH_ALLOW", "CIDR|none", "all networks",
+        parse::network_or_none;
     /// Interface that clients come in by, or several as in 'eth*'.
     uplink: "uplink", "SHOAL_UPLINK", "INTERFACE",
         "the one with the data path address, and all with a default route", parse::interface;
@@ -250,6 +254,8 @@ pub struct Config {
     pub data_path_addr: Option<IpOrInterface>,
     /// VXLAN's UDP port.
     pub data_path_port: u16,
+    /// Where nodes must be to send by any way; `None`: anywhere.
+    pub data_path_allow: Option<Vec<IpNetwork>>,
     /// Names and patterns. Empty: the interface that has the data path address, and all that have a
     /// default route.
     pub uplinks: Vec<String>,
@@ -339,6 +345,11 @@ pub fn load(
     let publish_on = publish_on
         .collect::<Result<_, _>>()
         .map_err(|error| anyhow::anyhow!("publish_on: {error}"))?;
+    let allowed = merged.data_path_allow.iter();
+    let allowed = allowed
+        .filter_map(|text| parse::network_or_none(text).transpose())
+        .collect::<Result<_, _>>()
+        .map_err(|error| anyhow::anyhow!("data_path_allow: {error}"))?;
     let config = Config {
         state_dir: merged.state_dir.unwrap_or_else(|| "/var/lib/shoal".into()),
         socket: socket.unwrap_or_else(|| DEFAULT_SOCKET.into()),
@@ -350,6 +361,7 @@ pub fn load(
         advertise_addr: merged.advertise_addr,
         data_path_addr: merged.data_path_addr,
         data_path_port: merged.data_path_port.unwrap_or(4789),
+        data_path_allow: (!merged.data_path_allow.is_empty()).then_some(allowed),
         uplinks: merged.uplink,
         name: merged.name,
         xdp: merged.xdp.unwrap_or_default(),
@@ -476,6 +488,8 @@ mod tests {
             error("data_path_port = 80"),
             "Datapath port number is not in valid range (1024-49151) : 80"
         );
+        let text = error("data_path_allow = ['nobody']");
+        assert!(text.starts_with("data_path_allow: ") && text.contains("or none"), "{text}");
         let text = error("publish_on = ['nowhere']");
         assert!(text.starts_with("publish_on: ") && text.contains("nowhere"), "{text}");
         let env = |name: &str| (name == "SHOAL_XDP").then(|| OsString::from("maybe"));
@@ -529,6 +543,7 @@ mod tests {
             "cgroup_root",
             "advertise_addr",
             "data_path_addr",
+            "data_path_allow",
             "name",
             "api_group",
             "uplink",

@@ -56,6 +56,14 @@ pub fn network(text: &str) -> Result<IpNetwork, String> {
     text.parse().map_err(|_| format!("invalid network '{text}': expected one like 10.0.0.0/8"))
 }
 
+/// The same, or `none`.
+pub fn network_or_none(text: &str) -> Result<Option<IpNetwork>, String> {
+    if text == "none" {
+        return Ok(None);
+    }
+    network(text).map(Some).map_err(|error| format!("{error}, or none"))
+}
+
 /// `registry.example:5000` or `10.0.0.0/8`.
 pub fn registry(text: &str) -> Result<&str, String> {
     let is_network = text.contains('/') && text.parse::<IpNetwork>().is_ok();

@@ -125,7 +125,8 @@ impl Dataplane {
         let uplinks = Uplinks::new(options.clone(), Arc::clone(&links), known, data_path);
         let uplinks = Arc::new(uplinks);
         uplinks.follow(&net).await?;
-        let neighbours = Neighbours::start(Nodes::open(nodes, numbers)?, Arc::clone(&uplinks));
+        let nodes = Nodes::open(nodes, numbers, options.data_path_allow.clone())?;
+        let neighbours = Neighbours::start(nodes, Arc::clone(&uplinks));
         let mut dataplane = Self {
             options,
             tables,

@@ -3,9 +3,11 @@
 //! Addresses come from the plan, next hops from `neighbours`; an entry is written whole, from both.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap as StdHashMap};
+use std::net::Ipv6Addr;
 
 use aya::maps::{Array, HashMap, MapData};
-use shoal_datapath::abi::{Address, Mac, NODES_MAX, Node, maps};
+use ipnetwork::IpNetwork;
+use shoal_datapath::abi::{ANY_WAY, Address, Mac, NODES_MAX, Node, maps};
 use tracing::debug;
 
 use crate::error::Error;
@@ -27,6 +29,8 @@ pub(crate) struct Nodes {
     numbers: HashMap<MapData, Address, u32>,
     wanted: BTreeMap<u16, Address>,
     hops: StdHashMap<Address, Hop>,
+    /// Networks whose nodes may send by any way; `None` for all.
+    allowed: Option<Vec<IpNetwork>>,
 }
 
 impl Nodes {
@@ -35,10 +39,15 @@ impl Nodes {
     pub(crate) fn open(
         map: Array<MapData, Node>,
         numbers: HashMap<MapData, Address, u32>,
+        allowed: Option<Vec<IpNetwork>>,
     ) -> Result<Self, Error> {
-        let mut nodes = Self { map, numbers, wanted: BTreeMap::new(), hops: StdHashMap::new() };
+        let mut nodes =
+            Self { map, numbers, wanted: BTreeMap::new(), hops: StdHashMap::new(), allowed };
         nodes.hops = nodes.read_hops()?;
-        nodes.read()?;
+        // The last process may have allowed others.
+        for (number, address) in nodes.read()? {
+            nodes.write(number, address)?;
+        }
         Ok(nodes)
     }
 
@@ -66,7 +75,7 @@ impl Nodes {
 
     fn read_hops(&self) -> Result<StdHashMap<Address, Hop>, Error> {
         let known = |(_, node): (u16, Node)| {
-            let Node { address, next_hop, source, ifindex, mtu } = node;
+            let Node { address, next_hop, source, ifindex, mtu, .. } = node;
             (ifindex != 0).then_some((address, Hop { next_hop, source, ifindex, mtu }))
         };
         Ok(self.read_entries()?.into_iter().filter_map(known).collect())
@@ -118,7 +127,10 @@ impl Nodes {
     fn write(&mut self, number: u16, address: Address) -> Result<(), Error> {
         let Hop { next_hop, source, ifindex, mtu } =
             self.hops.get(&address).copied().unwrap_or_default();
-        let node = Node { address, next_hop, source, ifindex, mtu };
+        let ip = Ipv6Addr::from(address).to_canonical();
+        let has_it = |networks: &Vec<IpNetwork>| networks.iter().any(|it| it.contains(ip));
+        let flags = if self.allowed.as_ref().is_none_or(has_it) { ANY_WAY } else { 0 };
+        let node = Node { address, next_hop, source, ifindex, mtu, flags };
         self.map.set(number.into(), node, 0).map_err(failed(maps::NODES))
     }
 

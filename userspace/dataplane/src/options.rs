@@ -20,6 +20,8 @@ pub struct Options {
     pub uplinks: Vec<String>,
     /// This node's address on the underlay.
     pub data_path_addr: IpAddr,
+    /// Networks whose nodes' packets may come by any interface and from any MAC; `None` for all.
+    pub data_path_allow: Option<Vec<IpNetwork>>,
     /// UDP port of VXLAN, the same on every node.
     pub vxlan_port: u16,
     /// What our interfaces' names begin with: `shoal` makes `shoal-vx` and `shv…`.
@@ -45,6 +47,7 @@ impl Options {
             pin_dir: pin_dir.into(),
             uplinks: Vec::new(),
             data_path_addr,
+            data_path_allow: None,
             vxlan_port: 4789,
             prefix: "shoal".into(),
             xdp: XdpMode::Auto,

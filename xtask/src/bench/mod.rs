@@ -56,7 +56,8 @@ enum What {
     Overlay(overlay::Args),
     /// Questions a second and latency of a task's name server.
     Names(names::Args),
-    /// Nanoseconds per packet of each program for the kernel.
+    /// Nanoseconds per packet, and packets a second, of each program for the kernel.
+    #[command(visible_alias = "packets")]
     Programs {
         #[arg(long, value_enum, default_value_t = Format::Table)]
         format: Format,
@@ -75,7 +76,7 @@ enum What {
 #[derive(clap::Args)]
 struct Mesh {
     /// Rounds of exchanges on one core; each measures every way once.
-    #[arg(long, default_value_t = 16)]
+    #[arg(long, default_value_t = 60)]
     exchanges: u32,
     /// Rounds of rates and times under load.
     #[arg(long, default_value_t = 3)]
@@ -92,6 +93,10 @@ struct Mesh {
     /// Only these figures.
     #[arg(long, value_enum, value_delimiter = ',')]
     metrics: Vec<Metric>,
+    /// Bytes that the hosts' links carry; the client's carries 1500. From 1550 on, a tunnel makes
+    /// no segment smaller.
+    #[arg(long, default_value_t = 1500)]
+    mtu: u16,
     /// Measure this `shoal` instead of building one.
     #[arg(long)]
     binary: Option<PathBuf>,
@@ -185,6 +190,9 @@ fn lab(hosts: usize, shoal: PathBuf) -> Result<Lab> {
 fn mesh(lab: &mut Lab, args: &Mesh) -> Result<(Vec<Round>, Report)> {
     let wanted = if args.ways.is_empty() { Way::ALL.to_vec() } else { args.ways.clone() };
     let metrics = if args.metrics.is_empty() { Metric::ALL.to_vec() } else { args.metrics.clone() };
+    for host in lab.nodes() {
+        lab.set_mtu(&host, args.mtu)?;
+    }
     let mut ways = Ways::build(lab, &wanted)?;
     let lab = ways.lab;
     let load = measure::Load { seconds: args.seconds, connections: args.connections };

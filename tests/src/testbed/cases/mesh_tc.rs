@@ -39,6 +39,11 @@ fn returned(name: &'static str, packet: &Packet) -> Case {
         .is(Verdict::neighbour(UPLINK), Reason::MeshReturned)
 }
 
+/// No node may send by another way than leads to it.
+fn strict(world: &mut World) {
+    world.nodes.values_mut().for_each(|node| node.flags = 0);
+}
+
 #[allow(clippy::too_many_lines, reason = "a table, one entry per case")]
 pub fn cases() -> Vec<Case> {
     let tcp = inner().tcp(40_000, 9090).payload(b"GET /");
@@ -163,6 +168,18 @@ pub fn cases() -> Vec<Case> {
             case.context.tunnel = None;
             case
         },
+        delivered("what the uplink vouched for needs no allowance", &tcp)
+            .when(strict)
+            .vouched(2)
+            .becomes(&at_task().tcp(40_000, 90).payload(b"GET /"))
+            .remembers(tcp_flow)
+            .counts(Reason::FlowNew),
+        dropped("what came another way needs one", &tcp, VNI_INGRESS, Reason::MeshWrongWay)
+            .when(strict),
+        dropped("and so does a reply", &reply(), VNI_RETURN, Reason::MeshWrongWay).when(strict),
+        dropped("a word for another node is none", &tcp, VNI_INGRESS, Reason::MeshWrongWay)
+            .when(strict)
+            .vouched(3),
         returned("a reply leaves by the uplink", &reply()),
         returned(
             "a datagram's reply leaves by the uplink",

@@ -76,16 +76,19 @@ fn arriving() -> Vec<Case> {
         Case::new(Hook::IngressTc, name, &sent(from_there([UPLINK_MAC, THERE_MAC]), &inner))
             .when(next_hop)
             .is(Verdict::INSIDE, Reason::TcUnwrapped)
+            .vouches(2)
             .leaves_through(VNI_INGRESS, THERE)
             .becomes(&inner)
     };
-    let left = |name, packet: &Packet| {
+    let doubted = |name, packet: &Packet| {
         Case::new(Hook::IngressTc, name, packet).when(next_hop).is(Verdict::PASS, Reason::TcForeign)
     };
+    let left = |name, packet: &Packet| doubted(name, packet).vouches(2);
     vec![
         Case::new(Hook::IngressTc, "a node's packet comes out of the tunnel", &plain)
             .when(next_hop)
             .is(Verdict::INSIDE, Reason::TcUnwrapped)
+            .vouches(2)
             .leaves_through(VNI_INGRESS, THERE)
             .becomes(&inner),
         unwrapped_v6(
@@ -93,15 +96,19 @@ fn arriving() -> Vec<Case> {
             inner_v6.clone().tcp(40_000, 9090),
         ),
         unwrapped_v6("a short datagram leaves its tunnel", inner_v6.clone().udp(40_000, 9053)),
-        left("a packet from another MAC than its node's next hop is left to the VXLAN device", &{
-            sent(from_there([UPLINK_MAC, ROUTER_MAC]), &inner)
-        }),
-        left("a packet by another interface than its node's is left to the VXLAN device", &plain)
-            .when(|world| world.nodes.get_mut(&2).expect("node 2").ifindex = UPLINK),
-        left("a stranger's packet is left to the VXLAN device", &{
+        doubted(
+            "a packet from another MAC than its node's next hop is left to the VXLAN device",
+            &{ sent(from_there([UPLINK_MAC, ROUTER_MAC]), &inner) },
+        ),
+        doubted(
+            "a packet by another interface than its node's is left to the VXLAN device",
+            &plain,
+        )
+        .when(|world| world.nodes.get_mut(&2).expect("node 2").ifindex = UPLINK),
+        doubted("a stranger's packet is left to the VXLAN device", &{
             sent(frame(UPLINK_MAC, THERE_MAC).ipv4(STRANGER, HERE), &inner)
         }),
-        left("a packet to another of the node's addresses is left to the VXLAN device", &{
+        doubted("a packet to another of the node's addresses is left to the VXLAN device", &{
             sent(frame(UPLINK_MAC, THERE_MAC).ipv4(THERE, SECOND_HERE), &inner)
         }),
         left("what met congestion is the VXLAN device's, which tells the inner packet", &{
@@ -134,14 +141,22 @@ fn arriving() -> Vec<Case> {
             let outer = from_there([UPLINK_MAC, THERE_MAC]);
             outer.udp_without_checksum(50_000, VXLAN_PORT).payload(&[1; 60])
         }),
-        left("a datagram to another port is left alone", &{
+        doubted("a datagram to another port is left alone", &{
             let outer = from_there([UPLINK_MAC, THERE_MAC]);
             outer.udp_without_checksum(50_000, 8472).vxlan(VNI_INGRESS, &inner)
         }),
         Case::new(Hook::IngressTc, "and what was merged", &plain)
             .of_segments(2)
             .when(next_hop)
+            .vouches(2)
             .is(Verdict::PASS, Reason::TcForeign),
+        doubted("a later part has no port to be vouched by", &{
+            sent(from_there([UPLINK_MAC, THERE_MAC]).fragment(0x0010), &inner)
+        }),
+        left("a packet too short to leave its tunnel here is vouched for", &{
+            let inner = frame(TASK_MAC, NO_PREVIOUS_OWNERS).ipv4(CLIENT, THERE).udp(40_000, 9053);
+            sent(from_there([UPLINK_MAC, THERE_MAC]), &inner)
+        }),
     ]
 }
 

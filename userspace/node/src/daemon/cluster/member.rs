@@ -51,6 +51,7 @@ impl Cluster {
                 Xdp::Off => XdpMode::Off,
             },
             direct_return: config.replies == Replies::Dsr,
+            data_path_allow: config.data_path_allow.clone(),
             publish_on: config.publish_on.clone(),
             ..Options::new(&config.pin_dir, record.data_path_addr)
         }

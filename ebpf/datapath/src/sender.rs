@@ -1,0 +1,63 @@
+//! Which node a packet in VXLAN is from.
+//!
+//! Its outer source names one, and anybody can write that. So the uplink compares the way that it
+//! came with the way that packets to that node go, and *vouches* for the packet if they are one:
+//! the same interface, between the same MACs. Only such packets may leave the tunnel before the
+//! host's firewall has seen them. Behind the tunnel, others are taken only from nodes that may send
+//! by [`ANY_WAY`].
+//!
+//! A proof in each packet would take the place of this comparison, and nothing else would change.
+
+use crate::{
+    Reason, Skb, Tables, Tunnel,
+    abi::ANY_WAY,
+    bytes::{mac_words, take, take_mac},
+    ip::{Family as _, V4, mapped},
+    packet::Packet,
+    protocol::UDP,
+};
+
+/// Number of the node that sent a packet to this node's tunnel, if it came the way that leads
+/// there. Of a packet in several parts, the first speaks for all.
+#[inline(always)]
+pub(crate) fn at_uplink<P: Packet, T: Tables>(packet: &P, tables: &T) -> Option<u16> {
+    let head = packet.head::<42>().filter(|head| head[23] == UDP)?;
+    let config = tables.config()?;
+    let word = |at| u32::from_be_bytes(take(head, at));
+    let has_ports = head[14] == 0x45 && word(18) & 0x1fff == 0;
+    if !has_ports
+        || word(34) & 0xffff != u32::from(config.vxlan_port)
+        || word(30) != V4::narrow(&config.address)
+    {
+        return None;
+    }
+    let (remote, macs) = (mapped(take(head, 26)), [take_mac(head, 0), take_mac(head, 6)]);
+    let number = u16::try_from(tables.node_number(&remote)?).ok()?;
+    let node = tables.node(number)?;
+    let is_its_way = node.ifindex == packet.interface()
+        && [mac_words(&node.source), mac_words(&node.next_hop)] == macs;
+    is_its_way.then_some(number)
+}
+
+/// Number of the node that a packet out of a tunnel is from.
+///
+/// # Errors
+/// The reason to drop it for.
+#[inline(always)]
+pub(crate) fn behind_tunnel<P: Skb, T: Tables>(
+    packet: &P,
+    tunnel: &Tunnel,
+    tables: &T,
+) -> Result<u16, Reason> {
+    let vouched = packet.vouched();
+    // Another program may have left a number of its own there.
+    if tables.node(vouched).is_some_and(|node| node.address == tunnel.remote) {
+        return Ok(vouched);
+    }
+    let number = tables.node_number(&tunnel.remote).and_then(|number| u16::try_from(number).ok());
+    let number = number.ok_or(Reason::MeshStranger)?;
+    match tables.node(number) {
+        Some(node) if node.flags & ANY_WAY != 0 => Ok(number),
+        _ => Err(Reason::MeshWrongWay),
+    }
+}
