@@ -126,3 +126,37 @@ fn a_stack_is_deployed_updated_where_its_file_changed_and_removed() {
     let again = cluster.must(cluster.lab.shoal_output("n1", &["stack", "rm", "shop"]));
     assert_eq!(String::from_utf8_lossy(&again.stderr), "Nothing found in stack: shop\n");
 }
+
+/// A migration, and a service that must not start before its end.
+const MIGRATION: &str = "
+services:
+  migrate:
+    image: TOOLS
+    command: [/bin/sh, -c, 'sleep 2; echo RELEASE']
+    deploy: {update_config: {monitor: MONITOR}}
+  app:
+    image: TOOLS
+    depends_on: {migrate: {condition: service_completed_successfully}}
+    volumes: ['data:/mnt']
+    deploy: {replicas: 0, update_config: {monitor: 0s, order: start-first}}
+volumes: {data: }
+";
+
+#[test]
+fn a_service_waits_for_the_end_of_each_releases_migration() {
+    needs_root!();
+    let cluster = Cluster::up("sm", 1);
+    let path = cluster.lab.dir().join("shop.yml").display().to_string();
+    let file = MIGRATION.replace("TOOLS", cluster.lab.image_of_tools());
+    for (release, monitor) in [("one", "0s"), ("two", "0s"), ("three", "3s"), ("three", "3s")] {
+        fs::write(&path, file.replace("RELEASE", release).replace("MONITOR", monitor)).unwrap();
+        assert!(cluster.shoal(&["stack", "config", "-c", &path]).contains(release));
+        let deploy = ["stack", "deploy", "--timeout", "30s", "-c", &path, "shop"];
+        let output = cluster.must(cluster.lab.shoal_output("n1", &deploy));
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{release}: {said}");
+        assert_eq!(said.contains("write to volume shop_data"), release == "one", "{said}");
+        let logs = cluster.shoal(&["service", "logs", "--raw", "shop_migrate"]);
+        assert_eq!(logs.matches(release).count(), 1, "{release}: {logs}");
+    }
+}

@@ -45,5 +45,5 @@ pub use objects::{File, Network, Origin};
 pub use outside::Outside;
 pub use project::{Project, SERVICES_MAX, Text};
 pub use roll::{DATA_LABEL, FILE_LABEL};
-pub use service::Service;
+pub use service::{Condition, Service};
 pub use stack::Stack;

@@ -2,12 +2,13 @@
 //!
 //! Source: `docker/cli`, cli/compose/convert/service.go.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use shoal_api::{
-    ContainerSpec, DnsConfig, EndpointSpec, FileReference, HealthConfig, LogDriver, Mount,
-    NetworkAttachmentConfig, Predefined, ServiceSpec, TaskSpec, Ulimit, validate,
+    ContainerSpec, DnsConfig, EndpointSpec, FailureAction, FileReference, HealthConfig, LogDriver,
+    Mount, NetworkAttachmentConfig, Predefined, RestartCondition, RestartPolicy, ServiceSpec,
+    TaskSpec, Ulimit, validate,
 };
 
 use crate::at::{At, Error, Note};
@@ -76,10 +77,21 @@ const REFUSED: &[(&str, &str)] = &[
 pub struct Service {
     /// What the cluster is asked for.
     pub spec: ServiceSpec,
-    /// Names, in the cluster, of the services that must serve before this one is started.
-    pub after: Vec<String>,
+    /// Names, in the cluster, of the services that this one waits for before it is started.
+    pub after: BTreeMap<String, Condition>,
+    /// Whether another one waits for its tasks to end.
+    pub completes: bool,
     /// Where the file describes it.
     pub at: At,
+}
+
+/// What a service waits for of another one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Condition {
+    /// Its tasks run and pass their checks.
+    Healthy,
+    /// Its tasks have ended without an error.
+    Completed,
 }
 
 /// What services refer to, by the names in the files: the names in the cluster.
@@ -144,17 +156,36 @@ pub(crate) fn read(
     spec.endpoint = (endpoint != EndpointSpec::default()).then_some(endpoint);
     spec.task = Some(task.into());
     let after = awaited(&mut fields)?;
-    let after = after.iter().map(|key| scoped(scope.stack, key)).collect();
+    let after = after.iter().map(|(key, until)| (scoped(scope.stack, key), *until)).collect();
     fields.texts("profiles")?;
     fields.ignore(IGNORED, notes);
     fields.end()?;
     spec.join_ports();
     validate::service_spec(&spec).map_err(|why| node.at.error(format!("{what}: {why}")))?;
-    Ok(Service { spec, after, at: node.at.clone() })
+    Ok(Service { spec, after, completes: false, at: node.at.clone() })
 }
 
-/// Those of its dependencies that must serve before it is started, by the names in the files.
-fn awaited(fields: &mut Fields<'_>) -> Result<Vec<String>, Error> {
+/// A service whose end others wait for is meant to end: that pauses no update of it, and as with
+/// Compose it is not started again unless its file says so.
+pub(crate) fn let_complete(services: &mut [Service]) {
+    let conditions = services.iter().flat_map(|service| &service.after);
+    let ends = conditions.filter(|(_, condition)| **condition == Condition::Completed);
+    let names: BTreeSet<String> = ends.map(|(name, _)| name.clone()).collect();
+    for Service { spec, completes, .. } in services {
+        *completes = names.contains(&spec.name);
+        if *completes && !spec.mode().is_job() {
+            let never =
+                RestartPolicy { condition: RestartCondition::None.into(), ..<_>::default() };
+            spec.task.get_or_insert_default().restart.get_or_insert(never);
+            let mut update = spec.update_config();
+            update.set_failure_action(FailureAction::Continue);
+            spec.update = Some(update);
+        }
+    }
+}
+
+/// Those of its dependencies that it waits for before it is started, by the names in the files.
+fn awaited(fields: &mut Fields<'_>) -> Result<Vec<(String, Condition)>, Error> {
     let Some(Node { value: Value::Map(map), .. }) = fields.take("depends_on") else {
         return Ok(Vec::new());
     };
@@ -162,12 +193,12 @@ fn awaited(fields: &mut Fields<'_>) -> Result<Vec<String>, Error> {
     for (key, node) in map {
         let mut fields = Fields::of(node, format!("depends_on: {key}"))?;
         let conditions = [
-            ("service_started", false),
-            ("service_healthy", true),
-            ("service_completed_successfully", true),
+            ("service_started", None),
+            ("service_healthy", Some(Condition::Healthy)),
+            ("service_completed_successfully", Some(Condition::Completed)),
         ];
-        if fields.word("condition", &conditions)? == Some(true) {
-            awaited.push(key.clone());
+        if let Some(condition) = fields.word("condition", &conditions)?.flatten() {
+            awaited.push((key.clone(), condition));
         }
         fields.truth("required")?;
         fields.truth("restart")?;

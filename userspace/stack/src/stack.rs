@@ -76,6 +76,7 @@ impl Project {
             let node = &self.section("services")[key];
             services.push(service::read(key, node, &scope, &mut notes)?);
         }
+        service::let_complete(&mut services);
         notes.sort();
         notes.dedup();
         Ok(Stack { services, networks: networks.into_values().collect(), secrets, configs, notes })

@@ -88,12 +88,7 @@ impl Stack<'_> {
     /// Deploys a release and waits until it serves.
     fn deploy(&self, release: &str) -> Result<()> {
         let file = self.cluster.lab.dir().join(format!("{}.yml", self.name)).display().to_string();
-        let mut deploy = vec!["stack", "deploy", "-c", &file, self.name];
-        // `shoal` would wait for the task that has done its work to run again.
-        if self.name == "jobs" && self.program == self.cluster.lab.binary() {
-            deploy.push("--detach");
-        }
-        self.run(release, &deploy)?;
+        self.run(release, &["stack", "deploy", "-c", &file, self.name])?;
         wait_for(&format!("{} {release}", self.name), Duration::from_secs(60), || {
             let columns = ["--format", "{{.ID}} {{.Name}} {{.Replicas}}", self.name];
             let listed = self.run("", &[&["stack", "services"][..], &columns].concat())?;

@@ -57,6 +57,8 @@ pub struct Judgement {
     pub done: u64,
     /// Tasks that the spec wants; `None` while nobody knows how many nodes that means.
     pub wanted: Option<u64>,
+    /// Places whose task has run to its end without an error.
+    pub completed: u64,
     /// Of a job: tasks that have not ended.
     pub active: u64,
     /// Of a job: tasks that may be active at a time.
@@ -83,6 +85,14 @@ impl Judgement {
     /// Tasks run and every ready node knows; a job has ended.
     pub fn converged(&self) -> bool {
         self.wanted == Some(self.done) && (self.mode.is_job() || self.behind == 0)
+    }
+
+    /// As it is for whoever waits for its tasks to end, and not to run.
+    pub fn until_complete(self) -> Self {
+        if self.mode.is_job() {
+            return self;
+        }
+        Self { done: self.completed, monitor: Duration::ZERO, ..self }
     }
 
     /// Whether tasks are replaced at this time, or watched after that.
@@ -145,6 +155,7 @@ pub fn judge(picture: &Picture<'_>) -> Judgement {
     let status = service.update_status.clone().unwrap_or_default();
     let mut judgement = Judgement {
         mode,
+        completed: places.values().filter(|tasks| has_completed(service, tasks)).count() as u64,
         behind: behind(picture),
         failing: places
             .values()
@@ -154,7 +165,7 @@ pub fn judge(picture: &Picture<'_>) -> Judgement {
         stuck: places
             .values()
             .filter(|_| !is_updating(service) || !places.values().flatten().any(|it| stops(it)))
-            .find_map(|tasks| stuck(service, tasks))
+            .find_map(|tasks| stuck(service, tasks, nodes))
             .map(|reason| unfit::explain(&reason, service, nodes)),
         places: shown(mode, &places),
         spec_version: service.spec_version,
@@ -182,6 +193,12 @@ fn is_live(tasks: &[&Task]) -> bool {
 
 fn is_done(task: &Task) -> bool {
     task.state() == TaskState::Complete
+}
+
+/// Whether what a place is to run now has ended well once, though it may have been started again.
+fn has_completed(service: &Service, tasks: &[&Task]) -> bool {
+    let version = if is_updating(service) { service.spec_version } else { tasks[0].spec_version };
+    tasks.iter().any(|task| is_done(task) && task.spec_version == version)
 }
 
 /// How many tasks there are of those that there should be.
@@ -214,15 +231,17 @@ fn count(service: &Service, places: &ByPlace<'_>, down: &BTreeSet<&str>) -> Judg
     };
     // A task that has done its work is not started again, unless its service says so.
     let restarts = service.restart_policy().condition() == RestartCondition::Any;
-    let is_over = |tasks: &[&Task]| {
-        !restarts && is_done(tasks[0]) && tasks[0].spec_version == service.spec_version
-    };
+    let is_final = |task: &Task| !restarts && task.spec_version == service.spec_version;
+    let is_over = |tasks: &[&Task]| is_final(tasks[0]) && is_done(tasks[0]);
     // A successor that waits is told by its place, and not by its spec: that may be the same.
     let is_replaced = |tasks: &[&Task]| !replaces || newest(tasks).is_none_or(runs);
     let running = number(&|tasks| any(tasks, &current) && is_replaced(tasks) || is_over(tasks));
     let live = number(&is_live);
     if mode.is_global() {
-        let wanted = (live != 0).then_some(live);
+        let has_failed =
+            |tasks: &[&Task]| is_final(tasks[0]) && tasks[0].state() == TaskState::Failed;
+        let all = number(&|tasks| is_live(tasks) || is_over(tasks) || has_failed(tasks));
+        let wanted = (all != 0).then_some(all);
         return Judgement { done: running, wanted, at_once: u64::MAX, ..Judgement::default() };
     }
     let wanted = spec.replicas;
@@ -307,9 +326,12 @@ fn refused(picture: &Picture<'_>, places: &ByPlace<'_>) -> Option<String> {
     tasks.iter().find(refused).map(|task| err(task).to_owned())
 }
 
-/// Why nothing is on its way to run in a place. Jobs may wait for each other's room.
-fn stuck(service: &Service, tasks: &[&Task]) -> Option<String> {
-    let waits = |task: &Task| task.state() <= TaskState::Pending && !service.mode().is_job();
+/// Why nothing is on its way to run in a place.
+fn stuck(service: &Service, tasks: &[&Task], nodes: &[Node]) -> Option<String> {
+    // Jobs may wait for each other's room.
+    let may_wait =
+        |task: &Task| service.mode().is_job() && unfit::lacks_only_room(err(task), service, nodes);
+    let waits = |task: &Task| task.state() <= TaskState::Pending && !may_wait(task);
     let why = |task: &Task| Some(err(task).to_owned()).filter(|why| !why.is_empty());
     if is_updating(service) {
         // The old task may serve for as long as it takes. What becomes of tasks that fail, the
@@ -318,7 +340,7 @@ fn stuck(service: &Service, tasks: &[&Task]) -> Option<String> {
     }
     let newest = tasks.first()?;
     let is_over = matches!(newest.state(), TaskState::Failed | TaskState::Rejected);
-    let serves = tasks.iter().any(|task| runs(task) || is_done(task));
+    let serves = tasks.iter().any(|task| runs(task)) || has_completed(service, tasks);
     ((waits(newest) || is_over) && !serves).then(|| why(newest)).flatten()
 }
 

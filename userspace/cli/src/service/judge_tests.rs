@@ -1,8 +1,8 @@
 //! Cases of the judgement.
 
 use shoal_api::{
-    JobStatus, Meta, NodeProgress, NodeStatus, RestartPolicy, ServiceSpec, TaskSpec, TaskStatus,
-    UpdateConfig, UpdateStatus,
+    JobStatus, Meta, NodeProgress, NodeStatus, Placement, RestartPolicy, ServiceSpec, TaskSpec,
+    TaskStatus, UpdateConfig, UpdateStatus,
 };
 
 use super::*;
@@ -236,9 +236,39 @@ fn a_place_is_stuck_without_a_task_on_its_way() {
     let mut makes_room = updated.task(2, 11, TaskState::Running, "");
     makes_room.tasks[2].set_desired_state(TaskState::Shutdown);
     assert_eq!(makes_room.judge().stuck, None, "another task makes room");
-    let mut job = World::of(ServiceMode::ReplicatedJob, 1).task(0, 11, TaskState::Pending, none);
-    job.tasks[0].job_iteration = 2;
+    let job = |err| World::of(ServiceMode::ReplicatedJob, 1).task(0, 11, TaskState::Pending, err);
+    assert!(job("no suitable node (unsupported platform on 2 nodes)").judge().stuck.is_some());
+    let mut job = job("no suitable node (insufficient resources on 2 nodes)");
     assert_eq!(job.judge().stuck, None, "a job waits for room");
+    let placement = Placement { constraints: vec!["node.hostname==n9".into()], ..<_>::default() };
+    job.service.spec.as_mut().unwrap().task.get_or_insert_default().placement = Some(placement);
+    let stuck = job.judge().stuck.expect("but not for a node that is not there");
+    assert!(stuck.ends_with("no node meets node.hostname==n9"), "{stuck}");
+}
+
+#[test]
+fn who_waits_for_an_end_takes_neither_a_running_task_nor_a_former_specs_end() {
+    let has_ended = |world: &World| world.judge().until_complete().converged();
+    assert!(!has_ended(&World::new(1).task(1, 11, TaskState::Running, "")));
+    let ended = World::new(1).task(1, 11, TaskState::Complete, "");
+    assert!(has_ended(&ended));
+    let mut again = ended.task(1, 12, TaskState::Running, "");
+    assert!(has_ended(&again));
+    again.tasks[0].spec_version = 9;
+    assert!(!has_ended(&again));
+
+    let mut failed =
+        World::new(1).task(1, 11, TaskState::Complete, "").task(1, 12, TaskState::Failed, "exit 1");
+    failed.tasks[0].spec_version = 9;
+    assert_eq!(failed.judge().stuck.as_deref(), Some("exit 1"));
+
+    for second in [TaskState::Running, TaskState::Failed, TaskState::Complete] {
+        let first = World::of(ServiceMode::Global, 0).task(0, 11, TaskState::Complete, "");
+        let mut both = first.task(0, 12, second, "").on("n2");
+        let task = both.service.spec.as_mut().unwrap().task.get_or_insert_default();
+        task.restart.get_or_insert_default().set_condition(RestartCondition::None);
+        assert_eq!(has_ended(&both), second == TaskState::Complete, "{second:?}");
+    }
 }
 
 #[test]

@@ -18,7 +18,7 @@ mod progress;
 mod registry;
 mod rm;
 mod scale;
-mod sharing;
+pub mod sharing;
 pub mod unfit;
 mod update;
 

@@ -23,6 +23,13 @@ pub fn explain(err: &str, service: &Service, nodes: &[Node]) -> String {
     [vec![err.to_owned()], unmet].concat().join("; ")
 }
 
+/// Whether a task that waits with this error can run once others have ended.
+pub(super) fn lacks_only_room(err: &str, service: &Service, nodes: &[Node]) -> bool {
+    const ROOM: [&str; 3] = ["insufficient resources", "port already in use", "max replicas"];
+    !err.starts_with("no suitable node")
+        || ROOM.iter().any(|words| err.contains(words)) && needs(service, nodes).is_empty()
+}
+
 /// `1GiB of memory and 2 CPUs`.
 fn reserved(service: &Service) -> Option<String> {
     let task = service.spec.as_ref()?.task.as_ref()?;

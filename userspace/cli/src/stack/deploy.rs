@@ -76,6 +76,9 @@ pub async fn run(client: &Client, args: Args) -> Result<()> {
     for line in &plan.stays {
         eprintln!("{line}");
     }
+    for step in &plan.services {
+        service::sharing::warn(step.present.as_ref().and_then(|it| it.spec.as_ref()), &step.spec);
+    }
     if args.dry_run {
         say(&plan.show());
         return Ok(());
@@ -155,12 +158,12 @@ async fn act(client: &Client, plan: Plan, wait: Wait) -> Result<()> {
             let waited = waited.with_context(|| format!("stopped before service {name}"))?;
             ensure!(waited, "interrupted before service {name}: deploy again to go on");
         }
-        let changed = step.is_due();
+        let (changed, until_complete) = (step.is_due(), step.completes);
         if changed {
             identify(client, &mut step.spec).await?;
         }
         let service = deploy(client, step).await.with_context(|| format!("service {name}"))?;
-        awaited.push(Awaited { service, changed });
+        awaited.push(Awaited { service, changed, until_complete });
     }
     if !wait.detach && !service::wait_all(client, awaited, patience).await? {
         eprintln!(

@@ -51,6 +51,8 @@ pub struct ServiceStep {
     pub changes: Vec<&'static str>,
     /// Names of services that must serve before it is written.
     pub after: Vec<String>,
+    /// Whether another one waits for its tasks to end.
+    pub completes: bool,
 }
 
 impl ServiceStep {
@@ -125,7 +127,8 @@ impl Plan {
                     if spec.mode().is_job() && changes.is_empty() { vec!["new run"] } else { changes }
                 }
             };
-            plan.services.push(ServiceStep { spec, present: known, changes, after: service.after });
+            let (after, completes) = (service.after.into_keys().collect(), service.completes);
+            plan.services.push(ServiceStep { spec, present: known, changes, after, completes });
         }
         if prune {
             let wanted = |name: &str| plan.services.iter().any(|step| step.spec.name == name);

@@ -104,7 +104,10 @@ fn a_reverse_proxy_that_goes_by_labels() {
 fn a_queue_whose_workers_share_their_settings() {
     let stack = folder("queue", COMPOSE, &[], &[]);
     assert_eq!(names(&stack), ["s_images", "s_rabbit", "s_mails"]);
-    assert_eq!(stack.services[2].after, ["s_rabbit"]);
+    assert_eq!(
+        stack.services[2].after,
+        [("s_rabbit".to_owned(), shoal_stack::Condition::Healthy)].into()
+    );
     assert_eq!(container(&stack, "mails").env, ["BROKER=amqp://rabbit", "CONCURRENCY=4"]);
     assert_eq!(container(&stack, "images").env, ["BROKER=amqp://rabbit", "CONCURRENCY=1"]);
     assert_eq!(container(&stack, "images").args, ["worker", "--queue", "images"]);

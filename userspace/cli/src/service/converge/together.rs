@@ -20,6 +20,8 @@ pub struct Awaited {
     pub service: Service,
     /// Whether its tasks may be new, and are to be watched before the last word.
     pub changed: bool,
+    /// Whether its tasks must have ended well, and not only run.
+    pub until_complete: bool,
 }
 
 /// Waits until all services have converged and shows how far they are. Goes on after an error.
@@ -85,7 +87,9 @@ async fn follow(
             let name = awaited.service.name();
             let found = services.iter().find(|service| service.id == awaited.service.id);
             let judgement = found.map(|service| {
-                judge(&Picture { service, tasks: &tasks, nodes: &nodes, status: &status })
+                let judgement =
+                    judge(&Picture { service, tasks: &tasks, nodes: &nodes, status: &status });
+                if awaited.until_complete { judgement.until_complete() } else { judgement }
             });
             let (line, stays) = match judgement {
                 None => (Err("it was removed".to_owned()), false),
@@ -125,7 +129,12 @@ fn tell(judgement: &Judgement, next: &Next) -> (Result<String, String>, bool) {
     let lines = overall(judgement);
     let count = lines.first().and_then(|line| line.split_once(": ")).map_or("", |(_, count)| count);
     let line = match next {
-        Next::Done => return (Ok("converged".to_owned()), false),
+        Next::Done => {
+            // A task may run and yet not listen where it is asked.
+            let lack = judgement.places.iter().find(|place| !place.err.is_empty());
+            let but = lack.map(|place| format!(", but {}", place.err.replace('\n', " ")));
+            return (Ok(format!("converged{}", but.unwrap_or_default())), false);
+        }
         Next::Nowhere => {
             let line = "no node fits it, and its tasks start as soon as one does";
             return (Ok(line.to_owned()), false);
@@ -143,7 +152,10 @@ fn tell(judgement: &Judgement, next: &Next) -> (Result<String, String>, bool) {
 mod tests {
     use std::time::Duration;
 
+    use shoal_api::TaskState;
+
     use super::*;
+    use crate::service::judge::{Place, PlaceState};
 
     #[test]
     fn who_waited_too_long_hears_for_what() {
@@ -164,6 +176,10 @@ mod tests {
         check(&some, Next::Wait, "1 out of 3 tasks", true);
         check(&some, Next::Watch(Duration::ZERO), "1 out of 3 tasks, which are watched", true);
         check(&some, Next::Done, "converged", false);
+        let err = "nothing listens on port 80".to_owned();
+        let places = vec![PlaceState { place: Place::Slot(1), state: TaskState::Running, err }];
+        let deaf = Judgement { places, ..some.clone() };
+        check(&deaf, Next::Done, "converged, but nothing listens on port 80", false);
         let stuck = Judgement { stuck: Some("no suitable\nnode".into()), ..some };
         check(&stuck, Next::Wait, "1 out of 3 tasks (no suitable node)", true);
     }
