@@ -125,6 +125,19 @@ fn services(docker: &Docker<'_>) {
     let tasks = cluster.answering("n1", 8080, 40);
     assert_eq!(tasks, ["web.1".to_owned(), "web.2".to_owned()].into());
 
+    let ids = docker.run(&["service", "ps", "--quiet", "web"]);
+    let networks = "{{range .NetworksAttachments}}{{.Network.Spec.Name}} {{end}}";
+    let inspect = ["inspect", "--type", "task", "--format", networks, ids.lines().next().unwrap()];
+    assert_eq!(docker.run(&inspect), "back", "a proxy finds only addresses that answer it");
+
+    let started = ["events", "--since", "1h", "--until", "0s", "--filter", "event=start"];
+    let format = r#"{{.Type}} {{index .Actor.Attributes "com.docker.swarm.service.name"}}"#;
+    cluster.wait("both tasks' events", 10, || {
+        let told = docker.run(&[started.as_slice(), &["--format", format]].concat());
+        ensure!(told == "container web\ncontainer web", "{told}");
+        Ok(())
+    });
+
     let columns = "{{.Name}} {{.Mode}} {{.Replicas}} {{.Ports}}";
     let listed = || docker.run(&["service", "ls", "--format", columns]);
     assert_eq!(listed(), "web replicated 2/2 *:8080->80/tcp");

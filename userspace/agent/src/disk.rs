@@ -67,7 +67,7 @@ impl TaskFiles {
                 }
                 Err(error) => error,
             };
-            tracing::warn!(dir = %entry.path().display(), %error, "a task's files cannot be read");
+            tracing::debug!(dir = %entry.path().display(), %error, "a task's files cannot be read");
             let Some(id) = entry.file_name().into_string().ok().filter(|id| usable_id(id)) else {
                 continue;
             };

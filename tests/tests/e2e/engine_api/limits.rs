@@ -59,6 +59,7 @@ fn what_is_far_too_large_is_refused_at_once_and_held_by_nobody() {
         let answer = cluster.must(send(&cluster, head, piece, end));
         assert!(answer.starts_with("HTTP/1.1 413 "), "{head}: {answer}");
         assert!(answer.contains("too large: the most is 4194304 bytes"), "{head}: {answer}");
+        println!("{head}: refused after {:?}", started.elapsed());
         assert!(started.elapsed() < SOON, "{head}: {:?}", started.elapsed());
     }
     let grown = cluster.must(peak(pid)) - before;
@@ -86,6 +87,7 @@ fn what_is_far_too_large_is_refused_at_once_and_held_by_nobody() {
         let output = cluster.must(cluster.lab.output("n1", shell.args(["-c", &limited])));
         let said = String::from_utf8_lossy(&output.stderr);
         assert!(!output.status.success() && said.contains(expected), "{said}");
+        println!("{expected}: refused after {:?}", started.elapsed());
         assert!(started.elapsed() < SOON, "{expected}: {:?}", started.elapsed());
     }
 }

@@ -44,7 +44,7 @@ fn word(task: &Task) -> &'static str {
 }
 
 /// Those by which Docker's engines mark the containers of services.
-fn labels(task: &Task) -> Texts {
+pub fn labels(task: &Task) -> Texts {
     let container = task.spec.as_ref().and_then(|spec| spec.container.as_ref());
     let mut labels = container.map(|container| container.labels.clone()).unwrap_or_default();
     for (key, value) in [

@@ -4,6 +4,7 @@
 //! Services make tasks, so nothing here makes, changes or removes one.
 
 pub mod containers;
+pub mod events;
 pub mod exec;
 pub mod images;
 mod stats;

@@ -1,7 +1,8 @@
-//! What happens in the cluster and at the host's engine, an object in JSON for each event, for as
-//! long as the client listens.
+//! What happens in the cluster and to the host's containers, an object in JSON for each event, for
+//! as long as the client listens.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
@@ -11,7 +12,8 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use bytes::Bytes;
-use futures::StreamExt as _;
+use futures::channel::oneshot;
+use futures::{Stream, StreamExt as _};
 use shoal_api::events::Message;
 use shoal_api::{Kind, WatchRequest, WatchResponse};
 use tonic::{Code, Status, Streaming};
@@ -20,6 +22,7 @@ use crate::ask::Query;
 use crate::daemon::Daemon;
 use crate::error::Error;
 use crate::filters::Filters;
+use crate::native::events::{self as native, CONTAINER};
 use crate::stall::IsStream;
 use crate::time;
 use crate::version::Version;
@@ -30,7 +33,7 @@ pub fn routes() -> Router<Daemon> {
 
 /// What has events.
 const KINDS: [Kind; 5] = [Kind::Service, Kind::Node, Kind::Network, Kind::Secret, Kind::Config];
-/// Filters that name an object; an engine's kinds have no events here.
+/// Filters that name an object.
 const NAMES: [&str; 10] = [
     "service",
     "node",
@@ -55,7 +58,7 @@ async fn events(
     query: Query,
     request: Request,
 ) -> Result<Response, Error> {
-    let filters = Filters::read(&query, &[])?;
+    let filters = Arc::new(Filters::read(&query, &[])?);
     let since = time::parse(query.get("since"))?;
     let until = time::parse(query.get("until"))?;
     let path = request.uri().to_string();
@@ -65,11 +68,28 @@ async fn events(
         None => None,
     };
     let watch = match watch {
-        // A host that manages nothing has its engine's all the same.
-        Err(_) if others.is_some() => None,
+        // A host that manages nothing has its containers' all the same.
+        Err(status) if others.is_some() || status.code() == Code::FailedPrecondition => None,
         watch => Some(watch?),
     };
+    let (lost, is_lost) = oneshot::channel::<()>();
+    let others = match others {
+        Some(others) => others.boxed(),
+        None if !filters.is("type", CONTAINER) && watch.is_some() => {
+            futures::stream::empty().boxed()
+        }
+        None => {
+            let tasks = of_tasks(daemon.clone(), Arc::clone(&filters), since, until);
+            // A client comes back for the cluster's events only when its stream ends.
+            if watch.is_some() && until.is_none() {
+                tasks.take_until(is_lost).boxed()
+            } else {
+                tasks.boxed()
+            }
+        }
+    };
     let listening = watch.map(|watch| Listening {
+        _lost: lost,
         daemon,
         watch,
         seen: 0,
@@ -82,15 +102,25 @@ async fn events(
         let piece = listening.next().await?;
         Some((piece, Some(listening)))
     });
-    let both = match others {
-        Some(others) => futures::stream::select(own, others).left_stream(),
-        None => own.right_stream(),
-    };
     let kind = [(CONTENT_TYPE, "application/json")];
-    let both = both.map(Ok::<_, Infallible>);
+    let both = futures::stream::select(own, others).map(Ok::<_, Infallible>);
     let mut response = (kind, Body::from_stream(both)).into_response();
     response.extensions_mut().insert(IsStream);
     Ok(response)
+}
+
+/// What an engine would tell of its containers.
+fn of_tasks(
+    daemon: Daemon,
+    filters: Arc<Filters>,
+    since: Option<u64>,
+    until: Option<u64>,
+) -> impl Stream<Item = Bytes> {
+    let span = since.unwrap_or_else(time::now)..=until.unwrap_or(u64::MAX);
+    native::follow(daemon, until).flat_map(move |mut messages| {
+        messages.retain(|message| span.contains(&message.time_ns) && is_wanted(message, &filters));
+        futures::stream::iter(messages).map(|message| line(&message).into())
+    })
 }
 
 /// All that happens after a batch; 0 is from now on.
@@ -105,11 +135,13 @@ async fn watch(
 }
 
 struct Listening {
+    /// Tells by its end that no more comes.
+    _lost: oneshot::Sender<()>,
     daemon: Daemon,
     watch: Streaming<WatchResponse>,
     /// Index of the last batch.
     seen: u64,
-    filters: Filters,
+    filters: Arc<Filters>,
     since: u64,
     until: Option<u64>,
 }
@@ -149,19 +181,36 @@ impl Listening {
                 return None;
             }
             if message.time_ns >= self.since && is_wanted(&message, &self.filters) {
-                text.extend(message.json().to_string().into_bytes());
-                text.push(b'\n');
+                text.extend(line(&message).into_bytes());
             }
         }
         Some(text.into())
     }
 }
 
+fn scope(message: &Message) -> &'static str {
+    if message.kind == CONTAINER { "local" } else { "swarm" }
+}
+
+fn line(message: &Message) -> String {
+    let mut json = message.json();
+    json["scope"] = scope(message).into();
+    // Clients tell by a container's labels which service it is of.
+    if message.kind == CONTAINER {
+        for (key, value) in &message.labels {
+            if !message.attributes.contains_key(key.as_str()) {
+                json["Actor"]["Attributes"][key] = value.as_str().into();
+            }
+        }
+    }
+    format!("{json}\n")
+}
+
 fn is_wanted(message: &Message, filters: &Filters) -> bool {
     let is_it = |word: &str| message.id.starts_with(word) || message.attributes["name"] == word;
     filters.is("type", message.kind)
         && filters.is("event", message.action)
-        && filters.is("scope", "swarm")
+        && filters.is("scope", scope(message))
         && filters.labels("label", &message.labels)
         && NAMES
             .iter()

@@ -46,9 +46,13 @@ pub fn task(task: &Task, networks: &BTreeMap<String, Network>) -> Value {
     if !task.node_id.is_empty() {
         rest["NodeID"] = task.node_id.as_str().into();
     }
-    if !task.attachments.is_empty() {
-        let attachments = task.attachments.iter();
-        rest["NetworksAttachments"] = attachments.map(|it| attachment(it, networks)).collect();
+    // Proxies take any address that they find here, and none on the ingress network answers them.
+    let is_ingress =
+        |id: &str| networks.get(id).and_then(|it| it.spec.as_ref()).is_some_and(|it| it.ingress);
+    let reached = task.attachments.iter().filter(|it| !is_ingress(&it.network_id));
+    let reached: Vec<Value> = reached.map(|it| attachment(it, networks)).collect();
+    if !reached.is_empty() {
+        rest["NetworksAttachments"] = reached.into();
     }
     if !task.generic.is_empty() {
         rest["GenericResources"] = json!(generic(&task.generic));

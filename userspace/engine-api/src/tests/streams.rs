@@ -82,6 +82,9 @@ async fn events_come_one_a_line_in_dockers_form() {
         },
         "time": 2, "timeNano": 2_000_000_000u64,
     });
+    let (own, lines): (Vec<_>, Vec<_>) = lines.into_iter().partition(|it| it["scope"] == "local");
+    assert_eq!((own.len(), &own[0]["Type"]), (1, &json!("container")));
+    assert_eq!(own[0]["Action"], "start");
     assert_eq!((status, lines.len(), &lines[0]), (200, 2, &first));
     assert_eq!((&lines[1]["Type"], &lines[1]["Action"]), (&json!("network"), &json!("remove")));
     let wanted = async |filters: &str| {

@@ -179,7 +179,10 @@ impl Service for Local {
         &self,
         _: Request<ListOwnTasksRequest>,
     ) -> Result<Response<ListOwnTasksResponse>, Status> {
-        Ok(Response::new(ListOwnTasksResponse { tasks: self.cluster.own_tasks() }))
+        let cluster = self.cluster.clone();
+        let tasks = tokio::task::spawn_blocking(move || cluster.own_tasks()).await;
+        let tasks = tasks.map_err(|error| Status::internal(error.to_string()))?;
+        Ok(Response::new(ListOwnTasksResponse { tasks }))
     }
 
     async fn prepare_container(
