@@ -158,6 +158,9 @@ fn the_cause_why_a_node_does_not_help_is_one_command_away() {
     // A host without a daemon.
     let asked = [("TOKEN", &*today), ("MANAGER", "10.88.0.100")];
     shows(&cluster, "n4", "no manager answered", &asked);
+    let said =
+        lab.shoal("n4", &["join", "--token", &today, "10.88.0.100"]).unwrap_err().to_string();
+    assert!(said.contains("\n  ufw allow proto tcp from NETWORK to any port 2377\n"), "{said}");
     let firewall = "add table bridge f; \
                     add chain bridge f forward { type filter hook forward priority 0; }; \
                     add rule bridge f forward udp dport 4789 drop";

@@ -98,7 +98,10 @@ pub fn of_image(image: &str) -> anyhow::Result<Option<PullOptions>> {
 
 fn in_folder(folder: &Path, registry: &str) -> anyhow::Result<Option<PullOptions>> {
     let path = folder.join("config.json");
-    let Ok(bytes) = std::fs::read(&path) else { return Ok(None) };
+    let bytes = match std::fs::read(&path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+        read => read.with_context(|| format!("cannot read {}", path.display()))?,
+    };
     find(&bytes, &path.display().to_string(), registry)
 }
 
@@ -187,6 +190,15 @@ mod tests {
             format!("{}:{}{}", word("username"), word("password"), word("identitytoken"))
         });
         assert_eq!(found.as_deref(), expected, "{registry} in {file}");
+    }
+
+    #[test]
+    fn a_file_that_cannot_be_read_is_not_taken_for_none() {
+        let folder = tempfile::tempdir().unwrap();
+        assert_eq!(in_folder(folder.path(), "docker.io").unwrap(), None);
+        std::fs::create_dir(folder.path().join("config.json")).unwrap();
+        let error = in_folder(folder.path(), "docker.io").unwrap_err().to_string();
+        assert!(error.starts_with("cannot read ") && error.ends_with("config.json"), "{error}");
     }
 
     #[test]

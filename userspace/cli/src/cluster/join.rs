@@ -4,7 +4,7 @@ use shoal_api::{JoinClusterRequest, NodeAvailability, NodeRole};
 
 use super::{Availability, addrs, ways};
 use crate::client::Client;
-use crate::{Usage, say};
+use crate::{Usage, firewall, say};
 
 /// Flags and arguments of `shoal join`.
 #[derive(clap::Args)]
@@ -38,7 +38,14 @@ pub struct Args {
 /// What the daemon answered, or an address that is none.
 pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     let request = request(args)?;
-    let answer = client.local().await?.join(request).await?.into_inner();
+    let port = request.addrs.iter().find_map(|addr| Some(addr.rsplit_once(':')?.1.to_owned()));
+    let answer = match (client.local().await?.join(request).await, port) {
+        (Err(status), Some(port)) if status.message().contains("no manager answered") => {
+            let told = format!("{}\n{}", status.message(), firewall::advice(port, "tcp"));
+            return Err(tonic::Status::new(status.code(), told).into());
+        }
+        (answer, _) => answer?.into_inner(),
+    };
     say(text(answer.role()));
     ways::check(client).await;
     Ok(())
