@@ -135,6 +135,14 @@ fn the_tour_runs_on_machines_whose_cards_keep_their_link() {
             the_cards_keep_their_link(machines, &HOSTS).unwrap();
         }
     }
+    wait_for("the killed host's task to run on another", PATIENCE, || {
+        let list =
+            "shoal service ps -f desired-state=running --format '{{.Node}} {{.CurrentState}}' web";
+        let tasks = machines.run("n1", list)?;
+        ensure!(tasks.matches("Running").count() == 3 && !tasks.contains("n3"), "{tasks}");
+        Ok(())
+    })
+    .unwrap();
     machines.start("n3").unwrap();
     machines.wait("n3").unwrap();
     watch_links(machines, "n3").unwrap();

@@ -1,5 +1,6 @@
 //! Services of containers: the cluster is the same, whatever runs its tasks.
 
+mod name_server;
 mod surroundings;
 
 use std::collections::BTreeSet;
@@ -175,6 +176,19 @@ fn a_container_of_a_user_is_on_the_clusters_networks_each_time_it_starts() {
     fails("network disconnect side both", "only one");
     cluster.must(docker("n1", "rm both"));
     cluster.must(docker("n1", &run("--network none", "true")));
+
+    // Streams pass whole in both directions: an archive in and out, a build's, and an input.
+    let streams = format!(
+        "set -e; mkdir streams; cd streams; head -c 9000000 /dev/urandom >data
+         docker cp data shell:/data; docker cp shell:/data back; cmp data back
+         printf 'FROM {IMAGE}\\nCOPY data /built\\n' >Dockerfile
+         DOCKER_BUILDKIT=0 docker build --quiet --network none --tag built .
+         docker run --rm -i --network none built /bin/sh -c 'cat - /built' <data >twice
+         cat data data | cmp - twice"
+    );
+    let mut shell = cluster.lab.command("n1", "sh");
+    shell.current_dir(cluster.lab.dir()).args(["-c", &streams]);
+    cluster.must(cluster.lab.output("n1", &mut shell).and_then(|it| checked("streams", &it)));
 
     cluster.must(docker("n1", "rm --force shell"));
     cluster.shoal(&["service", "rm", "web"]);

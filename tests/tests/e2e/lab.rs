@@ -133,3 +133,19 @@ fn an_owned_lab_is_refused_to_others_and_no_orphan() {
     assert!(orphans.iter().all(|orphan| orphan.prefix() != prefix));
     drop(lab);
 }
+
+#[test]
+fn a_lab_that_a_user_brought_up_outlives_another_and_is_no_orphan() {
+    needs_root!();
+    let prefix = unique("g");
+    let [short, long] =
+        [prefix.clone(), format!("{prefix}x")].map(|it| Lab::new(&root(), &it, 1).unwrap());
+    let seen = short.up().and_then(|()| long.up()).and_then(|()| {
+        short.down()?;
+        Ok((long.netns("n1").exists(), registry::orphans(&root())?))
+    });
+    long.down().unwrap();
+    short.down().unwrap();
+    let (stays, orphans) = seen.unwrap();
+    assert!(stays && orphans.iter().all(|orphan| orphan.prefix() != long.prefix()));
+}

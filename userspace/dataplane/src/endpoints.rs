@@ -223,16 +223,25 @@ impl Dataplane {
 
     /// The host's sides of all tasks' veths.
     pub(crate) async fn task_interfaces(&self) -> Result<Vec<Interface>, Error> {
-        let mut all = self.net.interfaces().await?;
-        // A listing that changes while the kernel writes it may leave some out.
-        for (_, endpoint) in self.tables.endpoints() {
-            if !all.iter().any(|it| it.index == endpoint.ifindex) {
-                all.extend(self.net.by_index(endpoint.ifindex).await?);
-            }
-        }
+        let known = self.tables.endpoints().into_values().map(|endpoint| endpoint.ifindex);
+        let mut all = completed(&self.net, self.net.interfaces().await?, known.collect()).await?;
         all.retain(|interface| self.options.is_alias(&interface.alias));
         Ok(all)
     }
+}
+
+/// A listing that changes while the kernel writes it may leave some out: asks for those by index.
+async fn completed(
+    net: &Net,
+    mut listed: Vec<Interface>,
+    expected: Vec<u32>,
+) -> Result<Vec<Interface>, Error> {
+    for index in expected {
+        if !listed.iter().any(|it| it.index == index) {
+            listed.extend(net.by_index(index).await?);
+        }
+    }
+    Ok(listed)
 }
 
 /// What an address of a task or a gateway has in common with the others of its network.
@@ -300,4 +309,16 @@ async fn configure(
             .map_err(failed(name, "give it a route"))?;
     }
     Ok(address6)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_interface_that_a_listing_left_out_is_found_and_one_that_is_gone_is_not() {
+        let net = Net::open().unwrap();
+        let found = completed(&net, Vec::new(), vec![1, 1, 0x7fff_fff0]).await.unwrap();
+        assert_eq!(found.iter().map(|it| &it.name).collect::<Vec<_>>(), ["lo"]);
+    }
 }

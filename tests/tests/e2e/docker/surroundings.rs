@@ -1,18 +1,21 @@
 //! What a program finds around itself: the same, whether Shoal runs it, by its own means or by an
 //! engine, or stock Docker does.
 //!
-//! Twenty images of different makes tell it from inside.
+//! Some twenty images of different makes tell it from inside.
 
 use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use shoal_tests::cluster::Cluster;
 use shoal_tests::images::{Layer, saved};
-use shoal_tests::lab::checked;
 use shoal_tests::lab::engine::STOCK;
+use shoal_tests::lab::{CLIENT, checked};
 use shoal_tests::needs_root;
+
+use super::name_server;
 
 /// Tells what is around it, a line for each fact.
 const LOOK: &str = r#"
@@ -37,6 +40,9 @@ $b find /srv /app 2>/dev/null | $b sort | while read file; do
     echo "tree $($b stat -c '%n %A %u:%g' $file)"
 done
 echo "names $($b grep -c nameserver /etc/resolv.conf) $($b grep -w localhost /etc/hosts | $b tr '\n\t' ',  ')"
+$b grep -E '^(search|options)' /etc/resolv.conf
+echo "found $($b nslookup -type=a db.lab.test | $b grep -A 1 '^Name:' | $b xargs $b echo)"
+echo "hidden $($b cat /proc/interrupts /sys/devices/system/cpu/*/thermal_throttle/* 2>/dev/null | $b wc -c)"
 echo "score $($b cat /proc/self/oom_score_adj)"
 for key in kernel/shmmax net/ipv4/ip_unprivileged_port_start net/ipv4/ping_group_range; do
     echo "parameter $key $($b cat /proc/sys/$key | $b tr '\t' ' ')"
@@ -106,6 +112,12 @@ fn images() -> Vec<(&'static str, &'static str, Value)> {
             json!({ "Cmd": shell, "Volumes": { "/srv": {} }, "User": "web" }),
         ),
         ("check", "alpine", json!({ "Cmd": shell, "Healthcheck": { "Test": ["CMD", "true"] } })),
+        (
+            "own-shell",
+            "bare",
+            json!({ "Cmd": bare, "Shell": ["/busybox", "sh", "-c"],
+                "Healthcheck": { "Test": ["CMD-SHELL", "exit 0"], "Interval": 200_000_000 } }),
+        ),
         ("signal", "buildah", json!({ "Cmd": shell, "StopSignal": "SIGQUIT" })),
         ("ports", "bazel", json!({ "Cmd": shell, "ExposedPorts": { "80/tcp": {} } })),
         ("labels", "alpine", json!({ "Cmd": shell, "Labels": { "a": "b" }, "OnBuild": [] })),
@@ -123,7 +135,7 @@ fn images() -> Vec<(&'static str, &'static str, Value)> {
 ///   which it binds there;
 /// * what is hidden below `/proc` and `/sys`: as much as newer engines hide.
 fn facts(output: &str) -> BTreeSet<String> {
-    let own = ["env SHOAL_", "env HOSTNAME", "device /dev/shoal ", "status SigIgn"];
+    let own = ["env SHOAL_", "env HOSTNAME", "device /dev/shoal ", "status SigIgn", "hidden "];
     let lines = output.lines().filter(|line| !own.iter().any(|start| line.starts_with(start)));
     let fact = |line: &str| {
         let Some(mount) = line.strip_prefix("mount ") else {
@@ -154,9 +166,17 @@ fn differences(stock: &str, own: &str) -> Vec<String> {
 fn programs_find_the_same_around_them_as_in_stock_docker() {
     needs_root!();
     let mut cluster = Cluster::hosts("ds", 2);
-    cluster.must(cluster.lab.start_engine("n2", &STOCK));
     cluster.lab.set("SHOAL_RUNTIME", "auto");
-    cluster.must(cluster.lab.form_with(1, 1));
+    let lab = &cluster.lab;
+    // The first host has its name server where no task can ask it.
+    let (near, far) = (Ipv4Addr::LOCALHOST, lab.addr(CLIENT));
+    cluster.must(name_server::serve(lab, "n1", near));
+    cluster.must(name_server::serve(lab, CLIENT, far));
+    cluster.must(name_server::asked_by(lab, near, || lab.start("n1")));
+    let with_engine = || lab.start_engine("n2", &STOCK).and_then(|()| lab.start("n2"));
+    cluster.must(name_server::asked_by(lab, far, with_engine));
+    cluster.shoal(&["init"]);
+    cluster.must(lab.join("n2", "worker"));
     let mut wrong = Vec::new();
     for (name, made, config) in images() {
         let image = format!("localhost:1/{name}:latest");
@@ -182,11 +202,26 @@ fn programs_find_the_same_around_them_as_in_stock_docker() {
             logs.arg("--host").arg(format!("unix://{}", cluster.lab.engine_socket("n2").display()));
             whole(checked("docker logs", &logs.args(["logs", name]).output()?)?)
         });
+        assert!(
+            stock.contains(&format!("db.lab.test Address: {}", name_server::ANSWER)),
+            "{stock}"
+        );
         for host in ["n1", "n2"] {
             let service = format!("{name}-{host}");
             let own = cluster.wait("a task's", 30, || {
                 whole(cluster.lab.shoal("n1", &["service", "logs", "--raw", &service])?)
             });
+            // It runs once its check has passed, for which there is no `/bin/sh`.
+            if name == "own-shell" {
+                cluster.wait("the check to pass", 30, || {
+                    let state = ["service", "ps", "--format", "{{.CurrentState}}", &service];
+                    let state = lab.shoal("n1", &state)?;
+                    ensure!(state.starts_with("Running"), "{state}");
+                    Ok(())
+                });
+            }
+            // Debian's engine is older than the hiding of these.
+            assert!(host == "n2" || own.lines().any(|line| line == "hidden 0"), "{own}");
             let found = differences(&stock, &own);
             if !found.is_empty() {
                 wrong.push(format!("{service}:\n  {}", found.join("\n  ")));

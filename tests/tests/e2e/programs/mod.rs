@@ -239,6 +239,19 @@ fn update(cluster: &Cluster, round: usize, seconds: u64) {
     });
 }
 
+/// Empties the host, and lets it take tasks again.
+fn drain(cluster: &Cluster, seconds: u64) {
+    cluster.shoal(&["node", "update", "--availability", "drain", HOME]);
+    cluster.wait("the drained host to be empty", 60 + seconds, || {
+        let left: Vec<_> =
+            cluster.lab.tasks().into_iter().filter(|task| task.host == HOME).collect();
+        ensure!(left.is_empty(), "{left:?}");
+        Ok(())
+    });
+    cluster.shoal(&["node", "update", "--availability", "active", HOME]);
+    all_run(cluster, 60 + seconds);
+}
+
 #[test]
 fn programs_lose_no_request_and_no_write_through_updates_a_drain_and_a_killed_host() {
     needs_root!();
@@ -284,16 +297,14 @@ fn programs_lose_no_request_and_no_write_through_updates_a_drain_and_a_killed_ho
     for round in 1..=updates {
         update(&cluster, round, seconds);
         say("updated");
+        // Later updates bring tasks of every kind back to the host, which then die with it.
+        if round == updates.div_ceil(2) {
+            drain(&cluster, seconds);
+            say("drained and active again");
+        }
     }
-    cluster.shoal(&["node", "update", "--availability", "drain", HOME]);
-    cluster.wait("the drained host to be empty", 60 + seconds, || {
-        let left: Vec<_> = lab.tasks().into_iter().filter(|task| task.host == HOME).collect();
-        ensure!(left.is_empty(), "{left:?}");
-        Ok(())
-    });
-    cluster.shoal(&["node", "update", "--availability", "active", HOME]);
-    all_run(&cluster, 60 + seconds);
-    say("drained and active again");
+    let doomed = lab.tasks().into_iter().filter(|task| task.host == HOME).map(|task| task.name);
+    say(&format!("the host has {:?}", doomed.collect::<Vec<_>>()));
     let killed = Instant::now();
     cluster.must(lab.kill_host(HOME));
     sleep(Duration::from_secs(6));

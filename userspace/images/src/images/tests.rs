@@ -118,6 +118,33 @@ async fn where_a_mirror_lacks_a_part_of_an_image_the_next_is_asked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_image_is_found_in_an_index_within_an_index() {
+    const INDEX: &str = "application/vnd.oci.image.index.v1+json";
+    needs_root!();
+    let (dir, registry) = (tempfile::tempdir().unwrap(), Registry::start().unwrap());
+    registry.push(&image("deep"), "team/app:1").unwrap();
+    let curl = |args: &[&str]| {
+        let url = format!("http://{}/v2/team/app/manifests/1", registry.addr);
+        let mut curl = std::process::Command::new("curl");
+        let output = curl.args(["--silent", "--fail-with-body", &url]).args(args).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let mut kind = "application/vnd.docker.distribution.manifest.v2+json";
+    let mut inner = curl(&["--header", &format!("Accept: {kind}")]);
+    for _ in 0..2 {
+        let digest = shoal_tests::images::digest(inner.as_bytes());
+        let entry = json!({ "mediaType": kind, "digest": digest, "size": inner.len() });
+        kind = INDEX;
+        inner = json!({ "schemaVersion": 2, "mediaType": kind, "manifests": [entry] }).to_string();
+        curl(&["-X", "PUT", "--header", &format!("Content-Type: {kind}"), "--data", &inner]);
+    }
+    let reference = Reference::parse(&registry.name("team/app:1")).unwrap();
+    let ready = open(&dir).provide(&reference, None, "t1").await.unwrap();
+    assert_eq!(std::fs::read_to_string(ready.layers[0].join("text")).unwrap(), "deep");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_image_is_pulled_once_and_given_to_tasks() {
     needs_root!();
     let (dir, registry) = (tempfile::tempdir().unwrap(), Registry::start().unwrap());

@@ -88,6 +88,13 @@ async fn a_token_is_had_from_where_the_refusal_says() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_manifest_has_a_limit() {
+    let endless: &str = " ".repeat((4 << 20) + 1).leak();
+    let refused = Server::new(move |_, _| (200, "", endless)).open(None).await.unwrap_err();
+    assert_eq!(refused, RegistryError::Refused("its manifest has more than 4194304 bytes".into()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_identity_token_is_exchanged_for_one_of_the_registry() {
     let server = with_token((200, "", r#"{"access_token":"good"}"#));
     let login = Login { identity_token: "t".into(), ..Login::default() };
