@@ -88,7 +88,12 @@ impl Stack<'_> {
     /// Deploys a release and waits until it serves.
     fn deploy(&self, release: &str) -> Result<()> {
         let file = self.cluster.lab.dir().join(format!("{}.yml", self.name)).display().to_string();
-        self.run(release, &["stack", "deploy", "-c", &file, self.name])?;
+        let mut deploy = vec!["stack", "deploy", "-c", &file, self.name];
+        // A task that ends at once pauses its update, as in Docker, and `shoal` would tell.
+        if self.name == "jobs" && self.program == self.cluster.lab.binary() {
+            deploy.push("--detach");
+        }
+        self.run(release, &deploy)?;
         wait_for(&format!("{} {release}", self.name), Duration::from_secs(60), || {
             let columns = ["--format", "{{.ID}} {{.Name}} {{.Replicas}}", self.name];
             let listed = self.run("", &[&["stack", "services"][..], &columns].concat())?;
