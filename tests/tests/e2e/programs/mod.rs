@@ -303,8 +303,8 @@ fn programs_lose_no_request_and_no_write_through_updates_a_drain_and_a_killed_ho
             say("drained and active again");
         }
     }
-    let doomed = lab.tasks().into_iter().filter(|task| task.host == HOME).map(|task| task.name);
-    say(&format!("the host has {:?}", doomed.collect::<Vec<_>>()));
+    let serves = lab.tasks().iter().any(|task| task.host == HOME && task.name.starts_with("slow"));
+    assert!(serves || updates == 1, "the host would die without a web server");
     let killed = Instant::now();
     cluster.must(lab.kill_host(HOME));
     sleep(Duration::from_secs(6));
@@ -323,8 +323,9 @@ fn programs_lose_no_request_and_no_write_through_updates_a_drain_and_a_killed_ho
             println!("{name}: {:?} after the host was killed: {why}", at.duration_since(killed));
         }
         // A host takes with it what was asked of it, and answers no new connection. The next try
-        // is for another one.
-        assert!(died.len() <= 2 * CLIENTS, "{name} went on to fail: {died:?}");
+        // is for another one. Its tasks get their share until it is missed, which takes two tries.
+        let tries = if serves { 4 } else { 2 };
+        assert!(died.len() <= tries * CLIENTS, "{name} went on to fail: {died:?}");
     }
     let (listeners, _) = cluster.must(events.stop());
     for listener in listeners {
