@@ -88,6 +88,10 @@ fn an_answer_that_is_lost_on_the_straight_way_comes_back_through_the_ingress_nod
     });
     // The client's port and node 2's carry nothing to each other.
     cluster.switch.ns.sh("for port in p0 p2; do bridge link set dev $port isolated on; done");
+    // Silently, as a cloud loses them. Asking for the client in vain, node 2 would tell the task
+    // after three seconds that there is no way, which ends a handshake under way just then.
+    let lost = format!("ip neighbour replace {CLIENT} dev eth0 lladdr 02:00:00:00:00:64");
+    cluster.hosts[1].ns.sh(&lost);
     cluster.client.run(|| {
         let mut answers = BTreeSet::new();
         while answers.len() < 2 {
