@@ -1,4 +1,5 @@
-//! `--env-file`: variables of a file, one `NAME=VALUE` a line; `#` begins a comment.
+//! `--env-file`: variables of a file, one `NAME=VALUE` a line; a line that begins with `#` is a
+//! comment.
 
 use std::path::Path;
 
@@ -26,14 +27,46 @@ pub fn read(path: &Path) -> anyhow::Result<Vec<String>> {
             !name.contains(char::is_whitespace),
             "{at}: variable '{name}' contains whitespaces"
         );
+        if let Some(what) = line.split_once('=').and_then(|(_, value)| surprise(value)) {
+            // Without the value, which may be a password.
+            eprintln!("WARNING: {at}: the value of {name} includes {what}, as it does in Docker.");
+        }
         entries.push(line.to_owned());
     }
     Ok(entries)
 }
 
+/// What a shell or Compose would take off a value, and Docker's `--env-file` does not.
+fn surprise(value: &str) -> Option<&'static str> {
+    if value.starts_with(['"', '\'']) {
+        Some("its quotes")
+    } else if value.contains(" #") || value.contains("\t#") {
+        Some("the # and what follows it")
+    } else if value.trim() != value {
+        Some("the blanks around it")
+    } else {
+        None
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn what_a_shell_would_take_off_a_value_is_pointed_out() {
+        for (value, expected) in [
+            ("\"a b\"", Some("its quotes")),
+            ("'a'", Some("its quotes")),
+            ("80 # the port", Some("the # and what follows it")),
+            ("80 ", Some("the blanks around it")),
+            ("", None),
+            ("#fff", None),
+            ("{\"it's\": \"a#b\"}", None),
+        ] {
+            assert_eq!(surprise(value), expected, "{value}");
+        }
+    }
 
     #[test]
     fn a_file_is_variables_and_comments() {
