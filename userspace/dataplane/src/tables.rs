@@ -27,6 +27,10 @@ use crate::maps::{failed, fd, gone, io_failed, open, remove, sum, take};
 use crate::rings::Rings;
 use crate::sys;
 
+/// Up to so many addresses are read one by one: a walk visits a million buckets, however few there
+/// are.
+const ONE_BY_ONE_MAX: usize = 10_000;
+
 /// The maps, open.
 pub(crate) struct Tables {
     frontends: Array<MapData, Frontend>,
@@ -100,9 +104,9 @@ impl Tables {
 
     /// What the kernel holds of a plan, without the nodes. Its index is 0: no map holds one.
     ///
-    /// * `known` - what it held last. Of tasks and rings, whose maps have room for very many, only
-    ///   those are looked at then: whatever else were there, nothing would lead to it. Without it,
-    ///   all tasks are, and the rings that anything leads to.
+    /// * `known` - what it held last. Of tasks, rings and addresses, whose maps have room for very
+    ///   many, only those are looked at then. Without it, all tasks and addresses are, and the
+    ///   rings that anything leads to.
     pub(crate) fn read(&self, known: Option<&Plan>) -> Result<Plan, Error> {
         let mut plan = Plan { node: self.settings.read()?.node, ..Plan::default() };
         let frontends = sys::read_used(fd(&self.frontends), FRONTENDS_MAX);
@@ -116,10 +120,7 @@ impl Tables {
         });
         let backends = sys::read_used(fd(&self.backends), count);
         plan.backends = backends.map_err(io_failed(maps::BACKENDS))?.into_iter().collect();
-        sys::walk_hash::<PeerKey, Peer>(self.peers.map().fd().as_fd(), |keys, peers| {
-            plan.peers.extend(keys.iter().copied().zip(peers.iter().copied()));
-        })
-        .map_err(io_failed(maps::PEERS))?;
+        plan.peers = self.read_peers(known)?;
         let services: Vec<u16> = match known {
             Some(known) => known.rings.keys().copied().collect(),
             // A ring is written after its tasks, and goes before them.
@@ -135,6 +136,19 @@ impl Tables {
         // A service may be in both where a daemon was killed between two steps: this one counts.
         plan.rings.append(&mut self.rings.read(&services)?);
         Ok(plan)
+    }
+
+    fn read_peers(&self, known: Option<&Plan>) -> Result<BTreeMap<PeerKey, Peer>, Error> {
+        if let Some(known) = known.filter(|known| known.peers.len() <= ONE_BY_ONE_MAX) {
+            let held = |key: &PeerKey| Some((*key, self.peers.get(key, 0).ok()?));
+            return Ok(known.peers.keys().filter_map(held).collect());
+        }
+        let mut all = BTreeMap::new();
+        sys::walk_hash::<PeerKey, Peer>(self.peers.map().fd().as_fd(), |keys, peers| {
+            all.extend(keys.iter().copied().zip(peers.iter().copied()));
+        })
+        .map_err(io_failed(maps::PEERS))?;
+        Ok(all)
     }
 
     /// The node's addresses that serve frontends, with their bits of [`LEFT_TO_HOST`].

@@ -27,8 +27,6 @@ use crate::types::TypeConfig;
 /// machine may miss for a moment, and shorter than the silence after which a node is down. It may
 /// be the one that is cut off, so it must not judge nodes by their silence.
 const ALONE: Duration = Duration::from_secs(2);
-/// How often that is looked at: nothing happens while nobody answers.
-const ALONE_CHECK: Duration = Duration::from_millis(250);
 /// How long a leader that hands over finishes what it has taken.
 const DRAIN: Duration = Duration::from_secs(1);
 /// A new leader gives the last one's node a second to open a session, however long the election
@@ -119,17 +117,19 @@ impl Leadership {
     async fn lost(&self, term: u64) {
         let mut metrics = self.raft.metrics();
         loop {
-            {
+            let left = {
                 let now = metrics.borrow_and_update();
                 if now.state != ServerState::Leader || now.current_term != term {
                     return;
                 }
-                if !has_quorum(&now) {
-                    warn!(term, "no quorum of managers answers");
-                    return;
-                }
+                quorum_lasts(&now)
+            };
+            if left.is_zero() {
+                warn!(term, "no quorum of managers answers");
+                return;
             }
-            if let Ok(Err(_ended)) = tokio::time::timeout(ALONE_CHECK, metrics.changed()).await {
+            // Nothing changes while nobody answers.
+            if let Ok(Err(_ended)) = tokio::time::timeout(left, metrics.changed()).await {
                 return;
             }
         }
@@ -152,7 +152,14 @@ impl Leadership {
 
 /// Whether a quorum followed this leader a moment ago.
 pub fn has_quorum(now: &RaftMetrics<TypeConfig>) -> bool {
-    let single = now.membership_config.membership().voter_ids().count() == 1;
+    !quorum_lasts(now).is_zero()
+}
+
+/// For how long that still holds without another answer.
+fn quorum_lasts(now: &RaftMetrics<TypeConfig>) -> Duration {
+    if now.membership_config.membership().voter_ids().count() == 1 {
+        return ALONE;
+    }
     let acked = now.last_quorum_acked.as_ref();
-    single || acked.is_some_and(|acked| acked.into_inner().elapsed() < ALONE)
+    acked.map_or(Duration::ZERO, |acked| ALONE.saturating_sub(acked.into_inner().elapsed()))
 }
