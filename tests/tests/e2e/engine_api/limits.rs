@@ -6,6 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use shoal_tests::cluster::Cluster;
 use shoal_tests::needs_root;
 
@@ -90,4 +91,28 @@ fn what_is_far_too_large_is_refused_at_once_and_held_by_nobody() {
         println!("{expected}: refused after {:?}", started.elapsed());
         assert!(started.elapsed() < SOON, "{expected}: {:?}", started.elapsed());
     }
+}
+
+#[test]
+fn thousands_of_idle_clients_hold_up_nobody_and_take_little_memory() {
+    const CLIENTS: usize = 5_000;
+    needs_root!();
+    let (_, most) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
+    setrlimit(Resource::RLIMIT_NOFILE, most, most).unwrap();
+    let cluster = Cluster::hosts("ej", 1);
+    cluster.must(cluster.lab.start("n1"));
+    let pid = cluster.lab.daemon_pid("n1").unwrap();
+    let before = cluster.must(peak(pid));
+    let connect = || UnixStream::connect(cluster.lab.api_socket("n1")).unwrap();
+    let _idle: Vec<UnixStream> = (0..CLIENTS).map(|_| connect()).collect();
+
+    let mut client = connect();
+    client.set_read_timeout(Some(4 * SOON)).unwrap();
+    client.write_all(b"GET /_ping HTTP/1.1\r\nHost: docker\r\nConnection: close\r\n\r\n").unwrap();
+    let mut answer = String::new();
+    client.read_to_string(&mut answer).unwrap();
+    assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
+    let grown = cluster.must(peak(pid)) - before;
+    println!("{CLIENTS} idle clients: {grown} kB");
+    assert!(grown < 4 * DAEMON_MAX, "the daemon grew by {grown} kB");
 }
