@@ -8,8 +8,8 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use ipnetwork::{Ipv4Network, Ipv6Network};
 
 use crate::{
-    EndpointMode, EndpointSpec, Network, NetworkAttachmentConfig, NetworkSpec, ServiceSpec, Task,
-    TaskSpec,
+    EndpointMode, EndpointSpec, Network, NetworkAttachmentConfig, NetworkSpec, Service,
+    ServiceSpec, Task, TaskSpec,
 };
 
 /// First number (VNI) of an overlay network in the data plane, as in Docker.
@@ -84,6 +84,16 @@ impl Network {
     #[must_use]
     pub fn name(&self) -> &str {
         self.spec.as_ref().map_or("", |spec| &spec.name)
+    }
+
+    /// Whether it is a user's network, and none of these services is on it.
+    #[must_use]
+    pub fn is_dangling(&self, services: &[Service]) -> bool {
+        let specs = services.iter().filter_map(|service| service.spec.as_ref());
+        let mut used = specs.flat_map(ServiceSpec::networks);
+        !self.is_ingress()
+            && self.predefined().is_none()
+            && !used.any(|it| it.target == self.id || it.target == self.name())
     }
 
     /// Whether it is the ingress network.

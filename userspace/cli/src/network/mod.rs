@@ -50,13 +50,13 @@ pub struct Ls {
     #[command(flatten)]
     output: Output,
     /// Show only networks with this: id, name (parts of them), label, driver=overlay,
-    /// scope=swarm|local or type=builtin|custom.
+    /// scope=swarm|local, type=builtin|custom, or dangling=true for those that no service is on.
     #[arg(short, long, value_name = "KEY=VALUE", value_parser = Filter::parse)]
     filter: Vec<Filter>,
 }
 
 /// What filters may ask.
-const KEYS: &[&str] = &["driver", "id", "label", "name", "scope", "type"];
+const KEYS: &[&str] = &["dangling", "driver", "id", "label", "name", "scope", "type"];
 
 fn is_wanted(network: &Network, filters: Filters<'_>) -> bool {
     let is_builtin =
@@ -103,8 +103,15 @@ async fn rm(client: &Client, words: &[String]) -> anyhow::Result<()> {
 async fn ls(client: &Client, args: &Ls) -> anyhow::Result<()> {
     let filters = Filters::new(&args.filter, KEYS)?;
     filters.words("type", &["builtin", "custom"])?;
+    filters.words("dangling", &["true", "false"])?;
     let mut networks = client.networks().await?;
     networks.retain(|network| is_wanted(network, filters));
+    if filters.has("dangling") {
+        let services = client.services().await?;
+        networks.retain(|network| {
+            filters.any("dangling", |word| (word == "true") == network.is_dangling(&services))
+        });
+    }
     networks.sort_by_cached_key(|network| network.name().to_owned());
     let mut listing = Listing::new(COLUMNS);
     for network in &networks {

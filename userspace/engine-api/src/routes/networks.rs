@@ -52,7 +52,6 @@ fn is_wanted(network: &Network, filters: &Filters) -> bool {
     filters.is("driver", network.driver())
         && filters.is("scope", network.scope())
         && filters.is("type", kind)
-        && filters.fits("dangling", |word| word == "false" || word == "0")
         && filters.fits("id", |wanted| has(&network.id, wanted))
         && filters.fits("name", |wanted| has(network.name(), wanted))
         && filters.labels("label", labels)
@@ -70,11 +69,18 @@ async fn list(
         Some(engine) => engine.read(&path, version).await,
         None => None,
     };
-    let networks = match daemon.networks().await {
+    let mut networks = match daemon.networks().await {
         // A host that manages nothing has its engine's all the same.
         Err(_) if others.is_some() => Vec::new(),
         networks => networks?,
     };
+    if !networks.is_empty() && filters.get("dangling").next().is_some() {
+        let services = daemon.services().await?.services;
+        networks.retain(|network| {
+            let is_dangling = network.is_dangling(&services);
+            filters.fits("dangling", |word| matches!(word, "true" | "1") == is_dangling)
+        });
+    }
     // An engine has its own of the same names.
     let is_shown = |network: &&Network| others.is_none() || network.predefined().is_none();
     let wanted = networks.iter().filter(|network| is_wanted(network, &filters)).filter(is_shown);
