@@ -1173,6 +1173,10 @@ pub struct Attachment {
     /// network.
     #[prost(bool, tag = "9")]
     pub outside: bool,
+    /// Of an attached container, whose networks change while it runs: the lowest number that none of
+    /// its other attachments had. Its interface is named after it.
+    #[prost(uint32, tag = "10")]
+    pub ordinal: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Task {
@@ -4486,6 +4490,9 @@ pub struct AttachRequest {
     /// With `attached_container`.
     #[prost(message, optional, tag = "2")]
     pub spec: ::core::option::Option<crate::Shared<TaskSpec>>,
+    /// The task that the container has already: its networks become those of `spec`.
+    #[prost(string, tag = "3")]
+    pub task_id: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AttachResponse {
@@ -6406,7 +6413,7 @@ pub struct PrepareContainerResponse {
         ::prost::alloc::string::String,
     >,
 }
-/// Changes the networks of a container that was prepared and does not run. Its next start finds them.
+/// Changes the networks of a container that was prepared: at once, and for its later starts.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConnectContainerRequest {
     /// Value of the label that `PrepareContainerResponse` gave.

@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use shoal_api::limits::{MOST_BACKENDS, MOST_NODES, MOST_RINGS};
 use shoal_api::{Attachment, Cursors, Protocol, Task, TaskState, TaskStatus};
 
+use crate::attached;
 use crate::draft::{Draft, Touched};
 use crate::id::Id;
 use crate::pool::Pools;
@@ -41,6 +42,8 @@ pub(crate) struct Allocator {
     wanting: BTreeMap<Vec<Id>, Queue>,
     /// All tasks in one of the two.
     queued: BTreeSet<Id>,
+    /// Tasks of running containers that were connected with more networks.
+    connected: BTreeSet<Id>,
     pools: Pools,
     /// `None` until the first number is given.
     backends: Option<Backends>,
@@ -77,6 +80,8 @@ impl Role for Allocator {
         for task in new {
             self.queue(store, task);
         }
+        let connected = store.tasks().filter(|task| !added_networks(store, task).is_empty());
+        self.connected = connected.map(|task| Id::of(&task.id)).collect();
     }
 
     fn step(
@@ -89,17 +94,21 @@ impl Role for Allocator {
         self.held_by_all = context.held_by_all;
         self.look_at(draft, news);
         self.pass_plain(draft);
-        if std::mem::take(&mut self.retry) && !self.wanting.is_empty() {
+        if std::mem::take(&mut self.retry) && self.has_waiting() {
             self.serve(draft);
         }
     }
 
     fn has_more(&self) -> bool {
-        !self.plain.is_empty() || (self.retry && !self.wanting.is_empty())
+        !self.plain.is_empty() || (self.retry && self.has_waiting())
     }
 }
 
 impl Allocator {
+    fn has_waiting(&self) -> bool {
+        !self.wanting.is_empty() || !self.connected.is_empty()
+    }
+
     fn look_at(&mut self, draft: &Draft<'_>, news: &BTreeSet<Touched>) {
         let mut new = Vec::new();
         // Networks first, since a task may hold an address of a network that is new as well.
@@ -116,6 +125,10 @@ impl Allocator {
                     self.retry |= self.pools.see_task(*id, task.map(|task| &**task));
                     // A removed task makes room for another one.
                     self.retry |= task.is_none();
+                    if task.is_some_and(|task| !added_networks(draft, task).is_empty()) {
+                        self.connected.insert(*id);
+                        self.retry = true;
+                    }
                     let is_new = |task: &&std::sync::Arc<Task>| task.state() == TaskState::New;
                     if let Some(task) = task.filter(is_new)
                         && !self.queued.contains(id)
@@ -203,12 +216,33 @@ impl Allocator {
         }
         wanting.retain(|_, queue| !queue.tasks.is_empty());
         self.wanting = wanting;
+        self.serve_connected(draft, &mut last);
         if last != backends.last {
             self.pools.moved(draft).into_iter().for_each(|network| draft.put(network));
             if backends.give(last) {
                 move_cursors(draft, |cursors| cursors.backend = backends.counted);
             }
             self.backends = Some(backends);
+        }
+    }
+
+    /// Gives running containers addresses on their new networks. One for which there is none waits,
+    /// until its node gives up.
+    fn serve_connected(&mut self, draft: &mut Draft<'_>, last: &mut u32) {
+        for id in std::mem::take(&mut self.connected) {
+            let networks = draft.task(&id).map(|task| added_networks(draft, task));
+            let Some(networks) = networks.filter(|networks| !networks.is_empty()) else { continue };
+            if self.pools.is_scarce(&networks) {
+                self.release_ended(draft);
+            }
+            if !draft.has_room_for(&id) {
+                self.retry = true;
+            } else if let Ok(given) = self.pools.attachments(draft, &networks, last) {
+                draft.edit_task(&id, |task| attached::add(task, given));
+                self.pools.see_task(id, draft.task(&id).map(|task| &**task));
+                continue;
+            }
+            self.connected.insert(id);
         }
     }
 
@@ -272,6 +306,16 @@ fn networks_of(store: &Store, task: &Task) -> Vec<Id> {
     ingress.into_iter().chain(others.iter().map(|it| id(store.network_named(&it.target)))).collect()
 }
 
+/// The networks that a running container was connected with, and on which it has no address yet.
+fn added_networks(store: &Store, task: &Task) -> Vec<Id> {
+    if !attached::may_change_networks(task) {
+        return Vec::new();
+    }
+    let mut networks = networks_of(store, task);
+    networks.retain(|id| task.attachments.iter().all(|held| Id::of(&held.network_id) != *id));
+    networks
+}
+
 fn is_waiting(draft: &Draft<'_>, id: &Id) -> bool {
     draft.task(id).is_some_and(|task| {
         task.state() == TaskState::New && task.desired_state() <= TaskState::Complete
@@ -282,7 +326,11 @@ fn is_waiting(draft: &Draft<'_>, id: &Id) -> bool {
 fn go_on(draft: &mut Draft<'_>, id: &Id, attachments: Vec<Attachment>) {
     let timestamp_ns = draft.now().nanos();
     draft.edit_task(id, |task| {
-        task.attachments = attachments;
+        if task.attached_container().is_some() {
+            attached::add(task, attachments);
+        } else {
+            task.attachments = attachments;
+        }
         task.status = Some(TaskStatus {
             state: TaskState::Pending.into(),
             timestamp_ns,

@@ -2,19 +2,20 @@
 //!
 //! Each has a task on its node, for as long as it runs: the allocator gives that its addresses, all
 //! nodes learn the way to them, and the reaper removes it after its end. It belongs to no service,
-//! so nothing replaces it.
+//! so nothing replaces it. Unlike other tasks', its networks may change while it runs.
 //!
 //! Source: `SwarmKit`, manager/resourceapi/allocator.go.
 
 use shoal_api::id::IdSource;
 use shoal_api::validate;
-use shoal_api::{AttachWrite, Network, NodeAvailability, Task, TaskState, TaskStatus};
+use shoal_api::{AttachWrite, Attachment, Network, NodeAvailability, Task, TaskState, TaskStatus};
 
 use crate::answer::WriteAnswer;
 use crate::draft::Draft;
+use crate::networks::check_beside;
 use crate::refusal::Refusal;
 
-/// Stages the task of a container that begins.
+/// Stages the task of a container that begins, or other networks for one that runs.
 pub(crate) fn attach(
     draft: &mut Draft<'_>,
     ids: &mut IdSource,
@@ -25,16 +26,36 @@ pub(crate) fn attach(
     validate::attached_container(&request.name, &spec)?;
     let missing = |what, id: &str| Refusal::NotFound { what, id: id.to_owned() };
     let node = draft.node(&write.node_id).ok_or_else(|| missing("node", &write.node_id))?;
-    if node.availability() != NodeAvailability::Active {
+    if request.task_id.is_empty() && node.availability() != NodeAvailability::Active {
         let word = node.availability().word();
         return Err(Refusal::NodeTakesNothing { name: node.hostname().to_owned(), word });
     }
+    let mut networks = Vec::new();
     for wanted in &spec.networks {
         let network = draft.network_named(&wanted.target);
         let network = network.ok_or_else(|| missing("network", &wanted.target))?;
         if !is_attachable(network) {
             return Err(Refusal::NotAttachable { name: network.name().to_owned() });
         }
+        check_beside(&networks, network, &wanted.target)?;
+        networks.push(network);
+    }
+    if !request.task_id.is_empty() {
+        let is_its_own = draft.task(&request.task_id).is_some_and(|task| {
+            task.node_id == write.node_id
+                && task.attached_container() == Some(&spec.attached_container)
+                && may_change_networks(task)
+        });
+        if !is_its_own {
+            return Err(missing("task", &request.task_id));
+        }
+        let networks: Vec<String> = networks.iter().map(|network| network.id.clone()).collect();
+        // The allocator adds what is missing.
+        draft.edit_task(&request.task_id, |task| {
+            task.attachments.retain(|attachment| networks.contains(&attachment.network_id));
+            task.spec = Some(spec);
+        });
+        return Ok(WriteAnswer::Task(request.task_id));
     }
     let id = draft.fresh_id(ids);
     let status = TaskStatus {
@@ -53,6 +74,22 @@ pub(crate) fn attach(
         ..Task::default()
     });
     Ok(WriteAnswer::Task(id))
+}
+
+/// Whether a task is that of a container which has got its first networks, and has not ended.
+pub(crate) fn may_change_networks(task: &Task) -> bool {
+    task.attached_container().is_some()
+        && (TaskState::Assigned..=TaskState::Running).contains(&task.state())
+}
+
+/// Gives a container's task more attachments, each with the lowest free ordinal.
+pub(crate) fn add(task: &mut Task, attachments: Vec<Attachment>) {
+    for mut attachment in attachments {
+        while task.attachments.iter().any(|other| other.ordinal == attachment.ordinal) {
+            attachment.ordinal += 1;
+        }
+        task.attachments.push(attachment);
+    }
 }
 
 fn is_attachable(network: &Network) -> bool {

@@ -229,6 +229,25 @@ fn number(draft: &mut Draft<'_>) -> Result<u32, Refusal> {
     Ok(vni)
 }
 
+/// Whether a task on the `known` networks can be on one more, which its spec calls `target`.
+pub(crate) fn check_beside(
+    known: &[&Arc<Network>],
+    network: &Network,
+    target: &str,
+) -> Result<(), Refusal> {
+    if known.iter().any(|other| other.id == network.id) {
+        return Err(Invalid::from(InvalidNetwork::Twice { target: target.to_owned() }).into());
+    }
+    let overlaps = |other: &&&Arc<Network>| {
+        other.cidr().zip(network.cidr()).is_some_and(|(one, other)| one.overlaps(other))
+    };
+    if let Some(other) = known.iter().find(overlaps) {
+        let (name, other) = (network.name().to_owned(), other.name().to_owned());
+        return Err(Refusal::SubnetsOverlap { name, other });
+    }
+    Ok(())
+}
+
 /// Checks the networks of a service and chooses its virtual address on each. The service keeps the
 /// addresses that it has. New ones have no number yet.
 fn choose(
@@ -246,16 +265,7 @@ fn choose(
         if network.is_ingress() {
             return Err(Refusal::IngressNetworkNamed { name: network.name().to_owned() });
         }
-        if known.iter().any(|other| other.id == network.id) {
-            return Err(Invalid::from(InvalidNetwork::Twice { target: target.clone() }).into());
-        }
-        let overlaps = |other: &&&Arc<Network>| {
-            other.cidr().zip(network.cidr()).is_some_and(|(one, other)| one.overlaps(other))
-        };
-        if let Some(other) = known.iter().find(overlaps) {
-            let (name, other) = (network.name().to_owned(), other.name().to_owned());
-            return Err(Refusal::SubnetsOverlap { name, other });
-        }
+        check_beside(&known, network, target)?;
         known.push(network);
         if spec.has_virtual_ips() {
             let kept = given.iter().find(|it| it.network_id == network.id);

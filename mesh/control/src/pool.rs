@@ -342,6 +342,7 @@ impl Pools {
                 address6: pool.address6(offset),
                 mtu: pool.mtu,
                 outside: pool.outside,
+                ordinal: 0,
             });
         }
         Ok(attachments)

@@ -101,8 +101,14 @@ pub trait Lower: Send + 'static {
         netns: BorrowedFd<'_>,
     ) -> impl Future<Output = Result<TaskPort, Self::Error>> + Send;
 
-    /// Removes all interfaces of a task, even if its namespace is gone.
-    fn detach(&mut self, task_id: &str) -> impl Future<Output = Result<(), Self::Error>> + Send;
+    /// Removes the interfaces of a task, even if its namespace is gone.
+    ///
+    /// * `kept` - the numbers of those that stay.
+    fn detach(
+        &mut self,
+        task_id: &str,
+        kept: &[u8],
+    ) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
     /// The data plane's counters by reason, as (packets, bytes).
     ///

@@ -130,6 +130,9 @@ fn a_container_of_a_user_is_on_the_clusters_networks_each_time_it_starts() {
         let output = cluster.lab.output(host, docker.args(line.split(' ')))?;
         checked(&format!("docker {line}"), &output)
     };
+    let unused = "network ls --filter dangling=true --filter scope=swarm --format {{.Name}}";
+    assert_eq!(cluster.must(docker("n1", unused)).trim(), "closed");
+    assert_eq!(cluster.shoal(&unused.split(' ').collect::<Vec<_>>()).trim(), "closed");
     let own = format!("run --detach --name shell --hostname box --network back {IMAGE}");
     let serve = format!("{own} {BINARY} responder --port 80");
     cluster.must(docker("n1", &serve));
@@ -157,7 +160,7 @@ fn a_container_of_a_user_is_on_the_clusters_networks_each_time_it_starts() {
     fails(&run("--network closed", "true"), "network closed not manually attachable");
     fails(&run("--network back --publish 80:80", "true"), "cannot be published");
     fails(&run("--network back", "nothing"), "nothing");
-    fails("network connect back shell", "can be changed while it is stopped");
+    fails("network connect back shell", "is on network back already");
 
     // As Compose makes one on two networks.
     cluster.shoal(&["network", "create", "--attachable", "side"]);
@@ -165,7 +168,6 @@ fn a_container_of_a_user_is_on_the_clusters_networks_each_time_it_starts() {
     for line in [&*create, "network connect --alias twin side both", "start both"] {
         cluster.must(docker("n1", line));
     }
-    fails("network connect closed both", "while it is stopped");
     for (network, name) in [("back", "both"), ("side", "both"), ("side", "twin")] {
         let ask = format!("run --rm --network {network} {IMAGE} /bin/wget -q -O - http://{name}/");
         cluster.wait(&format!("{name} to answer"), 30, || docker("n2", &ask));
@@ -192,6 +194,54 @@ fn a_container_of_a_user_is_on_the_clusters_networks_each_time_it_starts() {
 
     cluster.must(docker("n1", "rm --force shell"));
     cluster.shoal(&["service", "rm", "web"]);
+    cluster
+        .wait("the network to be free", 30, || cluster.lab.shoal("n1", &["network", "rm", "back"]));
+}
+
+#[test]
+fn a_running_container_is_connected_with_networks_and_disconnected() {
+    needs_root!();
+    let cluster = cluster("dn", 1, 1);
+    let docker = |line: &str| {
+        let mut docker = cluster.lab.command("n1", "docker");
+        let output = cluster.lab.output("n1", docker.args(line.split(' ')))?;
+        checked(&format!("docker {line}"), &output)
+    };
+    for network in ["back", "side"] {
+        cluster.shoal(&["network", "create", "--attachable", network]);
+    }
+    for (name, network) in [("db", "back"), ("cache", "side"), ("app", "back")] {
+        let run = format!("run -d --name {name} --network {network} {IMAGE}");
+        cluster.must(docker(&format!("{run} {BINARY} responder --port 80")));
+    }
+    let get = |from: &str, to: &str| docker(&format!("exec {from} /bin/wget -qO- http://{to}/"));
+    let answers = |from, to| cluster.wait(&format!("{to} to answer {from}"), 30, || get(from, to));
+    let interfaces = || {
+        let listed = cluster.must(docker("exec app /bin/ls /sys/class/net"));
+        listed.lines().filter(|name| name.starts_with("eth")).collect::<Vec<_>>().join(" ")
+    };
+    let index = || cluster.must(docker("exec app /bin/cat /sys/class/net/eth2/ifindex"));
+
+    cluster.must(docker("network connect --alias twin side app"));
+    answers("app", "cache");
+    answers("app", "db");
+    answers("cache", "twin");
+    assert_eq!(interfaces(), "eth0 eth1 eth2");
+    let before = index();
+
+    cluster.must(cluster.lab.kill("n1"));
+    cluster.must(cluster.lab.start("n1"));
+    answers("app", "cache");
+    cluster.must(docker("network disconnect back app"));
+    assert_eq!(interfaces(), "eth1 eth2");
+    assert_eq!(index(), before, "the other network's interface is the same one");
+    cluster.must(get("app", "cache"));
+    let refused = docker("network disconnect back app").unwrap_err().to_string();
+    assert!(refused.contains("is not on network back"), "{refused}");
+
+    cluster.must(docker("restart --time 0 app"));
+    answers("cache", "twin");
+    cluster.must(docker("rm --force db"));
     cluster
         .wait("the network to be free", 30, || cluster.lab.shoal("n1", &["network", "rm", "back"]));
 }

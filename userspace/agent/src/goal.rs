@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use shoal_api::{Task, TaskState};
+use shoal_api::{Attachment, Task, TaskState};
 use tokio::sync::watch;
 
 /// How far the managers want a task to go. It only grows.
@@ -30,27 +30,41 @@ impl Goal {
 }
 
 /// What the managers have said of a task last.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Wish {
     pub(crate) goal: Goal,
     /// How long it may take to stop: its owner may have changed that since it began.
     pub(crate) grace: Duration,
+    /// The networks of an attached container. Those of other tasks never change.
+    pub(crate) attachments: Option<Vec<Attachment>>,
 }
 
 impl Wish {
     /// That of a task as it is assigned.
     pub(crate) fn of(task: &Task) -> Self {
         let grace = task.spec.as_ref().map(|spec| spec.stop_grace_period());
-        Self { goal: Goal::of(task), grace: grace.unwrap_or_default() }
+        let attachments = task.attached_container().map(|_| task.attachments.clone());
+        Self { goal: Goal::of(task), grace: grace.unwrap_or_default(), attachments }
     }
 
-    /// Takes in a newer one. Returns whether it goes further.
+    /// Takes in a newer one. Returns whether it goes further, or names other networks.
     pub(crate) fn follow(&mut self, newer: Self) -> bool {
-        let grows = newer.goal > self.goal;
-        if grows {
+        let is_news = newer.goal > self.goal
+            || newer.goal == self.goal && newer.attachments != self.attachments;
+        if is_news {
             *self = newer;
         }
-        grows
+        is_news
+    }
+}
+
+/// Waits until the managers want a task on other networks than it has.
+pub(crate) async fn reconnected(mut wanted: watch::Receiver<Wish>, task: &Task) -> Vec<Attachment> {
+    let differs = |wish: &Wish| wish.attachments.as_ref().is_some_and(|it| *it != task.attachments);
+    let attachments = wanted.wait_for(differs).await.ok().and_then(|it| it.attachments.clone());
+    match attachments {
+        Some(attachments) => attachments,
+        None => std::future::pending().await,
     }
 }
 

@@ -70,7 +70,7 @@ type Answer<T> = oneshot::Sender<Result<T, KernelError>>;
 enum Command {
     Assign(Arc<Assignments>, oneshot::Sender<Result<(), Gap>>),
     Attach(TaskLink, OwnedFd, Answer<()>),
-    Detach(String, Answer<()>),
+    Detach(String, Vec<u8>, Answer<()>),
     Counters(Answer<Counters>),
     Choices(Answer<Vec<(String, String)>>),
     Directory(Answer<Directory>),
@@ -200,9 +200,9 @@ impl Kernel {
         self.ask(|done| Command::Attach(link, netns, done)).await
     }
 
-    /// Takes a task's networks away.
-    pub(crate) async fn detach(&self, task_id: String) -> Result<(), KernelError> {
-        self.ask(|done| Command::Detach(task_id, done)).await
+    /// Takes a task's interfaces away, but for those with the numbers in `kept`.
+    pub(crate) async fn detach(&self, task_id: String, kept: Vec<u8>) -> Result<(), KernelError> {
+        self.ask(|done| Command::Detach(task_id, kept, done)).await
     }
 
     /// Lets the lower half go once everything before is done.
@@ -289,8 +289,8 @@ impl<L: Lower> Owner<L> {
                 let result = self.lower.attach(&link, netns.as_fd()).await;
                 let _ = done.send(result.map(drop).map_err(lower_error));
             }
-            Command::Detach(task_id, done) => {
-                let result = self.lower.detach(&task_id).await;
+            Command::Detach(task_id, kept, done) => {
+                let result = self.lower.detach(&task_id, &kept).await;
                 let _ = done.send(result.map_err(lower_error));
             }
             Command::Counters(done) => {
@@ -470,7 +470,7 @@ mod tests {
             Ok(TaskPort { ifindex: 1, host_mac: [0; 6] })
         }
 
-        async fn detach(&mut self, _: &str) -> Result<(), Self::Error> {
+        async fn detach(&mut self, _: &str, _: &[u8]) -> Result<(), Self::Error> {
             Ok(())
         }
 

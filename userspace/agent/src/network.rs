@@ -58,17 +58,39 @@ pub(crate) async fn attach(
     netns: &OwnedFd,
     has_name_server: bool,
 ) -> Result<Option<Serving>, NetworkError> {
-    for link in task_links(task)? {
+    let links = task_links(task)?;
+    if task.attached_container().is_some() {
+        // It may have been disconnected from a network.
+        kernel.detach(task.id.clone(), links.iter().map(|link| link.interface).collect()).await?;
+    }
+    for link in links {
         let netns = netns.try_clone().map_err(NetworkError::Namespace)?;
         kernel.attach(link, netns).await?;
     }
-    let networks = task.attachments.iter().map(|attachment| attachment.vni);
-    let networks: Vec<u32> = networks.filter(|vni| *vni != 0).collect();
     if !has_name_server {
         return Ok(None);
     }
-    let resolver = Resolver::new(networks, kernel.names(), resolver::servers(task));
+    let resolver = Resolver::new(overlays(task), kernel.names(), resolver::servers(task));
     resolver.serve_in(netns).map(Some).map_err(NetworkError::Resolver)
+}
+
+/// The VNIs of a task's overlay networks.
+pub(crate) fn overlays(task: &Task) -> Vec<u32> {
+    task.attachments.iter().map(|attachment| attachment.vni).filter(|vni| *vni != 0).collect()
+}
+
+/// The numbers of a task's interfaces: one for each attachment, and that of its own way out.
+fn interfaces(task: &Task) -> (Vec<u8>, u8) {
+    if task.attached_container().is_none() {
+        let count = u8::try_from(task.attachments.len()).unwrap_or(u8::MAX);
+        return ((0..count).collect(), count);
+    }
+    // Networks come and go, and no interface may change its name by that.
+    let number = |of: &Attachment| match of.ordinal {
+        0 => 0,
+        ordinal => u8::try_from(ordinal + 1).unwrap_or(u8::MAX),
+    };
+    (task.attachments.iter().map(number).collect(), 1)
 }
 
 /// The links that a task needs, `eth0` first. On a predefined network it has all already.
@@ -76,7 +98,8 @@ fn task_links(task: &Task) -> Result<Vec<TaskLink>, NetworkError> {
     if task.predefined_network().is_some() {
         return Ok(Vec::new());
     }
-    let links = task.attachments.iter().zip(0..);
+    let (numbers, outside) = interfaces(task);
+    let links = task.attachments.iter().zip(numbers);
     let links = links.map(|(of, interface)| task_link(task, of, interface));
     let mut links = links.collect::<Result<Vec<_>, _>>()?;
     if !has_way_out(task) {
@@ -84,7 +107,7 @@ fn task_links(task: &Task) -> Result<Vec<TaskLink>, NetworkError> {
     }
     match links.iter_mut().find(|link| link.vni == 0) {
         Some(ingress) => ingress.outside = true,
-        None => links.push(way_out(task, u8::try_from(links.len()).unwrap_or(u8::MAX))),
+        None => links.push(way_out(task, outside)),
     }
     Ok(links)
 }

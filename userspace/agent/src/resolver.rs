@@ -8,6 +8,7 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
 
 use hickory_proto::op::{
@@ -18,6 +19,7 @@ use hickory_proto::rr::{Name, RData, Record, RecordType};
 use hickory_proto::serialize::binary::{
     BinDecodable as _, BinDecoder, BinEncodable as _, BinEncoder,
 };
+use parking_lot::Mutex;
 use rand::seq::SliceRandom as _;
 use shoal_api::Task;
 use shoal_routing::{NAME_SERVER, Names};
@@ -69,7 +71,7 @@ pub(crate) enum Protocol {
 #[derive(Debug)]
 pub(crate) struct Resolver {
     /// VNIs of the task's networks.
-    networks: Vec<u32>,
+    networks: Mutex<Arc<[u32]>>,
     names: watch::Receiver<Names>,
     /// Whom it asks for everything else; the host's servers if there are none.
     servers: Vec<SocketAddr>,
@@ -101,7 +103,12 @@ impl Resolver {
     ) -> Self {
         let servers = servers.iter().filter_map(|server| server.parse().ok());
         let servers = servers.map(|server: IpAddr| SocketAddr::new(server, PORT)).collect();
+        let networks = Mutex::new(networks.into());
         Self { networks, names, servers, waiting: Semaphore::new(WAITING_MAX) }
+    }
+
+    fn networks(&self) -> Arc<[u32]> {
+        Arc::clone(&self.networks.lock())
     }
 
     /// The answer to what a task sent, as bytes. There is none to an answer, which would only cause
@@ -138,10 +145,10 @@ impl Resolver {
         };
         let found = query.map(|query| self.known(query));
         let (covered, outside) = {
-            let names = self.names.borrow();
+            let (names, networks) = (self.names.borrow(), self.networks());
             // Without networks there is only the outside.
-            let has_outside = self.networks.is_empty() || names.reaches_outside(&self.networks);
-            (names.covers(&self.networks), has_outside)
+            let has_outside = networks.is_empty() || names.reaches_outside(&networks);
+            (names.covers(&networks), has_outside)
         };
         let turn =
             self.waiting.try_acquire().and_then(|own| Ok((own, WAITING_HERE.try_acquire()?)));
@@ -175,13 +182,13 @@ impl Resolver {
         if of == RecordType::PTR {
             let address = name.parse_arpa_name().ok()?;
             let whole = address.prefix_len() == address.max_prefix_len();
-            let found = names.reverse(&self.networks, address.addr()).filter(|_| whole)?;
+            let found = names.reverse(&self.networks(), address.addr()).filter(|_| whole)?;
             let found = Name::from_ascii(format!("{found}.")).ok()?;
             return Some((vec![Record::from_rdata(name, TTL, RData::PTR(PTR(found)))], Vec::new()));
         }
         // A name without an address of the kind that is asked for exists all the same. Clients that
         // hear otherwise give up.
-        let mut addresses = names.lookup(&self.networks, &name.to_ascii())?;
+        let mut addresses = names.lookup(&self.networks(), &name.to_ascii())?;
         addresses.shuffle(&mut rand::rng());
         let data = addresses.into_iter().map(|address| record(name.clone(), address));
         let data = data.filter(|record| record.record_type() == of);
@@ -199,12 +206,12 @@ impl Resolver {
         if !["tcp", "udp"].contains(&protocol.as_str()) {
             return None;
         }
-        let mut addresses = names.lookup(&self.networks, service)?;
+        let mut addresses = names.lookup(&self.networks(), service)?;
         addresses.shuffle(&mut rand::rng());
         let port: u16 = port.trim_start_matches('_').parse().unwrap_or_default();
         let (mut answers, mut additionals) = (Vec::new(), Vec::new());
         for address in addresses.into_iter().filter(|_| port != 0).take(RECORDS_MAX) {
-            let target = names.reverse(&self.networks, address)?;
+            let target = names.reverse(&self.networks(), address)?;
             let target = Name::from_ascii(format!("{target}.")).ok()?;
             // Both addresses of a task have its name, and one record says it.
             if address.is_ipv4() {

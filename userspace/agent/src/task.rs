@@ -19,7 +19,7 @@ use crate::backoff::Backoff;
 use crate::disk::TaskFiles;
 use crate::executor::health::{Monitor, Unhealthy};
 use crate::executor::{Controller, Executor, ExecutorError, Exit, Standing};
-use crate::goal::{Goal, Wish, reached};
+use crate::goal::{Goal, Wish, reached, reconnected};
 use crate::kernel::{Kernel, KernelError};
 use crate::listening;
 use crate::network::{self, NetworkError};
@@ -222,7 +222,7 @@ impl TaskLoop {
     async fn running(&mut self, adopted: bool, mut health: Option<Monitor>) -> End {
         let netns = if adopted { self.controller.netns().await.ok() } else { None };
         let mut attaching = netns.is_some();
-        let mut attached = pin!(attach_again(self.kernel.clone(), self.task.clone(), netns));
+        let mut attached = pin!(self.attach_again(netns));
         let mut goal = self.goal.clone();
         let mut crowded = pin!(self.crowded());
         let (pid, ports) = (self.status.pid, self.task.ports.clone());
@@ -245,8 +245,19 @@ impl TaskLoop {
                     self.observe(TaskStatus { err: String::new(), ..self.status.clone() });
                 }
                 name_server = &mut attached, if attaching => {
-                    self.name_server = name_server;
+                    self.attached(name_server);
                     attaching = false;
+                }
+                attachments = reconnected(self.goal.clone(), &self.task) => {
+                    if let Ok(netns) = self.controller.netns().await {
+                        self.task.attachments = attachments;
+                        attached.set(self.attach_again(Some(netns)));
+                        attaching = true;
+                    } else if let Standing::Ended(exit) = self.standing().await {
+                        return End::exited(exit);
+                    } else {
+                        sleep(RETRY.0).await;
+                    }
                 }
             }
         }
@@ -344,7 +355,7 @@ impl TaskLoop {
             let netns = self.controller.netns().await.map_err(|error| error.to_string())?;
             match network::attach(&self.kernel, &self.task, &netns, has_name_server).await {
                 Ok(name_server) => {
-                    self.name_server = name_server;
+                    self.attached(name_server);
                     return Ok(());
                 }
                 Err(error) if tries == ATTACH_TRIES => return Err(error.to_string()),
@@ -354,12 +365,47 @@ impl TaskLoop {
         }
     }
 
+    /// Sees to it that a running task has its networks, however long that takes. Gives its name
+    /// server, if it had none.
+    fn attach_again(
+        &self,
+        netns: Option<OwnedFd>,
+    ) -> impl Future<Output = Option<Serving>> + use<> {
+        let (kernel, task) = (self.kernel.clone(), self.task.clone());
+        // The task was told whom to ask when it began, and its host may ask others by now.
+        let needs_name_server = self.name_server.is_none() && task.predefined_network().is_none();
+        async move {
+            let netns = netns?;
+            let mut backoff = Backoff::new(RETRY.0, RETRY.1);
+            loop {
+                match network::attach(&kernel, &task, &netns, needs_name_server).await {
+                    Ok(name_server) => return name_server,
+                    Err(NetworkError::Kernel(KernelError::Stopped)) => return None,
+                    Err(error) => {
+                        tracing::warn!(task.id = %task.id, %error, "network not attached again");
+                        sleep(backoff.next_delay()).await;
+                    }
+                }
+            }
+        }
+    }
+
+    /// The task has its interfaces: names follow them.
+    fn attached(&mut self, name_server: Option<Serving>) {
+        let networks = network::overlays(&self.task);
+        match &self.name_server {
+            Some(serving) => serving.set_networks(networks.clone()),
+            None => self.name_server = name_server,
+        }
+        self.controller.attached(&networks);
+    }
+
     /// Takes away what an ended task left in the kernel; does not give up.
     async fn clean(&mut self) {
         let mut backoff = Backoff::new(RETRY.0, RETRY.1);
         loop {
             let removed = self.controller.remove().await.map_err(|error| error.to_string());
-            let detached = self.kernel.detach(self.task.id.clone()).await;
+            let detached = self.kernel.detach(self.task.id.clone(), Vec::new()).await;
             // The one is tried also when the other failed.
             match (removed, detached) {
                 (Ok(()), Ok(())) => return,
@@ -482,25 +528,6 @@ impl End {
     /// It could not be made ready here.
     fn rejected(err: String) -> Self {
         Self { state: TaskState::Rejected, ..Self::failed(err) }
-    }
-}
-
-/// Sees to it that an adopted task has its networks, however long that takes. Gives its name
-/// server.
-async fn attach_again(kernel: Kernel, task: Task, netns: Option<OwnedFd>) -> Option<Serving> {
-    let netns = netns?;
-    // The task was told whom to ask when it began, and its host may ask others by now.
-    let has_name_server = task.predefined_network().is_none();
-    let mut backoff = Backoff::new(RETRY.0, RETRY.1);
-    loop {
-        match network::attach(&kernel, &task, &netns, has_name_server).await {
-            Ok(name_server) => return name_server,
-            Err(NetworkError::Kernel(KernelError::Stopped)) => return None,
-            Err(error) => {
-                tracing::warn!(task.id = %task.id, %error, "network not attached again");
-                sleep(backoff.next_delay()).await;
-            }
-        }
     }
 }
 

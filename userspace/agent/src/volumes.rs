@@ -104,8 +104,8 @@ mod tests {
     #[tokio::test]
     async fn a_task_begins_when_the_one_that_it_replaces_has_left_its_volume() {
         let volumes = Volumes::default();
-        let runs = Wish { goal: Goal::Run, grace: Duration::ZERO };
-        let (goal, of_old) = watch::channel(runs);
+        let runs = Wish { goal: Goal::Run, grace: Duration::ZERO, attachments: None };
+        let (goal, of_old) = watch::channel(runs.clone());
         let (_goal, of_new) = watch::channel(runs);
         let old = volumes.keep(&task("old", "db", "data"), &of_old);
         let begins =

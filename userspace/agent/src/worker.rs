@@ -293,7 +293,7 @@ mod tests {
         ) -> Result<TaskPort, Self::Error> {
             Ok(TaskPort { ifindex: 1, host_mac: [0; 6] })
         }
-        async fn detach(&mut self, _: &str) -> Result<(), Self::Error> {
+        async fn detach(&mut self, _: &str, _: &[u8]) -> Result<(), Self::Error> {
             Ok(())
         }
         fn counters(&self) -> Result<Counters, Self::Error> {

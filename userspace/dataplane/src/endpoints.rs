@@ -95,10 +95,11 @@ impl Dataplane {
         Ok(port)
     }
 
-    pub(crate) async fn detach_task(&mut self, task_id: &str) -> Result<(), Error> {
+    pub(crate) async fn detach_task(&mut self, task_id: &str, kept: &[u8]) -> Result<(), Error> {
+        let kept: Vec<_> = kept.iter().map(|it| self.options.veth_name(task_id, *it)).collect();
         let all = self.net.interfaces().await?;
         let own = all.iter().filter(|it| self.options.is_of_task(task_id, &it.name, &it.alias));
-        let own: Vec<Interface> = own.cloned().collect();
+        let own: Vec<Interface> = own.filter(|it| !kept.contains(&it.name)).cloned().collect();
         for host in own {
             let ended = self.drop_endpoints_of(host.index, None)?;
             self.net.remove(host.index).await?;

@@ -16,7 +16,7 @@ use crate::load::Dataplane;
 use crate::own_ports;
 
 /// Of so many comparisons with the kernel, one takes the whole of the big maps. It costs tens of
-/// milliseconds, and finds what no packet is led to.
+/// milliseconds, and finds what somebody else has added there.
 pub const WHOLE_EVERY: u32 = 20;
 
 impl Lower for Dataplane {
@@ -74,8 +74,8 @@ impl Lower for Dataplane {
         self.attach_task(link, netns).await
     }
 
-    async fn detach(&mut self, task_id: &str) -> Result<(), Error> {
-        self.detach_task(task_id).await
+    async fn detach(&mut self, task_id: &str, kept: &[u8]) -> Result<(), Error> {
+        self.detach_task(task_id, kept).await
     }
 
     fn counters(&self) -> Result<BTreeMap<String, (u64, u64)>, Error> {

@@ -72,11 +72,12 @@ struct AssignedTask {
 }
 
 /// The parts of a task that an agent must hear of when they change. The status is the agent's own
-/// report, and the spec never changes.
+/// report, and the spec changes only with the networks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct ToldTask {
     desired: TaskState,
-    backend: u32,
+    /// The sum of its backend numbers: another one when a network comes or goes.
+    backends: u32,
 }
 
 /// The changes to send to one node. Files are sent before the first task that needs them, and are
@@ -281,7 +282,7 @@ impl Look<'_> {
     fn told(&self, id: &Id, task: &Task, drains: &mut Drains) -> ToldTask {
         let mut told = ToldTask {
             desired: task.desired_state(),
-            backend: task.attachments.first().map_or(0, |attachment| attachment.backend),
+            backends: task.attachments.iter().map(|it| it.backend).fold(0, u32::wrapping_add),
         };
         let is_in_rings = task.state() == TaskState::Running && !task.attachments.is_empty();
         let asked = task.meta.as_ref().map_or(self.now, |meta| Timestamp(meta.updated_at_ns));

@@ -379,12 +379,18 @@ fn every_node_is_told_of_networks_addresses_and_names() {
 
 /// A node wants a container on networks.
 fn attach(bed: &mut Bed, node: &str, networks: &[&str]) -> Result<String, Refusal> {
+    connect(bed, node, "", networks)
+}
+
+/// The same for a container that has a task.
+fn connect(bed: &mut Bed, node: &str, task: &str, networks: &[&str]) -> Result<String, Refusal> {
     let spec = TaskSpec {
         attached_container: "c0ffee".into(),
         networks: on("x", 1, networks).networks().to_vec(),
         ..TaskSpec::default()
     };
-    let request = Some(AttachRequest { name: "shell".into(), spec: Some(spec.into()) });
+    let request =
+        Some(AttachRequest { name: "shell".into(), spec: Some(spec.into()), task_id: task.into() });
     match bed.write(write::Write::Attach(AttachWrite { node_id: node.into(), request }))? {
         WriteAnswer::Task(id) => Ok(id),
         other => panic!("{other:?}"),
@@ -422,4 +428,42 @@ fn a_container_of_a_user_has_a_task_while_it_runs() {
     assert!(attach(&mut bed, "n2", &["ingress"]).is_err());
     assert!(attach(&mut bed, "n2", &["host"]).is_err());
     assert!(attach(&mut bed, "n9", &["closed"]).is_err());
+}
+
+#[test]
+fn a_running_container_changes_its_networks_and_keeps_its_other_addresses() {
+    let mut bed = with(&[]);
+    for name in ["one", "two", "three"] {
+        bed.write(creation(NetworkSpec { attachable: true, ..network(name) })).unwrap();
+    }
+    let id = attach(&mut bed, "n2", &["one"]).unwrap();
+    let task = Task::clone(bed.store.task(&id).unwrap());
+    bed.report(&task, TaskState::Running);
+    let mut check = |networks: &[&str], expected: &[(&str, u32)]| {
+        bed.sent.clear();
+        connect(&mut bed, "n2", &id, networks).unwrap();
+        let changes = bed.sent.iter().flat_map(|(_, message)| &message.changes);
+        let mut told = changes.filter_map(|change| match &change.item {
+            Some(Item::Task(task)) => Some(&task.attachments),
+            _ => None,
+        });
+        let told = told.next_back().expect("its node is told");
+        let held: Vec<_> = told.iter().map(|it| (it.address.as_str(), it.ordinal)).collect();
+        assert_eq!(held, expected, "{networks:?}");
+    };
+    check(&["one", "two"], &[("10.0.1.2/24", 0), ("10.0.2.2/24", 1)]);
+    check(&["two"], &[("10.0.2.2/24", 1)]);
+    check(&["two", "three"], &[("10.0.2.2/24", 1), ("10.0.3.2/24", 0)]);
+    bed.write(removal("one")).unwrap();
+    assert!(bed.write(removal("three")).is_err());
+
+    let two = bed.store.network_named("two").unwrap().cidr().unwrap().to_string();
+    bed.write(creation(NetworkSpec { attachable: true, subnet: two, ..network("same") })).unwrap();
+    let refused = connect(&mut bed, "n2", &id, &["two", "same"]).unwrap_err();
+    assert!(matches!(refused, Refusal::SubnetsOverlap { .. }), "{refused}");
+
+    let missing = Refusal::NotFound { what: "task", id: id.clone() };
+    assert_eq!(connect(&mut bed, "n1", &id, &["two"]).unwrap_err(), missing, "another node's");
+    bed.report(&task, TaskState::Complete);
+    assert_eq!(connect(&mut bed, "n2", &id, &["two"]).unwrap_err(), missing, "it has ended");
 }

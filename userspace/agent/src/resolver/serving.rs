@@ -43,7 +43,17 @@ const IDLE: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// A name server that answers until it is dropped.
-pub(crate) struct Serving(#[expect(dead_code, reason = "it lives as long as this")] JoinSet<()>);
+pub(crate) struct Serving {
+    resolver: Arc<Resolver>,
+    _loops: JoinSet<()>,
+}
+
+impl Serving {
+    /// Answers for the networks with these VNIs from now on.
+    pub(crate) fn set_networks(&self, networks: Vec<u32>) {
+        *self.resolver.networks.lock() = networks.into();
+    }
+}
 
 impl Resolver {
     /// Answers in the task's namespace, whose loopback must be up and lead questions here: port 53
@@ -72,9 +82,9 @@ impl Resolver {
         let mut serving = JoinSet::new();
         let datagrams = datagrams(net::UdpSocket::from_std(udp)?, Arc::clone(&resolver));
         serving.spawn(lasting("names-by-udp", datagrams));
-        let connections = connections(net::TcpListener::from_std(tcp)?, resolver);
+        let connections = connections(net::TcpListener::from_std(tcp)?, Arc::clone(&resolver));
         serving.spawn(lasting("names-by-tcp", connections));
-        Ok(Serving(serving))
+        Ok(Serving { resolver, _loops: serving })
     }
 }
 

@@ -219,7 +219,7 @@ fn a_process_killed_at_any_moment_leaves_what_the_next_one_repairs() {
                 let mut dataplane = load(&options).await;
                 dataplane.attach(&task_seven, inside.as_fd()).await.unwrap();
                 dataplane.apply(plan).await.unwrap();
-                dataplane.detach(&task_seven.task_id).await.unwrap();
+                dataplane.detach(&task_seven.task_id, &[]).await.unwrap();
             }
         });
     }

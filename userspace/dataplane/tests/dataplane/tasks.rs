@@ -61,11 +61,11 @@ fn a_task_gets_its_interface_and_loses_it() {
             let mut dataplane = load(&host.options).await;
             assert_eq!(dataplane.attach(&link, inside.fd()).await.unwrap(), port);
 
-            dataplane.detach(&link.task_id).await.unwrap();
+            dataplane.detach(&link.task_id, &[]).await.unwrap();
             assert!(endpoints().get(&key, 0).is_err());
             assert!(!host.ns.sh("ip -br link").contains("shv"));
             assert!(!inside.sh("ip -br link").contains("eth0"));
-            dataplane.detach(&link.task_id).await.unwrap();
+            dataplane.detach(&link.task_id, &[]).await.unwrap();
         });
     }
 }
@@ -84,7 +84,7 @@ fn a_networks_limit_of_packets_holds_and_none_is_larger_than_the_uplink_carries(
             dataplane.attach(&link, inside.fd()).await.unwrap();
             let interface = inside.sh("ip link show eth0");
             assert!(interface.contains(expected), "{interface}");
-            dataplane.detach(&link.task_id).await.unwrap();
+            dataplane.detach(&link.task_id, &[]).await.unwrap();
         }
     });
 }
@@ -112,7 +112,7 @@ fn a_task_goes_without_ipv6_where_the_kernel_or_the_interface_has_none() {
                 pinned(host.pin_dir(), maps::ENDPOINTS).try_into().unwrap();
             let key = EndpointKey { mac: link.mac, pad: [0; 2] };
             assert_eq!(endpoints.get(&key, 0).unwrap().prefix, [0; 12]);
-            dataplane.detach(&link.task_id).await.unwrap();
+            dataplane.detach(&link.task_id, &[]).await.unwrap();
         }
     });
 }
@@ -181,7 +181,7 @@ fn a_task_whose_namespace_died_leaves_nothing() {
             _ => Ok(()),
         })
         .await;
-        dataplane.detach(&link.task_id).await.unwrap();
+        dataplane.detach(&link.task_id, &[]).await.unwrap();
         let endpoints: HashMap<MapData, EndpointKey, Endpoint> =
             pinned(host.pin_dir(), maps::ENDPOINTS).try_into().unwrap();
         assert_eq!(endpoints.keys().count(), 0);
@@ -224,7 +224,7 @@ fn the_flows_of_an_ended_task_are_forgotten_and_no_others() {
         // The table may forget a few by itself.
         let most = each * 9 / 10..=each;
 
-        dataplane.detach(&seven.task_id).await.unwrap();
+        dataplane.detach(&seven.task_id, &[]).await.unwrap();
         assert_eq!(left(&seven), 0);
         assert!(most.contains(&left(&eight)) && most.contains(&left(&stranger)));
 

@@ -4,6 +4,8 @@
 //! The engine has no such networks, so it is told of none. The container begins with a program that
 //! waits until the daemon has attached it; all else is as its user wants it.
 
+use std::time::Duration;
+
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{Request, State};
@@ -16,6 +18,7 @@ use shoal_api::{
     ConnectContainerRequest, DnsConfig, Mount, Network, NetworkAttachmentConfig,
     PrepareContainerRequest, PrepareContainerResponse,
 };
+use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Code;
 
 use super::absent::absent;
@@ -35,6 +38,8 @@ pub fn routes() -> Router<Daemon> {
 
 /// Networks that every engine has.
 const OWN: [&str; 5] = ["", "default", "bridge", "host", "none"];
+/// How long a new network may take to reach this node.
+const NEWS: Duration = Duration::from_secs(1);
 /// Label of a container on networks of the cluster, as the daemon gives it.
 const ATTACHED: &str = "shoal.attached";
 /// Where a container on networks of the cluster asks for names.
@@ -89,14 +94,33 @@ async fn attach(
         hostname: asked.get("Hostname").and_then(Value::as_str).unwrap_or_default().to_owned(),
         dns: Some(DnsConfig { nameservers: texts(&host["Dns"]), ..DnsConfig::default() }),
     };
-    let prepared = match daemon.local().prepare_container(request).await {
-        Ok(prepared) => prepared.into_inner(),
-        Err(status) if status.code() == Code::NotFound => return Ok(false),
-        Err(status) => return Err(status.into()),
-    };
+    let Some(prepared) = prepare(daemon, request).await? else { return Ok(false) };
     refuse_ports(&host)?;
     begin_with(asked, &image, prepared)?;
     Ok(true)
+}
+
+/// `None` where the networks are none of the cluster's.
+async fn prepare(
+    daemon: &Daemon,
+    request: PrepareContainerRequest,
+) -> Result<Option<PrepareContainerResponse>, Error> {
+    let deadline = Instant::now() + NEWS;
+    let first = request.networks.first().map_or("", |network| &network.target);
+    loop {
+        match daemon.local().prepare_container(request.clone()).await {
+            Ok(prepared) => return Ok(Some(prepared.into_inner())),
+            Err(status) if status.code() != Code::NotFound => return Err(status.into()),
+            Err(_) => {}
+        }
+        // The managers have a network a moment before this node has.
+        let found = timeout_at(deadline, daemon.find::<Network>(first)).await;
+        let is_coming = matches!(&found, Ok(Ok(it)) if it.name() == first || it.id == first);
+        if !is_coming || Instant::now() >= deadline {
+            return Ok(None);
+        }
+        sleep(NEWS / 50).await;
+    }
 }
 
 /// The networks that the container is to have, apart from the engine's own.
@@ -247,12 +271,6 @@ async fn change(
         }
         return Ok(absent(State(daemon), Request::from_parts(parts, Body::from(bytes))).await);
     };
-    if container["State"]["Running"] == true {
-        let message = format!(
-            "container {name} runs: its networks of the cluster can be changed while it is stopped"
-        );
-        return Err(Error { status: StatusCode::CONFLICT, message });
-    }
     let network = attachment(&network, &asked["EndpointConfig"])?;
     let key = key.to_owned();
     let request = ConnectContainerRequest { key, network: Some(network), disconnect };

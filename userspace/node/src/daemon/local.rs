@@ -50,6 +50,7 @@ fn of_container(error: &PrepareError) -> Status {
         PrepareError::NotAttachable { .. } => Status::permission_denied(text),
         PrepareError::Mixed { .. } => Status::invalid_argument(text),
         PrepareError::Connected(_) => Status::already_exists(text),
+        PrepareError::Unchanged(_) => Status::unavailable(text),
         PrepareError::Files(_) => Status::internal(text),
     }
 }
@@ -197,7 +198,7 @@ impl Service for Local {
         &self,
         request: Request<ConnectContainerRequest>,
     ) -> Result<Response<ConnectContainerResponse>, Status> {
-        let connected = self.containers()?.connect(request.into_inner());
+        let connected = self.containers()?.connect(request.into_inner()).await;
         connected
             .map(|()| Response::new(ConnectContainerResponse {}))
             .map_err(|error| of_container(&error))

@@ -21,8 +21,8 @@ use parking_lot::Mutex;
 use prost::Message;
 use shoal_api::dispatcher_client::DispatcherClient;
 use shoal_api::{
-    AttachRequest, ConnectContainerRequest, ContainerSpec, Mount, MountType,
-    PrepareContainerRequest, PrepareContainerResponse, Task, TaskSpec, id,
+    AttachRequest, ContainerSpec, Mount, MountType, PrepareContainerRequest,
+    PrepareContainerResponse, Task, TaskSpec, id,
 };
 use shoal_loops::{End, lasting};
 use shoal_transport::Credentials;
@@ -35,9 +35,12 @@ use super::engine::{EngineError, patiently};
 use super::starter::{self, Starter};
 use super::{Node, spec};
 use crate::dial::connect;
-use crate::disk::{replace, usable_id};
 use crate::executor::{Controller, ExecutorError, Exit, MemoryFile, Standing};
 use crate::kernel::Kernel;
+
+mod connect;
+
+pub(super) use connect::Connections;
 
 /// Folder in the daemon's with one folder for each of them.
 pub(crate) const DIR: &str = "attached";
@@ -92,6 +95,9 @@ pub enum PrepareError {
     /// It has that network, or not.
     #[error("{0}")]
     Connected(String),
+    /// The managers or the engine did not do their part for a container that runs.
+    #[error("the container's networks were not changed: {0}")]
+    Unchanged(String),
     /// The folder cannot be written.
     #[error("cannot prepare the container's networks: {0}")]
     Files(#[from] io::Error),
@@ -134,7 +140,7 @@ struct Shared {
     credentials: Credentials,
     managers: watch::Receiver<Vec<String>>,
     /// Held while a container's wish is changed.
-    connecting: Mutex<()>,
+    connecting: tokio::sync::Mutex<()>,
 }
 
 impl AttachedContainers {
@@ -147,7 +153,7 @@ impl AttachedContainers {
     ) -> Self {
         let node = Arc::clone(&docker.node);
         let shared =
-            Arc::new(Shared { node, kernel, credentials, managers, connecting: Mutex::default() });
+            Arc::new(Shared { node, kernel, credentials, managers, connecting: ().into() });
         let (prepared, inbox) = mpsc::channel(1);
         let serving = lasting("attached-containers", Arc::clone(&shared).serve(inbox));
         let serving = Arc::new(Serving(tokio::spawn(serving)));
@@ -184,47 +190,6 @@ impl AttachedContainers {
             mounts: mounts.into(),
             sysctls: spec::sysctls(Path::new("/proc/sys/net/ipv6").exists()).into_iter().collect(),
         })
-    }
-
-    /// Changes the networks that a prepared container has from its next start on.
-    ///
-    /// # Errors
-    /// See [`PrepareError`].
-    pub fn connect(&self, request: ConnectContainerRequest) -> Result<(), PrepareError> {
-        // The label is the user's to write, and this is a folder's name.
-        if !usable_id(&request.key) {
-            return Err(PrepareError::Unknown);
-        }
-        let _alone = self.shared.connecting.lock();
-        let file = self.shared.dir(&request.key).join(WISH);
-        let wish = fs::read(&file).ok().and_then(|wish| Message::decode(&*wish).ok());
-        let mut wish: PrepareContainerRequest = wish.ok_or(PrepareError::Unknown)?;
-        let network = request.network.unwrap_or_default();
-        let name = |word: &str| {
-            let names = self.shared.kernel.names();
-            names.borrow().network(word).map_or_else(|| word.to_owned(), |it| it.name.clone())
-        };
-        let wanted = name(&network.target);
-        let known = wish.networks.iter().position(|it| name(&it.target) == wanted);
-        match (known, request.disconnect) {
-            (None, false) => wish.networks.push(network),
-            (Some(_), true) if wish.networks.len() == 1 => {
-                let why =
-                    format!("network {wanted} is the container's only one: remove it instead");
-                return Err(PrepareError::Connected(why));
-            }
-            (Some(at), true) => drop(wish.networks.remove(at)),
-            (Some(_), false) => {
-                let why = format!("the container is on network {wanted} already");
-                return Err(PrepareError::Connected(why));
-            }
-            (None, true) => {
-                let why = format!("the container is not on network {wanted}");
-                return Err(PrepareError::Connected(why));
-            }
-        }
-        self.check(&wish)?;
-        Ok(replace(&file, &wish.encode_to_vec())?)
     }
 
     /// What the managers would refuse is said before the container is made.
@@ -355,25 +320,13 @@ impl Shared {
         let dir = self.dir(key);
         let wish = fs::read(dir.join(WISH)).map_err(|error| error.to_string())?;
         let wish = PrepareContainerRequest::decode(&*wish).map_err(|error| error.to_string())?;
-        let short_id = || id.chars().take(SHORT_ID).collect();
-        let hostname = Some(wish.hostname).filter(|name| !name.is_empty());
-        let container = ContainerSpec {
-            hostname: hostname.unwrap_or_else(short_id),
-            dns: wish.dns,
-            ..ContainerSpec::default()
-        };
-        let spec = TaskSpec {
-            container: Some(container),
-            networks: wish.networks,
-            attached_container: id.clone(),
-            ..TaskSpec::default()
-        };
+        let request = attach_request(&id, name, wish);
         let (begun, has_begun) = oneshot::channel();
         if let Some(starter) = starter.take() {
             let key = key.to_owned();
             self.node.beginning.0.lock().insert(id, Waiting { starter, dir, key, begun });
         }
-        self.ask(AttachRequest { name, spec: Some(spec.into()) }).await?;
+        self.ask(request).await?;
         has_begun.await.map_err(|_| "the container is gone".to_owned())
     }
 
@@ -398,6 +351,24 @@ impl Shared {
     }
 }
 
+/// Asks for a new task that gives the container with this id what it is to have.
+fn attach_request(id: &str, name: String, wish: PrepareContainerRequest) -> AttachRequest {
+    let short_id = || id.chars().take(SHORT_ID).collect();
+    let hostname = Some(wish.hostname).filter(|name| !name.is_empty());
+    let container = ContainerSpec {
+        hostname: hostname.unwrap_or_else(short_id),
+        dns: wish.dns,
+        ..ContainerSpec::default()
+    };
+    let spec = TaskSpec {
+        container: Some(container),
+        networks: wish.networks,
+        attached_container: id.to_owned(),
+        ..TaskSpec::default()
+    };
+    AttachRequest { name, spec: Some(spec.into()), task_id: String::new() }
+}
+
 impl Beginning {
     /// The container that was prepared under a key.
     fn take_of(&self, key: &str) -> Option<Starter> {
@@ -416,6 +387,7 @@ impl Beginning {
 pub(super) struct AttachedController {
     node: Arc<Node>,
     container: String,
+    task_id: String,
     /// The task's folder.
     dir: PathBuf,
     /// The networks are to go. The container is its user's and stays.
@@ -425,7 +397,13 @@ pub(super) struct AttachedController {
 impl AttachedController {
     pub(super) fn new(task: &Task, container: &str, node: Arc<Node>) -> Self {
         let dir = node.options.tasks_dir.join(&task.id);
-        Self { node, container: container.to_owned(), dir, released: false }
+        Self {
+            node,
+            container: container.to_owned(),
+            task_id: task.id.clone(),
+            dir,
+            released: false,
+        }
     }
 
     /// The container's first process, if it is still the one that this task is for.
@@ -466,6 +444,10 @@ impl Controller for AttachedController {
         file.map(Into::into).map_err(|error| ExecutorError(format!("its namespace: {error}")))
     }
 
+    fn attached(&self, networks: &[u32]) {
+        self.node.connections.put(&self.container, &self.task_id, networks);
+    }
+
     async fn start(&mut self) -> Result<u32, ExecutorError> {
         let waiting = self.node.beginning.0.lock().remove(&self.container);
         let waiting = waiting.ok_or_else(|| ExecutorError("the container has ended".into()))?;
@@ -496,6 +478,7 @@ impl Controller for AttachedController {
     }
 
     async fn remove(&mut self) -> Result<(), ExecutorError> {
+        self.node.connections.remove(&self.task_id);
         Ok(())
     }
 }

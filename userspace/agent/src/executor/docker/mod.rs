@@ -28,7 +28,7 @@ use shoal_api::{LogOptions, Task};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use self::attached::{AttachedController, Beginning};
+use self::attached::{AttachedController, Beginning, Connections};
 use self::controller::DockerController;
 use self::engine::{Engine, EngineError, Owner, patiently};
 use self::log_config::Learned;
@@ -77,6 +77,8 @@ struct Node {
     learned: Mutex<Option<Learned>>,
     /// Containers of users that wait for their networks.
     beginning: Beginning,
+    /// Those that have them.
+    connections: Connections,
 }
 
 impl Docker {
@@ -89,6 +91,7 @@ impl Docker {
             engine,
             learned: Mutex::default(),
             beginning: Beginning::default(),
+            connections: Connections::default(),
         });
         Self { node, chores: JoinSet::new() }
     }

@@ -61,7 +61,7 @@ impl Lower for Memory {
         Ok(TaskPort { ifindex: 1, host_mac: [2, 0, 0, 0, 0, 1] })
     }
 
-    async fn detach(&mut self, task_id: &str) -> Result<(), No> {
+    async fn detach(&mut self, task_id: &str, _: &[u8]) -> Result<(), No> {
         let mut held = self.0.lock();
         held.events.push(Event::Detached(task_id.to_owned()));
         held.links.remove(task_id);

@@ -86,7 +86,7 @@ impl Daemon {
                         Command::Attach(link, netns) => {
                             dataplane.attach(&link, netns.as_fd()).await.unwrap();
                         }
-                        Command::Detach(task_id) => dataplane.detach(&task_id).await.unwrap(),
+                        Command::Detach(task_id) => dataplane.detach(&task_id, &[]).await.unwrap(),
                         Command::Trace(filter, teller) => {
                             dataplane.trace(filter, &teller).await.unwrap();
                         }

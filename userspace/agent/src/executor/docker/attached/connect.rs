@@ -1,0 +1,167 @@
+//! `docker network connect` and `disconnect`.
+//!
+//! A stopped container finds the change at its next start. For one that runs, the managers change
+//! its task, and the task's loop its interfaces; what that does not reach in time is taken back.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+
+use prost::Message;
+use shoal_api::{AttachRequest, ConnectContainerRequest, PrepareContainerRequest};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::{
+    AttachedContainers, EngineError, LABEL, PATIENCE, PrepareError, RETRY, Shared, WISH,
+    attach_request,
+};
+use crate::disk::{replace, usable_id};
+
+/// When a change has taken longer than [`PATIENCE`].
+const TOO_LATE: &str =
+    "it got no address in time: see whether the network is full, or restart the container";
+
+/// What running containers have, by their ids.
+#[derive(Debug, Default)]
+pub(in crate::executor::docker) struct Connections(watch::Sender<BTreeMap<String, Connected>>);
+
+#[derive(Clone, Debug)]
+struct Connected {
+    task_id: String,
+    /// Their VNIs.
+    networks: BTreeSet<u32>,
+}
+
+impl Connections {
+    pub(super) fn put(&self, container: &str, task_id: &str, networks: &[u32]) {
+        let networks = networks.iter().copied().collect();
+        let connected = Connected { task_id: task_id.to_owned(), networks };
+        self.0.send_modify(|all| drop(all.insert(container.to_owned(), connected)));
+    }
+
+    pub(super) fn remove(&self, task_id: &str) {
+        self.0.send_modify(|all| all.retain(|_, it| it.task_id != task_id));
+    }
+
+    fn of(&self, container: &str) -> Option<Connected> {
+        self.0.borrow().get(container).cloned()
+    }
+}
+
+impl AttachedContainers {
+    /// Puts a prepared container on one more network, or takes it from one.
+    ///
+    /// # Errors
+    /// See [`PrepareError`].
+    pub async fn connect(self, request: ConnectContainerRequest) -> Result<(), PrepareError> {
+        // A client that goes away leaves nothing half-done.
+        let changed = tokio::spawn(async move { self.change(request).await });
+        changed.await.map_err(|error| PrepareError::Unchanged(error.to_string()))?
+    }
+
+    async fn change(&self, request: ConnectContainerRequest) -> Result<(), PrepareError> {
+        // The label is the user's to write, and this is a folder's name.
+        if !usable_id(&request.key) {
+            return Err(PrepareError::Unknown);
+        }
+        let _alone = self.shared.connecting.lock().await;
+        let file = self.shared.dir(&request.key).join(WISH);
+        let before = fs::read(&file).ok().and_then(|wish| Message::decode(&*wish).ok());
+        let before: PrepareContainerRequest = before.ok_or(PrepareError::Unknown)?;
+        let wish = match self.shared.changed(before.clone(), &request) {
+            Ok(wish) => wish,
+            Err(refusal) => {
+                // So that it is true: a daemon may have been killed within this very change.
+                let reached = self.shared.reconnect(&request.key, &before, &before).await;
+                return Err(reached.err().map_or(refusal, PrepareError::Unchanged));
+            }
+        };
+        self.check(&wish)?;
+        // First, for a container that starts meanwhile.
+        replace(&file, &wish.encode_to_vec())?;
+        if let Err(why) = self.shared.reconnect(&request.key, &before, &wish).await {
+            replace(&file, &before.encode_to_vec())?;
+            return Err(PrepareError::Unchanged(why));
+        }
+        Ok(())
+    }
+}
+
+impl Shared {
+    fn changed(
+        &self,
+        mut wish: PrepareContainerRequest,
+        request: &ConnectContainerRequest,
+    ) -> Result<PrepareContainerRequest, PrepareError> {
+        let network = request.network.clone().unwrap_or_default();
+        let name = |word: &str| {
+            let names = self.kernel.names();
+            names.borrow().network(word).map_or_else(|| word.to_owned(), |it| it.name.clone())
+        };
+        let wanted = name(&network.target);
+        let known = wish.networks.iter().position(|it| name(&it.target) == wanted);
+        let refused = |why| Err(PrepareError::Connected(why));
+        match (known, request.disconnect) {
+            (None, false) => wish.networks.push(network),
+            (Some(_), true) if wish.networks.len() == 1 => {
+                return refused(format!(
+                    "network {wanted} is the container's only one: remove it instead"
+                ));
+            }
+            (Some(at), true) => drop(wish.networks.remove(at)),
+            (Some(_), false) => {
+                return refused(format!("the container is on network {wanted} already"));
+            }
+            (None, true) => return refused(format!("the container is not on network {wanted}")),
+        }
+        Ok(wish)
+    }
+
+    /// Gives a container other networks, if it runs.
+    async fn reconnect(
+        &self,
+        key: &str,
+        before: &PrepareContainerRequest,
+        wish: &PrepareContainerRequest,
+    ) -> Result<(), String> {
+        let (engine, connections) = (&self.node.engine, &self.node.connections);
+        let text = |error: EngineError| error.to_string();
+        let Some((id, name)) = engine.with_label(LABEL, key).await.map_err(text)? else {
+            return Ok(());
+        };
+        let ask = |task_id, wish: &PrepareContainerRequest| {
+            self.ask(AttachRequest { task_id, ..attach_request(&id, name.clone(), wish.clone()) })
+        };
+        let wanted = self.vnis(wish);
+        let reach = async {
+            let (mut news, mut asked) = (connections.0.subscribe(), None);
+            // It may stop meanwhile, or start anew with another task.
+            while engine.pid(&id).await.map_err(text)?.is_some() {
+                match connections.of(&id) {
+                    Some(now) if now.networks == wanted => break,
+                    Some(now) if asked.as_ref() != Some(&now.task_id) => {
+                        ask(now.task_id.clone(), wish).await?;
+                        asked = Some(now.task_id);
+                    }
+                    _ => drop(timeout(RETRY, news.changed()).await),
+                }
+            }
+            Ok(())
+        };
+        let reached = timeout(PATIENCE, reach).await.unwrap_or_else(|_| Err(TOO_LATE.to_owned()));
+        // Also where the managers gave no answer: they may have done it.
+        if reached.is_err()
+            && let Some(now) = connections.of(&id)
+            && let Err(error) = ask(now.task_id, before).await
+        {
+            tracing::warn!(error, key, "a container may have other networks until its next start");
+        }
+        reached
+    }
+
+    fn vnis(&self, wish: &PrepareContainerRequest) -> BTreeSet<u32> {
+        let names = self.kernel.names();
+        let names = names.borrow();
+        wish.networks.iter().filter_map(|it| Some(names.network(&it.target)?.vni)).collect()
+    }
+}
