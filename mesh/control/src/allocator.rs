@@ -18,7 +18,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use shoal_api::limits::{MOST_BACKENDS, MOST_NODES, MOST_RINGS};
 use shoal_api::{Attachment, Cursors, Protocol, Task, TaskState, TaskStatus};
 
-use crate::attached;
 use crate::draft::{Draft, Touched};
 use crate::id::Id;
 use crate::pool::Pools;
@@ -238,7 +237,7 @@ impl Allocator {
             if !draft.has_room_for(&id) {
                 self.retry = true;
             } else if let Ok(given) = self.pools.attachments(draft, &networks, last) {
-                draft.edit_task(&id, |task| attached::add(task, given));
+                draft.edit_task(&id, |task| add_numbered(task, given));
                 self.pools.see_task(id, draft.task(&id).map(|task| &**task));
                 continue;
             }
@@ -306,9 +305,25 @@ fn networks_of(store: &Store, task: &Task) -> Vec<Id> {
     ingress.into_iter().chain(others.iter().map(|it| id(store.network_named(&it.target)))).collect()
 }
 
+/// Whether a task is that of a container which has got its first networks, and has not ended.
+pub(crate) fn may_change_networks(task: &Task) -> bool {
+    task.attached_container().is_some()
+        && (TaskState::Assigned..=TaskState::Running).contains(&task.state())
+}
+
+/// Gives a container's task more attachments, each with the lowest free ordinal.
+fn add_numbered(task: &mut Task, attachments: Vec<Attachment>) {
+    for mut attachment in attachments {
+        while task.attachments.iter().any(|other| other.ordinal == attachment.ordinal) {
+            attachment.ordinal += 1;
+        }
+        task.attachments.push(attachment);
+    }
+}
+
 /// The networks that a running container was connected with, and on which it has no address yet.
 fn added_networks(store: &Store, task: &Task) -> Vec<Id> {
-    if !attached::may_change_networks(task) {
+    if !may_change_networks(task) {
         return Vec::new();
     }
     let mut networks = networks_of(store, task);
@@ -327,7 +342,7 @@ fn go_on(draft: &mut Draft<'_>, id: &Id, attachments: Vec<Attachment>) {
     let timestamp_ns = draft.now().nanos();
     draft.edit_task(id, |task| {
         if task.attached_container().is_some() {
-            attached::add(task, attachments);
+            add_numbered(task, attachments);
         } else {
             task.attachments = attachments;
         }

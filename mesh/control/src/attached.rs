@@ -8,8 +8,9 @@
 
 use shoal_api::id::IdSource;
 use shoal_api::validate;
-use shoal_api::{AttachWrite, Attachment, Network, NodeAvailability, Task, TaskState, TaskStatus};
+use shoal_api::{AttachWrite, Network, NodeAvailability, Task, TaskState, TaskStatus};
 
+use crate::allocator::may_change_networks;
 use crate::answer::WriteAnswer;
 use crate::draft::Draft;
 use crate::networks::check_beside;
@@ -74,22 +75,6 @@ pub(crate) fn attach(
         ..Task::default()
     });
     Ok(WriteAnswer::Task(id))
-}
-
-/// Whether a task is that of a container which has got its first networks, and has not ended.
-pub(crate) fn may_change_networks(task: &Task) -> bool {
-    task.attached_container().is_some()
-        && (TaskState::Assigned..=TaskState::Running).contains(&task.state())
-}
-
-/// Gives a container's task more attachments, each with the lowest free ordinal.
-pub(crate) fn add(task: &mut Task, attachments: Vec<Attachment>) {
-    for mut attachment in attachments {
-        while task.attachments.iter().any(|other| other.ordinal == attachment.ordinal) {
-            attachment.ordinal += 1;
-        }
-        task.attachments.push(attachment);
-    }
 }
 
 fn is_attachable(network: &Network) -> bool {
