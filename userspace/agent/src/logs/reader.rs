@@ -38,6 +38,7 @@ pub struct Reader {
     /// What of `buffer` was given already.
     given: usize,
     since_ns: u64,
+    tail_until_ns: Option<u64>,
 }
 
 impl Reader {
@@ -56,6 +57,7 @@ impl Reader {
             buffer: Vec::new(),
             given: 0,
             since_ns: 0,
+            tail_until_ns: None,
         };
         reader.go_to_oldest()?;
         if let Some(tail) = tail.filter(|tail| *tail < TAIL_MAX) {
@@ -63,6 +65,12 @@ impl Reader {
         }
         reader.since_ns = since_ns;
         Ok(reader)
+    }
+
+    /// When the last of the lines was written that `tail` has counted.
+    #[must_use]
+    pub fn tail_until_ns(&self) -> Option<u64> {
+        self.tail_until_ns
     }
 
     /// The next records, about a block of them. None: there are no more now.
@@ -213,6 +221,7 @@ impl Reader {
                 }
             }
             begins = !record.partial;
+            self.tail_until_ns = self.tail_until_ns.max(Some(record.timestamp_ns));
         }
         let Some(start) = starts.front().copied() else { return Ok(()) };
         for age in 0..=files::oldest(&self.dir).unwrap_or(0) {
@@ -313,6 +322,9 @@ mod tests {
         log.check(Some(2), 0, &["b1", "b2", "c"]);
         log.check(Some(9), 0, &["a", "b1", "b2", "c"]);
         log.check(Some(u64::MAX), 0, &["a", "b1", "b2", "c"]);
+        let reader = Reader::open(log.dir(), Some(1), 0).unwrap();
+        log.write("4 o F late\n");
+        assert_eq!(reader.tail_until_ns(), Some(3));
     }
 
     #[test]

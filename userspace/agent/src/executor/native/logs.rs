@@ -88,7 +88,9 @@ impl Following {
                 let reader = Reader::open(&self.dir, tail, since_ns)?;
                 if !follow {
                     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-                    self.until_ns = u64::try_from(now.as_nanos()).unwrap_or(u64::MAX);
+                    let now = u64::try_from(now.as_nanos()).unwrap_or(u64::MAX);
+                    // What came while the last lines were counted would be more than asked for.
+                    self.until_ns = reader.tail_until_ns().unwrap_or(now);
                 }
                 self.reader.insert(reader)
             }
