@@ -79,7 +79,9 @@ fn converse(cluster: &Cluster, host: &str) {
     // A caller that is killed leaves nothing running.
     for exec in ["$EXEC web.1", "$EXEC -i web.1"] {
         let line = format!(
-            "{exec} sleep 98765 </dev/null & sleep 0.5; kill $!; wait $!; echo $?; \
+            "{exec} sleep 98765 </dev/null & \
+             $EXEC web.1 sh -c 'until pgrep -xf \"sleep 98765\"; do sleep 0.02; done' >/dev/null; \
+             kill $!; wait $!; echo $?; \
              $EXEC web.1 sh -c 'while pgrep -xf \"sleep 98765\"; do sleep 0.02; done'"
         );
         let output = shell(cluster, host, &line);

@@ -92,7 +92,7 @@ fn a_hosts_firewall_tracks_hardly_any_packets_between_hosts() {
     let limits = std::fs::read_to_string(shoal_tests::root().join("docs/limits.md")).unwrap();
     let (_, rest) = limits.split_once("exempt them: `nft '").unwrap();
     let exempt = rest.split('\'').next().unwrap();
-    let track = || {
+    let download = || {
         for host in &hosts {
             let addr = SocketAddr::new(cluster.lab.addr(host).into(), 8080);
             for _ in 0..20 {
@@ -100,15 +100,18 @@ fn a_hosts_firewall_tracks_hardly_any_packets_between_hosts() {
                 assert_eq!(cluster.must(body.and_then(|body| body)).len(), 200_000);
             }
         }
+    };
+    let count = || {
         let tracked = |host| cluster.lab.run(host, &["cat", "/proc/net/nf_conntrack"]);
         let tracked = hosts.iter().map(|host| cluster.must(tracked(host)));
         tracked.map(|table| table.matches("dport=4789").count()).sum::<usize>()
     };
-    let before = track();
     for host in &hosts {
         cluster.must(cluster.lab.run(host, &["nft", exempt]));
     }
-    let after = track();
+    let before = count();
+    download();
+    let after = count();
     assert!(after <= before, "{before} flows between hosts were tracked, then {after}");
 }
 

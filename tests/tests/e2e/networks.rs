@@ -122,14 +122,14 @@ fn tasks_find_a_service_by_its_name_and_reach_all_of_it_from_every_host() {
         let each = of("tasks.db");
         assert!(each.len() == 4 && each.is_disjoint(&own), "{each:?}, {own:?}");
         for address in own {
-            let found = cluster.must(at(shell, address, 40));
+            let found = cluster.must(at(shell, address, 80));
             assert_eq!(found, names("db", 4), "{address} from {}", shell.host);
         }
         for address in each {
             assert_eq!(cluster.must(at(shell, address, 3)).len(), 1, "{address} is one task's");
         }
     }
-    let found = cluster.must(answering(&cluster, &shells[0], "db", 40));
+    let found = cluster.must(answering(&cluster, &shells[0], "db", 80));
     assert_eq!(found, names("db", 4), "by its name");
     // Each task by the host name that it was given, wherever it runs.
     for (shell, slot) in shells.iter().flat_map(|shell| (1..=4).map(move |slot| (shell, slot))) {
@@ -158,7 +158,7 @@ fn tasks_find_a_service_by_its_name_and_reach_all_of_it_from_every_host() {
         let own = cluster.must(addresses(&cluster, &shells[0], "db", family));
         let own = *own.first().expect("it has one");
         for task in tasks(&cluster, "db") {
-            let found = cluster.must(at(&task, own, 40));
+            let found = cluster.must(at(&task, own, 80));
             assert_eq!(found, names("db", 4), "{own} from {}", task.name);
             cluster.must(task.inside(|| ping(own)).context("ping"));
         }

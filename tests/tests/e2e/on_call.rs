@@ -115,7 +115,8 @@ fn the_cause_why_a_service_does_not_serve_is_one_command_away() {
     let shown = shows(&cluster, "n1", "it listens on", &[("SERVICE", "port")]);
     assert!(shown.contains("on its published port 8080/tcp: it listens on 80/tcp"), "{shown}");
     let ended = cluster.shoal(&["service", "ps", "--quiet", "ends"]);
-    let ended = ended.lines().last().expect("the service has tasks");
+    // The newest one may still run, and the oldest one is about to be forgotten.
+    let ended = ended.lines().nth(1).expect("the service has been restarted");
     let format = "{{.Status.ContainerStatus.ExitCode}}";
     assert_eq!(cluster.shoal(&["task", "inspect", "--format", format, ended]).trim(), "3");
     let logs = cluster.shoal(&["service", "logs", "--raw", "ends"]);

@@ -5,9 +5,7 @@ use std::net::UdpSocket;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use crate::common::cluster::{
-    CLIENT, Cluster, Command, ask, asked_while, bulk, connect, line, node,
-};
+use crate::common::cluster::{CLIENT, Cluster, Command, asked_while, bulk, connect, line, node};
 use crate::common::{Host, PORT, TASK_PORT, needs_root, task, until};
 use aya::maps::loaded_maps;
 use aya::programs::{SchedClassifier, TcAttachType};
@@ -102,10 +100,10 @@ fn each_program_on_a_packets_way_tells_what_it_did_and_why() {
         let drops = Filter { drops: 1, ..Filter::ALL };
         cluster.daemons[0].ask(Command::Trace(Some(drops), ear.teller()));
         ear.events.lock().unwrap().clear();
-        cluster.client.run(|| {
+        let clients: Vec<_> = cluster.client.run(|| {
             let socket = UdpSocket::bind((CLIENT, 4789)).unwrap();
             (0..20).for_each(|_| assert_eq!(socket.send_to(b"?", (node(1), PORT)).unwrap(), 1));
-            (0..6).for_each(|_| drop(ask(node(1)).unwrap()));
+            (0..6).map(|_| connect(node(1)).unwrap().local_addr().ok()).collect()
         });
         let told = || {
             let reflected = |it: &(Hook, Reason)| it.1 == Reason::FlowReflected;
@@ -116,7 +114,9 @@ fn each_program_on_a_packets_way_tells_what_it_did_and_why() {
             cluster.hosts[0].ns.block_on(|| until(told));
         }
         let is_drop = |event: &Event| event.verdict() == Verdict::DROP;
-        assert!(ear.events.lock().unwrap().iter().all(is_drop));
+        // The ends of earlier connections may be told late.
+        let is_new = |event: &&Event| clients.contains(&Sight::of(event).came.source);
+        assert!(ear.events.lock().unwrap().iter().filter(is_new).all(is_drop));
         assert_eq!(ear.lost.load(Ordering::Relaxed), 0);
         cluster.no_checksum_errors();
     }
