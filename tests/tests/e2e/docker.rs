@@ -37,6 +37,8 @@ fn names(service: &str, count: usize) -> BTreeSet<String> {
 fn a_service_of_containers_answers_on_every_host_through_restarts_of_daemon_and_engine() {
     needs_root!();
     let cluster = cluster("dk", 2, 2);
+    // No node is to count as down while its daemon is away.
+    cluster.shoal(&["update", "--dispatcher-heartbeat", "20s"]);
     let create = ["service", "create", "--name", "web", "--replicas", "4", "-p", "8080:80"];
     let task = ["--update-monitor", "0s", IMAGE, BINARY, "responder", "--port", "80"];
     cluster.shoal(&[create.as_slice(), &task].concat());

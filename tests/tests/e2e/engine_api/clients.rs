@@ -70,12 +70,19 @@ async fn bollard(docker: &Docker, image: &str, addr: String) -> Result<()> {
     let after = docker.inspect_swarm().await?.join_tokens;
     ensure!(after != swarm.join_tokens, "the token is the same");
 
-    let node = docker.inspect_node(&node_id).await?;
-    let version = i64::try_from(node.version.and_then(|it| it.index).context("no version")?)?;
-    let mut spec = node.spec.context("no spec")?;
-    spec.labels = Some([("disk".to_owned(), "fast".to_owned())].into());
-    let options = UpdateNodeOptionsBuilder::default().version(version).build();
-    docker.update_node(&node_id, spec.clone(), options).await?;
+    // The node's agent reports meanwhile.
+    let mut tries = 0;
+    let spec = loop {
+        let node = docker.inspect_node(&node_id).await?;
+        let version = i64::try_from(node.version.and_then(|it| it.index).context("no version")?)?;
+        let mut spec = node.spec.context("no spec")?;
+        spec.labels = Some([("disk".to_owned(), "fast".to_owned())].into());
+        let options = UpdateNodeOptionsBuilder::default().version(version).build();
+        match docker.update_node(&node_id, spec.clone(), options).await {
+            Err(error) if tries < 5 && error.to_string().contains("out of sequence") => tries += 1,
+            done => break done.map(|()| spec)?,
+        }
+    };
     ensure!(docker.list_nodes(None).await?[0].spec.as_ref() == Some(&spec), "another spec");
 
     let file = |name: &str| json!({ "Name": name, "Labels": {}, "Data": "aGVsbG8=" });

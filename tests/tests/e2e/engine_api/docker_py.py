@@ -81,10 +81,10 @@ def swarm():
 
 def nodes():
     (node,) = client.nodes.list(filters={"role": "manager"})
-    assert client.nodes.get(node.id[:8]).attrs["Status"]["State"] == "ready"
+    wait("the node", lambda: client.nodes.get(node.id[:8]).attrs["Status"]["State"] == "ready")
     assert node.attrs["ManagerStatus"]["Leader"] is True
     spec = {"Availability": "active", "Role": "manager", "Labels": {"disk": "fast"}}
-    assert node.update(spec)
+    change(node, node.update, spec)
     node.reload()
     assert node.attrs["Spec"]["Labels"] == {"disk": "fast"}
     assert [it.id for it in client.nodes.list(filters={"node.label": "disk=fast"})] == [node.id]

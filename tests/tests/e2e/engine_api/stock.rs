@@ -51,8 +51,15 @@ impl Side<'_> {
         format!("unix://{}", path.display())
     }
 
-    /// What a line says, masked.
+    /// What a line says, masked. As its user would, it asks again where the managers wrote between
+    /// its read and its write.
     fn say(&self, line: &str) -> String {
+        let mut tries = (0..3).map(|_| self.say_once(line));
+        let said = tries.find(|said| !said.contains("update out of sequence"));
+        said.unwrap_or_else(|| self.say_once(line))
+    }
+
+    fn say_once(&self, line: &str) -> String {
         let lab = &self.cluster.lab;
         let (host, line) = match line.strip_prefix("worker: ") {
             Some(line) => (self.hosts[1], line),

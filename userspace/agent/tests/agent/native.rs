@@ -92,6 +92,7 @@ async fn the_network_is_there_before_the_task_and_goes_after_it() {
     let status = manager.reached("t1", TaskState::Running).await;
     let netns = fs::read_link(format!("/proc/{}/ns/net", status.pid)).unwrap();
     assert_eq!(netns.to_str(), Some(format!("net:[{inode}]").as_str()));
+    eventually("it runs", || node.output("t1").contains("up").then_some(())).await;
     signal(status.pid, Signal::SIGUSR1);
     let status = manager.reached("t1", TaskState::Complete).await;
     assert_eq!(status.exit_code, Some(7));
@@ -157,6 +158,7 @@ async fn a_restarted_daemon_finds_its_task_running_and_sees_it_end() {
     })
     .await;
     assert_eq!(manager.reached("t1", TaskState::Running).await.pid, before.pid);
+    eventually("it runs", || node.output("t1").contains("up").then_some(())).await;
     signal(before.pid, Signal::SIGUSR1);
     let status = manager.reached("t1", TaskState::Complete).await;
     assert_eq!((status.state(), status.exit_code), (TaskState::Failed, Some(7)));
