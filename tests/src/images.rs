@@ -160,6 +160,8 @@ pub struct Registry {
     dir: tempfile::TempDir,
     process: Child,
     is_closed: bool,
+    /// The folder with the one certificate that it takes from clients.
+    client: Option<PathBuf>,
 }
 
 impl Registry {
@@ -175,12 +177,13 @@ impl Registry {
     /// The same, with TLS.
     ///
     /// * `certificate` - its file, and its key's.
+    /// * `client` - a folder with `client.cert` and `client.key`; it answers nobody else.
     ///
     /// # Errors
     /// As for the others.
-    pub fn start_with_tls(certificate: &[PathBuf; 2]) -> Result<Self> {
+    pub fn start_with_tls(certificate: &[PathBuf; 2], client: Option<&Path>) -> Result<Self> {
         let free = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?;
-        Self::start_as(free, false, Some(certificate))
+        Self::start_as(free, false, Some(certificate), client)
     }
 
     /// Starts one at an address of the calling thread's network namespace.
@@ -190,10 +193,15 @@ impl Registry {
     /// # Errors
     /// Debian's package `docker-registry` is missing, or it does not answer.
     pub fn start_at(addr: SocketAddr, is_closed: bool) -> Result<Self> {
-        Self::start_as(addr, is_closed, None)
+        Self::start_as(addr, is_closed, None, None)
     }
 
-    fn start_as(addr: SocketAddr, is_closed: bool, tls: Option<&[PathBuf; 2]>) -> Result<Self> {
+    fn start_as(
+        addr: SocketAddr,
+        is_closed: bool,
+        tls: Option<&[PathBuf; 2]>,
+        client: Option<&Path>,
+    ) -> Result<Self> {
         let dir = tempfile::tempdir()?;
         let config = dir.path().join("config.yml");
         let storage = dir.path().join("storage");
@@ -211,6 +219,9 @@ impl Registry {
         if let Some([certificate, key]) = tls {
             text["http"]["tls"] = json!({ "certificate": certificate, "key": key });
         }
+        if let Some(folder) = client {
+            text["http"]["tls"]["clientcas"] = json!([folder.join("client.cert")]);
+        }
         fs::write(&config, text.to_string())?;
         let log = fs::File::create(dir.path().join("log"))?;
         let process = Command::new("docker-registry")
@@ -222,7 +233,7 @@ impl Registry {
             .stderr(log)
             .spawn()
             .context("cannot run docker-registry")?;
-        let registry = Self { addr, dir, process, is_closed };
+        let registry = Self { addr, dir, process, is_closed, client: client.map(Path::to_owned) };
         wait_for("the registry to answer", Duration::from_secs(10), || {
             TcpStream::connect(addr).context("no connection")
         })?;
@@ -246,6 +257,9 @@ impl Registry {
         skopeo.args(["--insecure-policy", "copy", "--quiet", "--dest-tls-verify=false"]);
         if self.is_closed {
             skopeo.arg(format!("--dest-creds={}:{}", LOGIN.0, LOGIN.1));
+        }
+        if let Some(folder) = &self.client {
+            skopeo.arg("--dest-cert-dir").arg(folder);
         }
         let output = skopeo
             .arg(format!("docker-archive:{}", file.display()))

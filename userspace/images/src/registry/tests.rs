@@ -1,8 +1,9 @@
 //! What registries say instead of an answer, and how the one that is wanted comes after all.
 
+use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
@@ -177,40 +178,82 @@ async fn docker_hubs_images_come_from_a_mirror_that_has_them() {
     repository.whole(&manifest.config.unwrap()).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_registrys_own_certificate_is_trusted_where_docker_has_it() {
-    needs_root!();
-    let dir = tempfile::tempdir().unwrap();
+/// Makes a certificate that is its own authority; gives its file and its key's.
+fn certificate(folder: &Path, name: &str) -> [PathBuf; 2] {
+    fs::create_dir_all(folder).unwrap();
+    let files = ["cert", "key"].map(|ending| folder.join(name).with_extension(ending));
     let made = Command::new("openssl")
-        .current_dir(&dir)
         .args(["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1"])
-        .args(["-nodes", "-days", "2", "-subj", "/CN=registry", "-keyout", "key", "-out", "ca.crt"])
+        .args(["-nodes", "-days", "2", "-subj", &format!("/CN={name}")])
         .args(["-addext", "subjectAltName=IP:127.0.0.1"])
+        .args([Path::new("-out"), &files[0], Path::new("-keyout"), &files[1]])
         .output()
         .unwrap();
     assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
-    let certificate = [dir.path().join("ca.crt"), dir.path().join("key")];
-    let registry = Registry::start_with_tls(&certificate).unwrap();
+    files
+}
+
+/// A registry that has the image `app`.
+fn with_tls(certificate: &[PathBuf; 2], client: Option<&Path>) -> Registry {
+    let registry = Registry::start_with_tls(certificate, client).unwrap();
     let image = saved("x", &serde_json::json!({}), &[Layer::default().bytes()]);
     registry.push(&image, "app").unwrap();
-    let folder = dir.path().join("certs.d").join(registry.addr.to_string());
-    std::fs::create_dir_all(&folder).unwrap();
-    // As for a registry of another host: those of this one may have any certificate.
-    let ask = async |folder: &std::path::Path| {
-        let way = Way::trusting(folder, &format!("https://{}", registry.addr)).unwrap();
-        let reference = Reference::parse(&registry.name("app")).unwrap();
-        let authorization = Mutex::default();
-        Repository { way, number: 0, reference, login: None, authorization }.named().await
-    };
-    let refused = ask(&folder).await.unwrap_err().to_string();
+    registry
+}
+
+/// Asks as for a registry of another host: those of this one may have any certificate.
+async fn ask_by_tls(registry: &Registry, folder: &Path) -> Result<Vec<u8>, RegistryError> {
+    let way = Way::trusting(folder, &format!("https://{}", registry.addr))?;
+    let reference = Reference::parse(&registry.name("app")).unwrap();
+    let authorization = Mutex::default();
+    Repository { way, number: 0, reference, login: None, authorization }.named().await
+}
+
+/// A file as it is, and as a shell of Windows writes it.
+fn encodings(file: &Path) -> [Vec<u8>; 2] {
+    let text = fs::read_to_string(file).unwrap();
+    let wide = format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    [text.into_bytes(), wide]
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_registrys_own_certificate_is_trusted_where_docker_has_it() {
+    needs_root!();
+    let (dir, folder) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (own, folder) = (certificate(dir.path(), "registry"), folder.path());
+    let registry = with_tls(&own, None);
+    let refused = ask_by_tls(&registry, folder).await.unwrap_err().to_string();
     assert!(refused.contains("invalid peer certificate"), "{refused}");
-    let text = std::fs::read_to_string(&certificate[0]).unwrap();
-    let wide: Vec<u8> =
-        format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
-    for saved in [text.as_bytes(), &wide] {
-        std::fs::write(folder.join("ca.crt"), saved).unwrap();
-        ask(&folder).await.unwrap();
+    for saved in encodings(&own[0]) {
+        fs::write(folder.join("ca.crt"), saved).unwrap();
+        ask_by_tls(&registry, folder).await.unwrap();
     }
-    std::fs::write(folder.join("other.crt"), [0x30, 0x82]).unwrap();
-    ask(&folder).await.unwrap();
+    fs::write(folder.join("other.crt"), [0x30, 0x82]).unwrap();
+    ask_by_tls(&registry, folder).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_registry_that_wants_a_certificate_is_shown_the_one_that_docker_has_for_it() {
+    needs_root!();
+    let dir = tempfile::tempdir().unwrap();
+    let (known, folder) = (dir.path().join("known"), dir.path().join("asking"));
+    let (own, client) = (certificate(dir.path(), "registry"), certificate(&known, "client"));
+    let registry = with_tls(&own, Some(&known));
+    fs::create_dir(&folder).unwrap();
+    fs::copy(&own[0], folder.join("ca.crt")).unwrap();
+    // Its alert and the end of the connection race, so the words vary.
+    let without = ask_by_tls(&registry, &folder).await;
+    assert!(matches!(without, Err(RegistryError::Away(_))), "{without:?}");
+    // Any name will do, if certificate and key have the same.
+    let shown = certificate(&folder, "node");
+    let stranger = ask_by_tls(&registry, &folder).await;
+    assert!(matches!(stranger, Err(RegistryError::Away(_))), "{stranger:?}");
+    fs::copy(&client[0], &shown[0]).unwrap();
+    let other_key = ask_by_tls(&registry, &folder).await.unwrap_err().to_string();
+    assert!(other_key.starts_with("cannot use the certificates in "), "{other_key}");
+    for (certificate, key) in encodings(&client[0]).into_iter().zip(encodings(&client[1])) {
+        fs::write(&shown[0], certificate).unwrap();
+        fs::write(&shown[1], key).unwrap();
+        ask_by_tls(&registry, &folder).await.unwrap();
+    }
 }

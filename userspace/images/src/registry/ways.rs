@@ -137,9 +137,8 @@ impl Own {
             match path.extension().and_then(OsStr::to_str) {
                 Some("crt") => own.authorities.extend(authority(&path)?),
                 Some("cert") => {
-                    let read = |path: &Path| fs::read(path).map(|pem| text::decode_ascii(&pem));
-                    let key = read(&path.with_extension("key"))?;
-                    own.identity = Some([read(&path)?, key].join("\n"));
+                    let key = read_pem(&path.with_extension("key"))?;
+                    own.identity = Some([read_pem(&path)?, key].join("\n"));
                 }
                 _ => {}
             }
@@ -148,9 +147,16 @@ impl Own {
     }
 }
 
+/// The text of a file; an error says which of the folder's it is.
+fn read_pem(path: &Path) -> io::Result<String> {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let named = |error: io::Error| io::Error::new(error.kind(), format!("{name}: {error}"));
+    Ok(text::decode_ascii(&fs::read(path).map_err(named)?))
+}
+
 /// Certificates in PEM. As with Docker, a file without any is no reason not to ask the registry.
 fn authority(path: &Path) -> io::Result<Option<String>> {
-    let pem = text::decode_ascii(&fs::read(path)?);
+    let pem = read_pem(path)?;
     let is_pem = pem.contains("-----BEGIN CERTIFICATE-----");
     if !is_pem {
         tracing::warn!(file = %path.display(), "no certificate in PEM form, so it is not trusted");
@@ -174,5 +180,35 @@ mod tests {
         let hub = "https://registry-1.docker.io";
         check("docker.io", &["https://mirror.example", "http://127.0.0.1:5000", hub]);
         check("reg.example:5000", &["https://reg.example:5000"]);
+    }
+
+    #[tokio::test]
+    async fn certificates_are_looked_for_by_the_host_and_port_that_are_asked() {
+        let dir = tempfile::tempdir().unwrap();
+        // A certificate without its key shows which folder was read.
+        for name in ["127.0.0.1:5000", "127.0.0.2", "[::1]:5000"] {
+            fs::create_dir(dir.path().join(name)).unwrap();
+            fs::write(dir.path().join(name).join("client.cert"), "").unwrap();
+        }
+        // Addresses, and names of that list, are not looked up.
+        let (hub, mirrors) = ([DOCKER_HUB.1.to_owned()], ["https://127.0.0.1:5000/".to_owned()]);
+        let registries = Registries::new(&hub, &mirrors, dir.path().to_owned());
+        for (domain, folder) in [
+            ("127.0.0.1:5000", Some("127.0.0.1:5000")),
+            ("127.0.0.1:5001", None),
+            ("127.0.0.1", None),
+            ("127.0.0.2", Some("127.0.0.2")),
+            ("127.0.0.2:5000", None),
+            ("[::1]:5000", Some("[::1]:5000")),
+            ("docker.io", Some("127.0.0.1:5000")),
+        ] {
+            let expected = folder.map(|folder| {
+                let folder = dir.path().join(folder);
+                let reason = "client.key: No such file or directory (os error 2)";
+                let text = format!("cannot use the certificates in {}: {reason}", folder.display());
+                RegistryError::Refused(text)
+            });
+            assert_eq!(registries.ways(domain).await.err(), expected, "{domain}");
+        }
     }
 }
