@@ -1,8 +1,10 @@
 //! Services from container images: from a registry to every host's published port.
 
 use std::collections::BTreeSet;
+use std::fs::Permissions;
 use std::io::Write as _;
 use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -146,11 +148,33 @@ fn nodes_pull_from_a_closed_registry_with_the_login_of_dockers_client() {
     let pull = |login: &str| {
         let mut pull = Command::new(cluster.lab.binary());
         pull.env("DOCKER_CONFIG", "/nonexistent").env("DOCKER_AUTH_CONFIG", login);
+        pull.env("PATH", cluster.lab.dir());
         pull.arg("--socket").arg(cluster.lab.socket("n1"));
         pull.args(["image", "pull", &registry.name("web:1")]).output().unwrap()
     };
     assert!(!pull("{}").status.success());
     cluster.must(checked("shoal image pull", &pull(&auths.to_string())));
+
+    // Helpers are found by their names, and asked for the registry by its own.
+    let domain = registry.addr.to_string();
+    for (name, secret) in [("right", LOGIN.1), ("wrong", "outdated")] {
+        let answer = json!({ "Username": LOGIN.0, "Secret": secret });
+        let script = format!(
+            "#!/bin/sh\nread -r asked\n[ \"$1 $asked\" = 'get {domain}' ] && echo '{answer}'\n"
+        );
+        let helper = cluster.lab.dir().join(format!("docker-credential-{name}"));
+        std::fs::write(&helper, script).unwrap();
+        std::fs::set_permissions(&helper, Permissions::from_mode(0o755)).unwrap();
+    }
+    for (file, is_taken) in [
+        (json!({ "credsStore": "right" }), true),
+        (json!({ "credsStore": "wrong", "auths": auths["auths"] }), false),
+        (json!({ "credsStore": "wrong", "credHelpers": { &domain: "right" } }), true),
+        (json!({ "credsStore": "right", "credHelpers": { "other.example": "wrong" } }), true),
+    ] {
+        let pulled = pull(&file.to_string());
+        assert_eq!(pulled.status.success(), is_taken, "{file}: {pulled:?}");
+    }
 }
 
 /// As Docker's client keeps a login.

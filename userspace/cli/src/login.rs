@@ -35,6 +35,14 @@ struct File {
     cred_helpers: BTreeMap<String, String>,
 }
 
+impl File {
+    /// The program that keeps a registry's login; `None` where the file itself does.
+    fn helper(&self, key: &str) -> Option<String> {
+        let helper = self.cred_helpers.get(key).unwrap_or(&self.creds_store);
+        (!helper.is_empty()).then(|| format!("docker-credential-{helper}"))
+    }
+}
+
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 struct Auth {
@@ -44,6 +52,8 @@ struct Auth {
     password: String,
     /// What the registry's token server takes in the place of a password.
     identitytoken: String,
+    /// What the registry itself takes.
+    registrytoken: String,
 }
 
 impl Auth {
@@ -61,12 +71,14 @@ impl Auth {
 
     /// As managers and engines read it; `None` where it names nobody.
     fn options(&self, registry: &str) -> Option<PullOptions> {
-        if self.username.is_empty() && self.identitytoken.is_empty() {
+        let names = [&self.username, &self.identitytoken, &self.registrytoken];
+        if names.iter().all(|name| name.is_empty()) {
             return None;
         }
         let json = serde_json::json!({
             "username": self.username, "password": self.password,
-            "identitytoken": self.identitytoken, "serveraddress": registry,
+            "identitytoken": self.identitytoken, "registrytoken": self.registrytoken,
+            "serveraddress": registry,
         });
         Some(PullOptions { registry_auth: URL_SAFE.encode(json.to_string()) })
     }
@@ -114,18 +126,19 @@ fn find(text: &[u8], from: &str, registry: &str) -> anyhow::Result<Option<PullOp
         .and_then(serde_json::from_value)
         .with_context(|| format!("cannot read {from}"))?;
     let key = if registry == "docker.io" { DOCKER_HUB } else { registry };
-    let helper = file.cred_helpers.get(key).unwrap_or(&file.creds_store);
-    let login = if helper.is_empty() {
-        let same = || file.auths.iter().find(|(name, _)| host(name) == host(key));
-        let login = file.auths.get_key_value(key).or_else(same);
-        let unpacked = login.map(|(name, auth)| {
+    let same = || file.auths.iter().find(|(name, _)| host(name) == host(key));
+    let written = file.auths.get_key_value(key).or_else(same);
+    let login = if let Some(helper) = file.helper(key) {
+        // Helpers have no place for this kind of token, so it counts beside their answer.
+        let registrytoken = written.map(|(_, auth)| auth.registrytoken.clone()).unwrap_or_default();
+        Some(Auth { registrytoken, ..ask(&helper, key).unwrap_or_default() })
+    } else {
+        let unpacked = written.map(|(name, auth)| {
             auth.clone().unpacked().with_context(|| {
                 format!("the login for {name} in {from} is not USER:PASSWORD in Base64")
             })
         });
         unpacked.transpose()?
-    } else {
-        ask(&format!("docker-credential-{helper}"), key)
     };
     Ok(login.and_then(|login| login.options(key)))
 }
@@ -240,6 +253,29 @@ mod tests {
         let error = find(wrong.as_bytes(), "config.json", "reg.io").unwrap_err();
         let said = "the login for reg.io in config.json is not USER:PASSWORD in Base64";
         assert_eq!(format!("{error:#}"), said);
+    }
+
+    #[test]
+    fn a_token_for_the_registry_itself_is_a_login() {
+        for store in ["", "no-such-helper"] {
+            let auths = serde_json::json!({ "reg.io": { "registrytoken": "t" } });
+            let file = serde_json::json!({ "auths": auths, "credsStore": store }).to_string();
+            let login = find(file.as_bytes(), "a test", "reg.io").unwrap().unwrap();
+            let json = URL_SAFE.decode(login.registry_auth).unwrap();
+            let json: Value = serde_json::from_slice(&json).unwrap();
+            assert_eq!(json["registrytoken"], "t", "{file}");
+        }
+    }
+
+    #[test]
+    fn a_registrys_own_helper_counts_before_the_one_for_all() {
+        let helper =
+            |file: &str, key: &str| serde_json::from_str::<File>(file).unwrap().helper(key);
+        let both = r#"{"credsStore":"pass","credHelpers":{"reg.io":"cloud","plain.io":""}}"#;
+        assert_eq!(helper(both, "reg.io").as_deref(), Some("docker-credential-cloud"));
+        assert_eq!(helper(both, "reg.io:5000").as_deref(), Some("docker-credential-pass"));
+        assert_eq!(helper(both, "plain.io"), None);
+        assert_eq!(helper(r#"{"credHelpers":{"reg.io":"cloud"}}"#, "other.io"), None);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::Deserialize;
+use serde_json::{Map, Value};
 
 /// A login for one registry.
 #[derive(Clone, Default, PartialEq, Eq, Deserialize)]
@@ -27,7 +28,11 @@ impl Login {
     pub fn read(registry_auth: &str) -> Option<Self> {
         // With padding or without: clients differ.
         let json = URL_SAFE_NO_PAD.decode(registry_auth.trim_end_matches('=')).ok()?;
-        let login: Self = serde_json::from_slice(&json).ok()?;
+        // An engine takes keys in any case, and a null for nothing; libraries rely on both.
+        let fields: Map<String, Value> = serde_json::from_slice(&json).ok()?;
+        let fields = fields.into_iter().filter(|(_, value)| !value.is_null());
+        let fields = fields.map(|(key, value)| (key.to_lowercase(), value));
+        let login: Self = serde_json::from_value(fields.collect()).ok()?;
         let names = [&login.user, &login.identity_token, &login.registry_token];
         names.iter().any(|name| !name.is_empty()).then_some(login)
     }
@@ -54,6 +59,7 @@ mod tests {
         assert_eq!((&*login.user, &*login.password), ("robot", "s?>~cret"));
         assert!(!format!("{login:?}").contains("cret"));
         assert_eq!(read(r#"{"identitytoken":"t"}"#).unwrap().identity_token, "t");
+        assert_eq!(read(r#"{"username":null,"IdentityToken":"t"}"#).unwrap().identity_token, "t");
         for nobody in ["", "e30=", "e30", "no base64"] {
             assert_eq!(Login::read(nobody), None, "{nobody}");
         }

@@ -423,8 +423,8 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
-    async fn an_engine_is_asked_by_its_own_version_with_a_login_that_it_can_read() {
+    /// The first line and the login that an engine of API 1.41 gets when it is to pull.
+    async fn pull_as(login: &Login) -> (String, String) {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("engine.sock");
         let listener = UnixListener::bind(&socket).unwrap();
@@ -445,12 +445,31 @@ mod tests {
                 let _ = tell.send(head);
             }
         });
+        Engine::new(socket).pull("app:1", Some(login)).await.unwrap();
+        let head = asked.iter().find(|head| head[0].contains("/images/create")).unwrap();
+        let login = head.iter().find_map(|line| line.strip_prefix("x-registry-auth: ")).unwrap();
+        (head[0].clone(), login.to_owned())
+    }
+
+    #[tokio::test]
+    async fn an_engine_is_asked_by_its_own_version_with_a_login_that_it_can_read() {
         // In the usual alphabet it would have a slash, wherever it begins.
         let login = Login { user: "robot".into(), password: "????????".into(), ..Login::default() };
-        Engine::new(socket).pull("app:1", Some(&login)).await.unwrap();
-        let head = asked.iter().find(|head| head[0].contains("/images/create")).unwrap();
-        assert!(head[0].starts_with("POST /v1.41/images/create?"), "{head:?}");
-        let login = head.iter().find_map(|line| line.strip_prefix("x-registry-auth: ")).unwrap();
-        assert!(login.contains('_') && !login.contains(['+', '/']), "{login}");
+        let (request, sent) = pull_as(&login).await;
+        assert!(request.starts_with("POST /v1.41/images/create?"), "{request}");
+        assert!(sent.contains('_') && !sent.contains(['+', '/']), "{sent}");
+        assert_eq!(Login::read(&sent), Some(login));
+    }
+
+    #[tokio::test]
+    async fn tokens_reach_an_engine_as_what_they_are() {
+        let identity = Login { identity_token: "refresh".into(), ..Login::default() };
+        // As `az acr login` leaves it.
+        let named = Login { user: "00000000-0000".into(), ..identity.clone() };
+        let registry = Login { registry_token: "bearer".into(), ..Login::default() };
+        for login in [identity, named, registry] {
+            let (_, sent) = pull_as(&login).await;
+            assert_eq!(Login::read(&sent), Some(login), "{sent}");
+        }
     }
 }
