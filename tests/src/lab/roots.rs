@@ -136,16 +136,27 @@ fn small_root(binary: &Path, root: &Path) -> Result<()> {
 /// Copies a program to a path in a root, and its libraries to where they are here.
 fn add_program(program: &Path, root: &Path, path: &str) -> Result<()> {
     copy_into(program, &inside(root, path))?;
-    let libraries = Command::new("ldd").arg(program).output().context("cannot run ldd")?;
-    let libraries = checked("ldd", &libraries)?;
-    for path in libraries.split_whitespace().filter(|word| word.starts_with('/')) {
-        copy_into(Path::new(path), &inside(root, path))?;
+    for path in libraries(program)? {
+        copy_into(Path::new(&path), &inside(root, &path))?;
     }
     Ok(())
 }
 
+/// A program's libraries and its loader, by the paths at which it looks for them.
+///
+/// # Errors
+/// It is missing, or linked statically.
+pub fn libraries(program: &Path) -> Result<Vec<String>> {
+    let listed = Command::new("ldd").arg(program).output().context("cannot run ldd")?;
+    let listed = checked("ldd", &listed)?;
+    Ok(listed.split_whitespace().filter(|word| word.starts_with('/')).map(str::to_owned).collect())
+}
+
 /// Where this machine has a program.
-fn which(program: &str) -> Result<PathBuf> {
+///
+/// # Errors
+/// It has none by that name.
+pub fn which(program: &str) -> Result<PathBuf> {
     let found =
         checked(&format!("which {program}"), &Command::new("which").arg(program).output()?)?;
     Ok(PathBuf::from(found.trim()))

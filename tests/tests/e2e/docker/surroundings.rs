@@ -1,10 +1,15 @@
 //! What a program finds around itself: the same, whether Shoal runs it, by its own means or by an
 //! engine, or stock Docker does.
 //!
-//! Some twenty images of different makes tell it from inside.
+//! Some twenty images of different makes tell it from inside. They are made here, of three roots:
+//!
+//! * `debian` has this machine's dash and `getent` with glibc and its loader, in a merged `/usr`;
+//! * `busybox` is laid out as Alpine is, with links in `/bin`, but is static and has no musl;
+//! * `bare` is that one program alone, without `/bin/sh` or users, as distroless images are.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
@@ -12,8 +17,9 @@ use serde_json::{Value, json};
 use shoal_tests::cluster::Cluster;
 use shoal_tests::images::{Layer, saved};
 use shoal_tests::lab::engine::STOCK;
-use shoal_tests::lab::{CLIENT, checked};
+use shoal_tests::lab::{CLIENT, checked, roots};
 use shoal_tests::needs_root;
+use tar::EntryType;
 
 use super::name_server;
 
@@ -42,6 +48,11 @@ done
 echo "names $($b grep -c nameserver /etc/resolv.conf) $($b grep -w localhost /etc/hosts | $b tr '\n\t' ',  ')"
 $b grep -E '^(search|options)' /etc/resolv.conf
 echo "found $($b nslookup -type=a db.lab.test | $b grep -A 1 '^Name:' | $b xargs $b echo)"
+if [ -e /bin/getent ]; then
+    for name in db localhost; do
+        echo "glibc $name $(/bin/getent hosts $name | $b xargs $b echo)"
+    done
+fi
 echo "hidden $($b cat /proc/interrupts /sys/devices/system/cpu/*/thermal_throttle/* 2>/dev/null | $b wc -c)"
 echo "score $($b cat /proc/self/oom_score_adj)"
 for key in kernel/shmmax net/ipv4/ip_unprivileged_port_start net/ipv4/ping_group_range; do
@@ -63,7 +74,7 @@ fn layers(kind: &str) -> Vec<Vec<u8>> {
         "bazel" => {
             let package = |name: &str| Layer::default().file(name, b"x").bytes();
             vec![
-                root("alpine"),
+                root("busybox"),
                 package("app/lib/one"),
                 package("app/lib/two"),
                 package("srv/three"),
@@ -80,11 +91,38 @@ fn root(kind: &str) -> Vec<u8> {
     let layer = match kind {
         // Nothing but the program.
         "bare" => return Layer::default().file("busybox", &busybox).bytes(),
-        "debian" => Layer::default().file("etc/debian_version", b"12.5\n"),
-        _ => Layer::default().file("etc/alpine-release", b"3.20.0\n"),
+        "debian" => debian(&busybox).expect("this machine has glibc, dash and getent"),
+        _ => Layer::default().busybox().expect("busybox-static is installed"),
     };
-    let layer = layer.busybox().expect("busybox-static is installed");
     layer.file("etc/group", groups).file("srv/index.html", b"hi").bytes()
+}
+
+/// A root whose shell starts only if links to the loader are followed inside of it.
+fn debian(busybox: &[u8]) -> Result<Layer> {
+    let link = |layer: Layer, name: &str, to: &str| layer.entry(EntryType::Symlink, name, to, b"");
+    let merged = |path: &str| format!("usr{}", path.trim_start_matches("/usr"));
+    let mut layer = Layer::default()
+        .file("usr/bin/busybox", busybox)
+        .file("etc/nsswitch.conf", b"hosts: files dns\n")
+        .file("etc/passwd", b"root:x:0:0::/root:/bin/sh\nweb:x:33:34::/srv:/bin/sh\n");
+    let mut libraries = BTreeSet::new();
+    for name in ["dash", "getent"] {
+        let program = roots::which(name)?;
+        layer = layer.file(&format!("usr/bin/{name}"), &std::fs::read(&program)?);
+        libraries.extend(roots::libraries(&program)?);
+    }
+    for library in libraries {
+        let file = Path::new(&library).canonicalize()?;
+        let (name, place) = (merged(&library), merged(&file.to_string_lossy()));
+        layer = layer.file(&place, &std::fs::read(&file)?);
+        if name != place {
+            layer = link(layer, &name, &format!("/{place}"));
+        }
+    }
+    for folder in ["bin", "lib", "lib64"] {
+        layer = link(layer, folder, &format!("usr/{folder}"));
+    }
+    Ok(link(layer, "usr/bin/sh", "dash"))
 }
 
 /// Each with another habit of those who make images.
@@ -93,16 +131,16 @@ fn images() -> Vec<(&'static str, &'static str, Value)> {
     let bare = json!(["/busybox", "sh", "-c", LOOK]);
     vec![
         ("plain", "debian", json!({ "Cmd": shell })),
-        ("alpine", "alpine", json!({ "Cmd": shell })),
+        ("busybox", "busybox", json!({ "Cmd": shell })),
         ("distroless", "bare", json!({ "Cmd": bare })),
         ("entry", "debian", json!({ "Entrypoint": ["/bin/sh", "-c"], "Cmd": [LOOK] })),
-        ("entry-alone", "alpine", json!({ "Entrypoint": shell })),
+        ("entry-alone", "busybox", json!({ "Entrypoint": shell })),
         ("named-user", "debian", json!({ "Cmd": shell, "User": "web" })),
         ("named-group", "debian", json!({ "Cmd": shell, "User": "web:more" })),
         ("number", "bazel", json!({ "Cmd": shell, "User": "1000" })),
         ("numbers", "bare", json!({ "Cmd": bare, "User": "65532:65532" })),
         ("folder", "buildah", json!({ "Cmd": shell, "WorkingDir": "/srv" })),
-        ("new-folder", "alpine", json!({ "Cmd": shell, "WorkingDir": "/app/deep" })),
+        ("new-folder", "busybox", json!({ "Cmd": shell, "WorkingDir": "/app/deep" })),
         ("variables", "bazel", json!({ "Cmd": shell, "Env": ["A=1", "PATH=/bin:/own", "B=x y"] })),
         ("home", "buildah", json!({ "Cmd": shell, "Env": ["HOME=/srv"], "User": "web" })),
         ("volume", "debian", json!({ "Cmd": shell, "Volumes": { "/data": {} } })),
@@ -111,7 +149,7 @@ fn images() -> Vec<(&'static str, &'static str, Value)> {
             "debian",
             json!({ "Cmd": shell, "Volumes": { "/srv": {} }, "User": "web" }),
         ),
-        ("check", "alpine", json!({ "Cmd": shell, "Healthcheck": { "Test": ["CMD", "true"] } })),
+        ("check", "busybox", json!({ "Cmd": shell, "Healthcheck": { "Test": ["CMD", "true"] } })),
         (
             "own-shell",
             "bare",
@@ -120,7 +158,7 @@ fn images() -> Vec<(&'static str, &'static str, Value)> {
         ),
         ("signal", "buildah", json!({ "Cmd": shell, "StopSignal": "SIGQUIT" })),
         ("ports", "bazel", json!({ "Cmd": shell, "ExposedPorts": { "80/tcp": {} } })),
-        ("labels", "alpine", json!({ "Cmd": shell, "Labels": { "a": "b" }, "OnBuild": [] })),
+        ("labels", "busybox", json!({ "Cmd": shell, "Labels": { "a": "b" }, "OnBuild": [] })),
         ("empty", "debian", json!({ "Cmd": shell, "Env": null, "User": "", "WorkingDir": "" })),
     ]
 }
@@ -206,6 +244,8 @@ fn programs_find_the_same_around_them_as_in_stock_docker() {
             stock.contains(&format!("db.lab.test Address: {}", name_server::ANSWER)),
             "{stock}"
         );
+        let by_glibc = format!("glibc db {} db.lab.test", name_server::ANSWER);
+        assert_eq!(stock.contains(&by_glibc), ["debian", "buildah"].contains(&made), "{stock}");
         for host in ["n1", "n2"] {
             let service = format!("{name}-{host}");
             let own = cluster.wait("a task's", 30, || {
