@@ -119,6 +119,20 @@ pub(crate) fn lines(
     Ok(entries)
 }
 
+/// What a shell or Compose would take off a value, and a file for tasks keeps.
+#[must_use]
+pub fn surprise(value: &str) -> Option<&'static str> {
+    if value.starts_with(['"', '\'']) {
+        Some("its quotes")
+    } else if value.contains(" #") || value.contains("\t#") {
+        Some("the # and what follows it")
+    } else if value.trim() != value {
+        Some("the blanks around it")
+    } else {
+        None
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -156,6 +170,21 @@ mod tests {
         refused("A=\"1\n2\"\nB C=1\n", ".env:3: 'B C' is no name of a variable: write NAME=value");
         refused("A=1\nB=\"1\n", ".env:2: the quotes of B do not end");
         refused("A=${B:?no}", ".env:1: required variable B is missing a value: no");
+    }
+
+    #[test]
+    fn what_a_shell_would_take_off_a_value_is_pointed_out() {
+        for (value, expected) in [
+            ("\"a b\"", Some("its quotes")),
+            ("'a'", Some("its quotes")),
+            ("80 # the port", Some("the # and what follows it")),
+            ("80 ", Some("the blanks around it")),
+            ("", None),
+            ("#fff", None),
+            ("{\"it's\": \"a#b\"}", None),
+        ] {
+            assert_eq!(surprise(value), expected, "{value}");
+        }
     }
 
     #[test]

@@ -6,10 +6,12 @@
 //! Source: compose-spec, 05-services.md, "Short syntax" of each key; `docker/cli`,
 //! cli/compose/loader/loader.go.
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::at::{self, At, Error};
+use crate::at::{self, At, Error, Note};
 use crate::dotenv;
 use crate::fields::Fields;
 use crate::fill::Variables;
@@ -26,6 +28,8 @@ pub(crate) struct Origin<'a> {
     pub folder: &'a Path,
     pub variables: &'a Variables<'a>,
     pub outside: &'a Outside<'a>,
+    /// What is worth a word in files of variables; once, however many services name them.
+    pub notes: &'a RefCell<BTreeSet<Note>>,
 }
 
 /// What a key of a service becomes.
@@ -266,6 +270,11 @@ fn env_file(node: &Node, what: &str, origin: &Origin<'_>, to: &mut Map) -> Resul
     }
     let text = at::decode(&file, &bytes)?;
     for (name, value, at) in dotenv::lines(&file, &text)? {
+        if let Some(kept) = value.as_deref().and_then(dotenv::surprise) {
+            // Without the value, which may be a password.
+            let note = format!("the value of {name} includes {kept}, as it does in Docker");
+            origin.notes.borrow_mut().insert(at.note(note));
+        }
         // A name alone stands for the variable of the user's environment, if there is one.
         if let Some(value) = value.or_else(|| origin.variables.get(&name)) {
             to.insert(name, Node::text(&at, value));

@@ -40,6 +40,7 @@ mod volumes;
 mod yaml;
 
 pub use at::{At, Error, Note};
+pub use dotenv::surprise;
 pub use names::{IMAGE_LABEL, NAMESPACE_LABEL, check_name};
 pub use objects::{File, Network, Origin};
 pub use outside::Outside;

@@ -4,7 +4,7 @@
 //! taken out of their file: that of another file is read by that file's place.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -60,6 +60,8 @@ struct Loader<'a> {
     budget: Budget,
     /// Files that services extend, read once.
     others: RefCell<BTreeMap<PathBuf, Rc<File>>>,
+    /// Of the files of variables that services name.
+    notes: RefCell<BTreeSet<Note>>,
 }
 
 impl Project {
@@ -86,6 +88,7 @@ impl Project {
             }
         }
         notes.extend(loader.variables.notes());
+        notes.extend(loader.notes.take());
         let profiles = loader.profiles();
         let services = sections.entry("services").or_default();
         let named = services.len();
@@ -171,6 +174,7 @@ impl<'a> Loader<'a> {
             variables: Variables::new(outside.variable, file),
             budget: Budget::default(),
             others: RefCell::default(),
+            notes: RefCell::default(),
         })
     }
 
@@ -232,7 +236,12 @@ impl<'a> Loader<'a> {
     }
 
     fn origin<'s>(&'s self, file: &'s File) -> Origin<'s> {
-        Origin { folder: &file.folder, variables: &self.variables, outside: self.outside }
+        Origin {
+            folder: &file.folder,
+            variables: &self.variables,
+            outside: self.outside,
+            notes: &self.notes,
+        }
     }
 
     /// A copy with its variables filled in.

@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use shoal_api::text;
+use shoal_stack::surprise;
 
 /// Reads the lines that say something. `NAME` alone takes its value where it is used.
 ///
@@ -36,37 +37,9 @@ pub fn read(path: &Path) -> anyhow::Result<Vec<String>> {
     Ok(entries)
 }
 
-/// What a shell or Compose would take off a value, and Docker's `--env-file` does not.
-fn surprise(value: &str) -> Option<&'static str> {
-    if value.starts_with(['"', '\'']) {
-        Some("its quotes")
-    } else if value.contains(" #") || value.contains("\t#") {
-        Some("the # and what follows it")
-    } else if value.trim() != value {
-        Some("the blanks around it")
-    } else {
-        None
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn what_a_shell_would_take_off_a_value_is_pointed_out() {
-        for (value, expected) in [
-            ("\"a b\"", Some("its quotes")),
-            ("'a'", Some("its quotes")),
-            ("80 # the port", Some("the # and what follows it")),
-            ("80 ", Some("the blanks around it")),
-            ("", None),
-            ("#fff", None),
-            ("{\"it's\": \"a#b\"}", None),
-        ] {
-            assert_eq!(surprise(value), expected, "{value}");
-        }
-    }
 
     #[test]
     fn a_file_is_variables_and_comments() {

@@ -18,6 +18,16 @@ pub fn read(texts: &[&str], variables: &[(&str, &str)]) -> Result<(Project, Stac
     load(&texts, Path::new("/srv"), variables, &[], &missing)
 }
 
+/// Reads a text whose services name a file of variables.
+pub fn with_env_file(text: &str, variables: &str) -> Stack {
+    let read = |path: &Path, _| match path.extension() {
+        Some(_) => Ok(variables.into()),
+        None => Err(io::Error::from(io::ErrorKind::NotFound)),
+    };
+    let text = Text { name: "a.yml".to_owned(), bytes: text.into() };
+    load(&[text], Path::new("/srv"), &[], &[], &read).unwrap().1
+}
+
 /// What `stack config` says of a text beside showing it.
 pub fn checked(text: &str) -> Result<Vec<String>, String> {
     let missing = |_: &Path, _| Err(io::Error::from(io::ErrorKind::NotFound));

@@ -6,7 +6,7 @@ use shoal_api::{
 };
 use shoal_stack::{NAMESPACE_LABEL, Origin, Stack};
 
-use crate::reading::{container, folder, read, spec, task};
+use crate::reading::{container, folder, read, spec, task, with_env_file};
 
 const COMPOSE: &[&str] = &["compose.yml"];
 
@@ -182,6 +182,19 @@ fn a_blog_with_files_of_variables() {
         notes(&stack),
         ["compose.yml:2: the file: 'name' is ignored: the command names the stack"]
     );
+}
+
+#[test]
+fn what_a_shell_would_take_off_a_value_of_an_env_file_stays_and_is_told_once() {
+    let text = "services:\n  a: {image: a, env_file: x.env}\n  b: {image: a, env_file: x.env}\n";
+    let stack = with_env_file(text, "A=\"1\"\nB=2 # two\nC=3 \nD=4\r\n");
+    assert_eq!(container(&stack, "b").env, ["A=\"1\"", "B=2 # two", "C=3 ", "D=4"]);
+    let expected = [
+        "/srv/x.env:1: the value of A includes its quotes, as it does in Docker",
+        "/srv/x.env:2: the value of B includes the # and what follows it, as it does in Docker",
+        "/srv/x.env:3: the value of C includes the blanks around it, as it does in Docker",
+    ];
+    assert_eq!(notes(&stack), expected);
 }
 
 #[test]
