@@ -160,6 +160,15 @@ macro_rules! settings {
                     },)*
                 })
             }
+
+            /// Holds the lists of file and environment to what their flags take.
+            fn check_lists(&self) -> anyhow::Result<()> {
+                $(for text in &self.$list {
+                    $parse(text)
+                        .map_err(|error| anyhow::anyhow!("{}: {error}", stringify!($list)))?;
+                })*
+                Ok(())
+            }
         }
     };
 }
@@ -341,6 +350,7 @@ pub fn load(
         None => env.read("SHOAL_SOCKET")?.or_else(|| read.socket.take()),
     };
     let merged = Merged::new(flags, env, read)?;
+    merged.check_lists()?;
     let publish_on = merged.publish_on.iter().map(|text| parse::network(text));
     let publish_on = publish_on
         .collect::<Result<_, _>>()
@@ -475,6 +485,18 @@ mod tests {
             "{message}"
         );
         assert!(!message.contains('\n'), "{message}");
+    }
+
+    #[test]
+    fn a_list_of_the_file_takes_no_more_than_its_flag() {
+        for (key, value, expected) in [
+            ("insecure_registries", "http://reg.example:5000", "expected HOST[:PORT] or"),
+            ("registry_mirrors", "mirror.example", "invalid mirror 'mirror.example'"),
+            ("uplink", "eth0, eth1", "invalid interface 'eth0, eth1'"),
+        ] {
+            let text = error(&format!("{key} = ['{value}']"));
+            assert!(text.starts_with(&format!("{key}: {expected}")), "{text}");
+        }
     }
 
     #[test]

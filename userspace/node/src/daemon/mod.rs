@@ -30,6 +30,7 @@ use shoal_loops::lasting;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::filter::LevelFilter;
 
 use cluster::Cluster;
 use notify::ServiceManager;
@@ -119,15 +120,24 @@ fn cannot_go_on(reason: String) -> anyhow::Error {
     anyhow::anyhow!(reason).context("the daemon cannot go on and must be started again")
 }
 
-fn start_log(config: &Config) -> anyhow::Result<()> {
+/// * `levels` - `LEVEL` and `MODULE=LEVEL`, with commas between them.
+fn log_filter(levels: &str) -> anyhow::Result<EnvFilter> {
+    let parts: Vec<&str> = levels.split(',').map(str::trim).filter(|it| !it.is_empty()).collect();
+    // Any other word, such as `warning`, would be taken for a module, and silence all others.
+    let is_known = |part: &&str| part.contains('=') || part.parse::<LevelFilter>().is_ok();
     // Raft tells each of its steps at info, and each try to reach a lost peer at warn; who wants to
     // see them names it.
-    let quiet = if config.log_level.contains("openraft") { "" } else { ",openraft=error" };
-    let filter = EnvFilter::try_new(format!("{}{quiet}", config.log_level));
-    let filter = filter.map_err(|_| {
-        let level = &config.log_level;
-        anyhow::anyhow!("{level:?} is not a log level: use error, warn, info, debug or trace")
-    })?;
+    let quiet = if levels.contains("openraft") { "" } else { ",openraft=error" };
+    match EnvFilter::try_new(format!("{}{quiet}", parts.join(","))) {
+        Ok(filter) if !parts.is_empty() && parts.iter().all(is_known) => Ok(filter),
+        _ => anyhow::bail!(
+            "{levels:?} is not a log level: use error, warn, info, debug or trace, or MODULE=LEVEL"
+        ),
+    }
+}
+
+fn start_log(config: &Config) -> anyhow::Result<()> {
+    let filter = log_filter(&config.log_level)?;
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
     // It would tell of a full disk by the same way, and end the daemon when that fails.
     let log = log.log_internal_errors(false);
@@ -136,4 +146,24 @@ fn start_log(config: &Config) -> anyhow::Result<()> {
         LogFormat::Json => log.json().init(),
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_word_that_is_no_log_level_does_not_silence_the_log() {
+        for (levels, most) in [
+            ("info", LevelFilter::INFO),
+            ("WARN ", LevelFilter::WARN),
+            ("info, shoal_agent=debug", LevelFilter::DEBUG),
+        ] {
+            assert_eq!(log_filter(levels).unwrap().max_level_hint(), Some(most), "{levels}");
+        }
+        for levels in ["warning", "info.", "", "info,verbose", "shoal_agent=loud"] {
+            let error = log_filter(levels).unwrap_err().to_string();
+            assert!(error.starts_with(&format!("{levels:?} is not a log level")), "{error}");
+        }
+    }
 }
