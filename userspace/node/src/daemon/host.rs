@@ -9,6 +9,11 @@ use ipnetwork::Ipv4Network;
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 use nix::sched::{CloneFlags, unshare};
+use rtnetlink::packet_core::{NLM_F_DUMP, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
+use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteType};
+use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
+use rtnetlink::sys::Socket;
+use rtnetlink::sys::protocols::NETLINK_ROUTE;
 use shoal_api::NodeDescription;
 use shoal_cli::config::{Advertise, Config, IpOrInterface};
 
@@ -213,7 +218,10 @@ pub fn description(config: &Config) -> NodeDescription {
         generic: config.offers.generic.clone(),
         no_ipv6: !gives_ipv6(),
         runtime: String::new(),
-        subnets: subnets(&std::fs::read_to_string("/proc/net/route").unwrap_or_default()),
+        subnets: subnets(&routes().unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot list this host's routes: networks may overlap them");
+            BTreeSet::new()
+        })),
     }
 }
 
@@ -244,19 +252,51 @@ fn memory(meminfo: &str) -> u64 {
     kib.unwrap_or(0) * 1024
 }
 
-/// Private IPv4 subnets that this host reaches by its interfaces and routes, so that the cluster's
-/// networks keep clear of them.
-///
-/// * `routes` - `/proc/net/route`.
-fn subnets(routes: &str) -> Vec<String> {
-    let number = |hex: &str| Some(u32::from_str_radix(hex, 16).ok()?.to_ne_bytes());
-    let subnet = |line: &str| {
-        let fields: Vec<_> = line.split_whitespace().collect();
-        let (to, mask) = (number(fields.get(1)?)?, number(fields.get(7)?)?);
-        Ipv4Network::with_netmask(to.into(), mask.into()).ok()
-    };
-    let found = routes.lines().skip(1).filter_map(subnet).filter(|subnet| subnet.ip().is_private());
-    let found: BTreeSet<_> = found.collect();
+/// The private IPv4 subnets that this host has routes to. All tables count: VPNs keep their own.
+fn routes() -> anyhow::Result<BTreeSet<Ipv4Network>> {
+    let mut all = RouteMessage::default();
+    all.header.address_family = AddressFamily::Inet;
+    let mut question = NetlinkMessage::from(RouteNetlinkMessage::GetRoute(all));
+    question.header.flags = NLM_F_REQUEST | NLM_F_DUMP;
+    question.finalize();
+    let mut bytes = vec![0; question.buffer_len()];
+    question.serialize(&mut bytes);
+    // The kernel answers at once, so this needs no runtime.
+    let socket = Socket::new(NETLINK_ROUTE)?;
+    socket.send(&bytes, 0)?;
+    let mut found = BTreeSet::new();
+    loop {
+        let (answers, _) = socket.recv_from_full()?;
+        let mut rest = &answers[..];
+        while !rest.is_empty() {
+            let answer = NetlinkMessage::<RouteNetlinkMessage>::deserialize(rest)?;
+            let length = (answer.header.length as usize).next_multiple_of(4);
+            rest = rest.get(length..).unwrap_or_default();
+            match answer.payload {
+                NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewRoute(route)) => {
+                    found.extend(destination(&route).filter(|subnet| subnet.ip().is_private()));
+                }
+                NetlinkPayload::Done(_) => return Ok(found),
+                NetlinkPayload::Error(error) => return Err(error.to_io().into()),
+                _ => {}
+            }
+        }
+    }
+}
+
+/// Where a route leads, if it is to other hosts and not to everywhere.
+fn destination(route: &RouteMessage) -> Option<Ipv4Network> {
+    let address = route.attributes.iter().find_map(|attribute| match attribute {
+        RouteAttribute::Destination(RouteAddress::Inet(address)) => Some(*address),
+        _ => None,
+    })?;
+    let subnet = Ipv4Network::new(address, route.header.destination_prefix_length).ok()?;
+    (route.header.kind == RouteType::Unicast).then_some(subnet)
+}
+
+/// What the managers hear of the subnets that this host reaches, so that the cluster's networks
+/// keep clear of them.
+fn subnets(found: &BTreeSet<Ipv4Network>) -> Vec<String> {
     // A router may know thousands: the wider ones that they lie in say enough.
     let within = |prefix: u8| {
         let widen =
@@ -295,18 +335,38 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_route_to_everywhere_is_no_subnet_of_the_host() {
-        let routes = "Iface\tDestination\tGateway \tFlags\tRefCnt\tUse\tMetric\tMask\t\tMTU\tWindow\tIRTT\n\
-            eth0\t00000000\t0100000A\t0003\t0\t0\t100\t00000000\t0\t0\t0\n\
-            eth0\t0000000A\t00000000\t0001\t0\t0\t100\t00FFFFFF\t0\t0\t0\n\
-            wg0\t00A0A8C0\t00000000\t0001\t0\t0\t0\t00F0FFFF\t0\t0\t0\n";
-        assert_eq!(subnets(routes), ["10.0.0.0/24", "192.168.160.0/20"]);
-        assert_eq!(subnets(""), [""; 0]);
-        let routes = |of| -> String {
-            let line = |number: u32| format!("eth0 {:08X} 0 1 0 0 0 FFFFFFFF\n", 10 | number << 8);
-            (0..=of).map(line).collect()
+    fn a_host_reaches_the_private_subnets_of_all_its_routing_tables() {
+        shoal_tests::needs_root!();
+        let look = || {
+            unshare(CloneFlags::CLONE_NEWNET).unwrap();
+            for command in [
+                "link add lan up type veth peer name far",
+                "link set far up",
+                "address add 10.0.0.11/24 dev lan",
+                "route add default via 10.0.0.1",
+                "route add 192.168.160.0/20 via 10.0.0.1",
+                "route add 198.51.100.0/24 via 10.0.0.1",
+                "route add 10.8.0.0/16 dev lan table 51820",
+                "route add 0.0.0.0/1 dev lan table 51820",
+                "route add throw 172.16.0.0/12 table 51820",
+            ] {
+                let status = std::process::Command::new("ip").args(command.split(' ')).status();
+                assert!(status.unwrap().success(), "{command}");
+            }
+            subnets(&routes().unwrap())
         };
-        assert_eq!(subnets(&routes(3)), ["10.1.0.0/32", "10.2.0.0/32", "10.3.0.0/32"]);
+        let found = std::thread::scope(|scope| scope.spawn(look).join().unwrap());
+        assert_eq!(found, ["10.0.0.0/24", "10.8.0.0/16", "192.168.160.0/20"]);
+    }
+
+    #[test]
+    fn many_routes_are_told_as_the_wider_subnets_that_they_lie_in() {
+        let routes = |count: u32| -> BTreeSet<Ipv4Network> {
+            let route = |number: u32| Ipv4Network::new(((10 << 24) | (number << 10)).into(), 32);
+            (1..=count).map(|number| route(number).unwrap()).collect()
+        };
+        assert_eq!(subnets(&routes(0)), [""; 0]);
+        assert_eq!(subnets(&routes(2)), ["10.0.4.0/32", "10.0.8.0/32"]);
         assert_eq!(subnets(&routes(10_000)), ["10.0.0.0/8"]);
     }
 
