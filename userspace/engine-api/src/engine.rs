@@ -163,6 +163,12 @@ impl Engine {
         object(self.get(path, version).await?).await
     }
 
+    /// Whether it has a network of this very name.
+    pub async fn has_network(&self, name: &str, version: Version) -> bool {
+        let network = self.read(&format!("/networks/{name}"), version).await;
+        network.is_some_and(|network| network["Name"] == name)
+    }
+
     /// A stream of objects, each a line or several at once; never half of one.
     pub async fn lines(&self, path: &str, version: Version) -> Option<BoxStream<'static, Bytes>> {
         let body = self.get(path, version).await?.into_body();

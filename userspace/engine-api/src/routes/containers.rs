@@ -27,6 +27,7 @@ use crate::body::whole;
 use crate::daemon::Daemon;
 use crate::engine::Engine;
 use crate::error::Error;
+use crate::object::Says as _;
 use crate::version::Version;
 
 pub fn routes() -> Router<Daemon> {
@@ -75,7 +76,7 @@ async fn attach(
     version: Version,
     asked: &mut Map<String, Value>,
 ) -> Result<bool, Error> {
-    let networks = networks(asked)?;
+    let networks = networks(asked);
     if networks.is_empty() {
         return Ok(false);
     }
@@ -95,7 +96,9 @@ async fn attach(
         dns: Some(DnsConfig { nameservers: texts(&host["Dns"]), ..DnsConfig::default() }),
     };
     let Some(prepared) = prepare(daemon, request).await? else { return Ok(false) };
+    // Only now is it known that the networks are not the engine's, which can do both.
     refuse_ports(&host)?;
+    endpoints(asked).try_for_each(|(network, endpoint)| refuse_address(network, endpoint))?;
     begin_with(asked, &image, prepared)?;
     Ok(true)
 }
@@ -123,14 +126,17 @@ async fn prepare(
     }
 }
 
-/// The networks that the container is to have, apart from the engine's own.
-fn networks(asked: &Map<String, Value>) -> Result<Vec<NetworkAttachmentConfig>, Error> {
-    let mode = asked.get("HostConfig").and_then(|host| host["NetworkMode"].as_str());
+/// What a request says of each of its networks.
+fn endpoints(asked: &Map<String, Value>) -> impl Iterator<Item = (&String, &Value)> {
     let endpoints = asked.get("NetworkingConfig").and_then(|it| it["EndpointsConfig"].as_object());
-    let mut networks: Vec<NetworkAttachmentConfig> = Vec::new();
-    for (name, endpoint) in endpoints.into_iter().flatten() {
-        networks.push(attachment(name, endpoint)?);
-    }
+    endpoints.into_iter().flatten()
+}
+
+/// The networks that the container is to have, apart from those that every engine has.
+fn networks(asked: &Map<String, Value>) -> Vec<NetworkAttachmentConfig> {
+    let mode = asked.get("HostConfig").and_then(|host| host["NetworkMode"].as_str());
+    let mut networks: Vec<NetworkAttachmentConfig> =
+        endpoints(asked).map(|(name, endpoint)| attachment(name, endpoint)).collect();
     if let Some(mode) = mode.filter(|mode| networks.iter().all(|it| it.target != *mode)) {
         networks.insert(0, NetworkAttachmentConfig { target: mode.to_owned(), aliases: vec![] });
     }
@@ -138,19 +144,24 @@ fn networks(asked: &Map<String, Value>) -> Result<Vec<NetworkAttachmentConfig>, 
     if networks.iter().all(|network| is_own(&network.target)) {
         networks.clear();
     }
-    Ok(networks)
+    networks
 }
 
 /// What an endpoint of Docker's API says.
-fn attachment(network: &str, endpoint: &Value) -> Result<NetworkAttachmentConfig, Error> {
+fn attachment(network: &str, endpoint: &Value) -> NetworkAttachmentConfig {
+    let aliases = endpoint["Aliases"].as_array().into_iter().flatten();
+    let aliases = aliases.filter_map(Value::as_str).map(str::to_owned).collect();
+    NetworkAttachmentConfig { target: network.to_owned(), aliases }
+}
+
+/// Clients that want no certain address may send an empty one.
+fn refuse_address(network: &str, endpoint: &Value) -> Result<(), Error> {
     let address = &endpoint["IPAMConfig"];
-    if address["IPv4Address"].is_string() || address["IPv6Address"].is_string() {
+    if address["IPv4Address"].says() || address["IPv6Address"].says() {
         let why = "the cluster gives its addresses itself: leave --ip out";
         return Err(Error::missing(format!("network {network}: {why}")));
     }
-    let aliases = endpoint["Aliases"].as_array().into_iter().flatten();
-    let aliases = aliases.filter_map(Value::as_str).map(str::to_owned).collect();
-    Ok(NetworkAttachmentConfig { target: network.to_owned(), aliases })
+    Ok(())
 }
 
 fn refuse_ports(host: &Value) -> Result<(), Error> {
@@ -259,7 +270,10 @@ async fn change(
     let container = container.unwrap_or_default();
     let Some(key) = container["Config"]["Labels"][ATTACHED].as_str() else {
         // One that is not there is the engine's to miss.
-        if is_there && daemon.find::<Network>(&network).await.is_ok() {
+        if is_there
+            && !engine.has_network(&network, version).await
+            && daemon.find::<Network>(&network).await.is_ok()
+        {
             let message = match disconnect {
                 true => format!("container {name} is not connected to network {network}"),
                 false => format!(
@@ -271,7 +285,8 @@ async fn change(
         }
         return Ok(absent(State(daemon), Request::from_parts(parts, Body::from(bytes))).await);
     };
-    let network = attachment(&network, &asked["EndpointConfig"])?;
+    refuse_address(&network, &asked["EndpointConfig"])?;
+    let network = attachment(&network, &asked["EndpointConfig"]);
     let key = key.to_owned();
     let request = ConnectContainerRequest { key, network: Some(network), disconnect };
     daemon.local().connect_container(request).await?;
@@ -289,7 +304,7 @@ mod tests {
     #[test]
     fn a_container_is_on_networks_of_the_cluster_by_either_field() {
         let check = |asked: Value, expected: &[&str]| {
-            let found = networks(&object(asked.clone())).unwrap();
+            let found = networks(&object(asked.clone()));
             let found: Vec<&str> = found.iter().map(|network| &*network.target).collect();
             assert_eq!(found, expected, "{asked}");
         };
@@ -302,8 +317,6 @@ mod tests {
         let both =
             json!({ "HostConfig": { "NetworkMode": "back" }, "NetworkingConfig": endpoints });
         check(both, &["back"]);
-        let fixed = json!({ "EndpointsConfig": { "back": { "IPAMConfig": { "IPv4Address": "1.2.3.4" } } } });
-        assert!(networks(&object(json!({ "NetworkingConfig": fixed }))).is_err());
     }
 
     #[test]

@@ -8,7 +8,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
 use serde_json::{Value, json};
-use shoal_api::{CreateNetworkRequest, Everybody, Network, RemoveNetworkRequest};
+use shoal_api::{CreateNetworkRequest, Everybody, Network, Predefined, RemoveNetworkRequest};
 use tokio::time::Instant;
 use tracing::debug;
 
@@ -110,21 +110,33 @@ async fn create(
 }
 
 /// The cluster's network that a word means, or what the engine answers.
+///
+/// * `scope` - `local` or `swarm` where the client says whose it means.
 async fn find_or_pass(
     daemon: &Daemon,
     word: &str,
+    scope: &str,
+    version: Version,
     request: Request,
 ) -> Result<Result<Network, Response>, Error> {
-    let found = daemon.find(word).await;
-    let error = match found {
-        Ok(network) => return Ok(Ok(network)),
-        Err(error) if error.status == StatusCode::BAD_REQUEST => return Err(error),
-        Err(error) => error,
+    let found = match scope {
+        "local" => Predefined::of(word)
+            .map(Predefined::network)
+            .ok_or_else(|| Error::not_found(format!("network {word} not found"))),
+        _ => daemon.find::<Network>(word).await,
     };
-    match &daemon.engine {
-        Some(engine) => engine.pass(request).await.map(Err).ok_or(error),
-        None => Err(error),
+    let Some(engine) = &daemon.engine else { return found.map(Ok) };
+    let is_engines = match &found {
+        Err(error) if error.status != StatusCode::BAD_REQUEST => true,
+        _ if scope == "swarm" => false,
+        Ok(it) if it.predefined().is_none() && (it.name() == word || it.id == word) => false,
+        // A name counts for more than the beginning of an id, and `host` is the engine's, too.
+        _ => engine.has_network(word, version).await,
+    };
+    if is_engines && let Some(response) = engine.pass(request).await {
+        return Ok(Err(response));
     }
+    found.map(Ok)
 }
 
 async fn inspect(
@@ -134,7 +146,7 @@ async fn inspect(
     query: Query,
     request: Request,
 ) -> Result<Response, Error> {
-    let network = match find_or_pass(&daemon, &id, request).await? {
+    let network = match find_or_pass(&daemon, &id, query.get("scope"), version, request).await? {
         Ok(network) => network,
         Err(response) => return Ok(response),
     };
@@ -210,10 +222,11 @@ const LOOK: Duration = Duration::from_millis(250);
 /// network. One that a service is on is refused at once.
 async fn remove(
     State(daemon): State<Daemon>,
+    version: Version,
     Word(id): Word,
     request: Request,
 ) -> Result<Response, Error> {
-    let network_id = match find_or_pass(&daemon, &id, request).await? {
+    let network_id = match find_or_pass(&daemon, &id, "", version, request).await? {
         Ok(network) => network.id,
         Err(response) => return Ok(response),
     };

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use axum::Router;
 use axum::body::Body;
-use axum::extract::Request;
+use axum::extract::{Path, Request};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
@@ -13,25 +13,43 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
+use shoal_api::{ConnectContainerResponse, FindResponse, Predefined, PrepareContainerResponse};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
+use tonic::Status;
 use tower::Service as _;
 
-use super::cluster::manager;
-use super::fake::enter;
+use super::cluster::{manager, network};
+use super::fake::{Fake, enter};
 use crate::body::ok;
 
-/// An engine that speaks 1.41 and has a container, a network and a command that repeats what it
-/// reads.
+/// An engine that speaks 1.41 and has containers, networks and a command that repeats what it
+/// reads. Asked to make something, it answers with the request.
 fn engine() -> Router {
     let read = |value: Value| get(move || async move { ok(&value) });
+    let repeat = || post(|body: String| async { body });
+    let network = |Path(name): Path<String>| async move {
+        match name.as_str() {
+            // The cluster has `back`, whose id is `net1`.
+            "none" | "net" | "back" => ok(&json!({ "Id": "e2", "Name": name })),
+            _ => StatusCode::NOT_FOUND.into_response(),
+        }
+    };
+    let attached = json!({ "Config": { "Labels": { "shoal.attached": "key" } } });
     Router::new()
         .route("/_ping", get(|| async { ([("api-version", "1.41")], "OK") }))
         .route("/v1.41/containers/json", read(json!([{ "Id": "c1" }])))
         .route("/v1.41/networks", read(json!([{ "Id": "b1", "Name": "bridge" }])))
         .route("/v1.41/networks/bridge", read(json!({ "Id": "b1" })))
-        .route("/v1.41/networks/create", post(|body: String| async { body }))
+        .route("/v1.41/networks/create", repeat())
+        .route("/v1.41/networks/{name}", get(network).delete(|| async { "the engine's" }))
+        .route("/v1.41/networks/{name}/connect", repeat())
+        .route("/v1.41/networks/{name}/disconnect", repeat())
+        .route("/v1.41/containers/create", repeat())
+        .route("/v1.41/containers/c1/json", read(json!({ "Id": "c1" })))
+        .route("/v1.41/containers/attached/json", read(attached))
+        .route("/v1.41/images/app/json", read(json!({ "Config": { "Cmd": ["serve"] } })))
         .route(
             "/v1.41/info",
             read(json!({ "ServerVersion": "20.10", "Swarm": {}, "Warnings": null })),
@@ -53,7 +71,7 @@ async fn echo(mut request: Request) -> Response {
 }
 
 /// Both, each at its socket in a folder.
-async fn start() -> (TempDir, PathBuf) {
+async fn start(daemon: &Fake) -> (TempDir, PathBuf) {
     let dir = tempfile::tempdir().unwrap();
     let listener = UnixListener::bind(dir.path().join("engine.sock")).unwrap();
     tokio::spawn(async move {
@@ -66,7 +84,7 @@ async fn start() -> (TempDir, PathBuf) {
     });
     let path = dir.path().join("api.sock");
     let listener = UnixListener::bind(&path).unwrap();
-    let (services, engine) = (manager().services(), dir.path().join("engine.sock"));
+    let (services, engine) = (daemon.services(), dir.path().join("engine.sock"));
     tokio::spawn(crate::serve(listener, services, Some(engine), enter()));
     (dir, path)
 }
@@ -83,9 +101,18 @@ async fn ask(path: &PathBuf, line: &str) -> String {
     talk(path, &format!("{line} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")).await
 }
 
+async fn tell(path: &PathBuf, to: &str, body: &str) -> String {
+    let request = format!(
+        "POST {to} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Type: \
+         application/json\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    talk(path, &request).await
+}
+
 #[tokio::test]
 async fn containers_are_the_engines_and_services_are_the_clusters() {
-    let (_dir, path) = start().await;
+    let (_dir, path) = start(&manager()).await;
     assert!(ask(&path, "HEAD /_ping").await.contains("api-version: 1.41"));
     assert!(ask(&path, "GET /v1.56/containers/json").await.contains(r#"[{"Id":"c1"}]"#));
     assert!(ask(&path, "GET /v1.41/services").await.contains(r#""Name":"web""#));
@@ -99,17 +126,65 @@ async fn containers_are_the_engines_and_services_are_the_clusters() {
     assert!(ask(&path, "GET /networks/bridge").await.contains(r#"{"Id":"b1"}"#));
     assert!(ask(&path, "GET /events").await.contains(r#""Type":"container""#));
     let body = r#"{"Name":"x","Driver":"bridge","Other":1}"#;
-    let request = format!(
-        "POST /networks/create HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Type: \
-         application/json\r\nContent-Length: {}\r\n\r\n{body}",
-        body.len()
-    );
-    assert!(talk(&path, &request).await.ends_with(body));
+    assert!(tell(&path, "/networks/create", body).await.ends_with(body));
+}
+
+#[tokio::test]
+async fn a_fixed_address_is_refused_on_networks_of_the_cluster_only() {
+    let daemon = manager();
+    let (_dir, path) = start(&daemon).await;
+    let endpoint = |address: &str| json!({ "IPAMConfig": { "IPv4Address": address } });
+    let create = |network: &str, address: &str| {
+        let endpoints = json!({ "EndpointsConfig": { network: endpoint(address) } });
+        json!({ "Image": "app", "NetworkingConfig": endpoints }).to_string()
+    };
+    daemon.refuses("Local/PrepareContainer", Status::not_found("network not found"));
+    for body in [create("net", "172.20.0.9"), create("bridge", "172.17.0.9"), create("net", "")] {
+        let answer = tell(&path, "/containers/create", &body).await;
+        assert!(answer.ends_with(&body), "{answer}");
+    }
+
+    daemon.answers("Local/PrepareContainer", PrepareContainerResponse::default());
+    daemon.answers("Local/ConnectContainer", ConnectContainerResponse {});
+    for (address, expected) in [("10.0.1.9", "leave --ip out"), ("", "HTTP/1.1 200")] {
+        let answer = tell(&path, "/containers/create", &create("back", address)).await;
+        assert!(answer.contains(expected), "{answer}");
+        let connect = json!({ "Container": "attached", "EndpointConfig": endpoint(address) });
+        let answer = tell(&path, "/networks/back/connect", &connect.to_string()).await;
+        assert!(answer.contains(expected), "{answer}");
+    }
+}
+
+#[tokio::test]
+async fn a_network_of_the_engine_is_reached_by_its_name_whatever_the_cluster_has() {
+    let daemon = manager();
+    let objects = vec![network().into(), Predefined::None.network().into()];
+    daemon.answers("Control/Find", FindResponse { objects });
+    let (_dir, path) = start(&daemon).await;
+    for (line, expected) in [
+        ("GET /networks/net", r#""Id":"e2""#),
+        ("DELETE /networks/net", "the engine's"),
+        ("GET /networks/none", r#""Id":"e2""#),
+        ("GET /networks/back?scope=local", r#""Id":"e2""#),
+        ("GET /networks/net1?scope=local", "HTTP/1.1 404"),
+        ("GET /networks/back", r#""Id":"net1""#),
+        ("GET /networks/ne", r#""Id":"net1""#),
+        ("GET /networks/none?scope=swarm", r#""Id":"none""#),
+    ] {
+        let answer = ask(&path, line).await;
+        assert!(answer.contains(expected), "{line}: {answer}");
+    }
+    let body = r#"{"Container":"c1"}"#;
+    for to in ["/networks/net/connect", "/networks/back/connect", "/networks/none/disconnect"] {
+        let answer = tell(&path, to, body).await;
+        assert!(answer.ends_with(body), "{to}: {answer}");
+    }
+    assert!(tell(&path, "/networks/net1/connect", body).await.contains("create it anew"));
 }
 
 #[tokio::test]
 async fn a_command_in_a_container_is_heard_in_both_directions() {
-    let (_dir, path) = start().await;
+    let (_dir, path) = start(&manager()).await;
     let request = "POST /v1.41/exec/e1/start HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\n\
                    Upgrade: tcp\r\nContent-Length: 0\r\n\r\n";
     let mut stream = UnixStream::connect(&path).await.unwrap();
