@@ -16,6 +16,7 @@ use tonic::Code;
 use super::flags::Patience;
 use super::judge::{Judgement, Picture, judge};
 use super::progress::Progress;
+use super::unfit;
 use crate::client::Client;
 
 pub use together::{Awaited, wait_all};
@@ -156,6 +157,7 @@ pub async fn wait(
         over = patience.over() => {
             progress.stop();
             let why = obstacle.map(|why| format!(". It waits: {why}")).unwrap_or_default();
+            let why = unfit::last_word(client, &service, why).await;
             Err(anyhow::anyhow!("service {}: {over}{why}", service.name()))
         }
         signal = tokio::signal::ctrl_c() => {
@@ -202,11 +204,12 @@ async fn follow(
                 return Ok(());
             }
             Next::Nowhere => {
-                progress.nowhere();
+                progress.nowhere(&judgement);
                 return Ok(());
             }
             Next::Stop(reason) => {
-                let name = service.name();
+                let (name, reason) =
+                    (service.name(), unfit::last_word(client, service, reason).await);
                 anyhow::bail!(
                     "service {name}: {reason}\n`shoal service ps {name}` and `shoal service logs {name}` \
                      show more; the service stays"

@@ -73,6 +73,8 @@ pub struct Judgement {
     pub refusing: Option<String>,
     /// Why a place has no task that is on its way to run: no node fits, or none is to come.
     pub stuck: Option<String>,
+    /// Why a global service has no place at all.
+    pub nowhere: Option<String>,
     /// What the orchestrator says of the update, and why.
     pub update: (UpdateState, String),
     /// Of the spec that the service has now.
@@ -107,9 +109,22 @@ impl Judgement {
 
     /// What keeps it from converging, as far as anybody knows.
     pub fn obstacle(&self) -> Option<&str> {
-        let known = [&self.failing, &self.refusing, &self.stuck].into_iter().flatten();
+        let known =
+            [&self.failing, &self.refusing, &self.stuck, &self.nowhere].into_iter().flatten();
         let told = self.places.iter().map(|place| &place.err).filter(|err| !err.is_empty());
         known.chain(told).next().map(String::as_str)
+    }
+
+    /// `converged`, with what a task lacks that runs and yet does not listen where it is asked.
+    pub fn verdict(&self) -> String {
+        let but = self.lack().map(|lack| format!(", but {}", lack.replace('\n', " ")));
+        format!("converged{}", but.unwrap_or_default())
+    }
+
+    /// The error of a task that runs.
+    pub fn lack(&self) -> Option<&str> {
+        let running = self.places.iter().filter(|place| place.state == TaskState::Running);
+        running.map(|place| place.err.as_str()).find(|err| !err.is_empty())
     }
 
     /// Whether tasks go back, or went back, to the spec before.
@@ -167,6 +182,7 @@ pub fn judge(picture: &Picture<'_>) -> Judgement {
             .filter(|_| !is_updating(service) || !places.values().flatten().any(|it| stops(it)))
             .find_map(|tasks| stuck(service, tasks, nodes))
             .map(|reason| unfit::explain(&reason, service, nodes)),
+        nowhere: counted.wanted.is_none().then(|| unfit::nowhere(service, nodes)).flatten(),
         places: shown(mode, &places),
         spec_version: service.spec_version,
         update: (status.state(), status.message),

@@ -17,6 +17,7 @@ mod pretty;
 mod progress;
 mod registry;
 mod rm;
+mod room;
 mod scale;
 pub mod sharing;
 pub mod unfit;
@@ -96,8 +97,19 @@ pub async fn run(client: &Client, verb: Verb) -> anyhow::Result<()> {
             let found: Vec<_> = words.iter().map(|word| resolve(word, &services)).collect();
             let ids: Vec<&str> = found.iter().flatten().map(|s| s.id.as_str()).collect();
             if !ids.is_empty() {
-                let (tasks, nodes) = (client.tasks_of(&ids, &[]).await?, client.nodes().await?);
+                let (mut tasks, nodes) = (client.tasks_of(&ids, &[]).await?, client.nodes().await?);
+                unfit::name_what_is_free(client, &mut tasks, &services, &nodes).await?;
+                let placeless = |service: &shoal_api::Service| {
+                    let why = unfit::nowhere(service, &nodes)?;
+                    let mut own = tasks.iter().filter(|task| task.service_id == service.id);
+                    own.all(|task| task.state().is_terminal())
+                        .then(|| format!("No node fits service {}: {why}", service.name()))
+                };
+                let notes: Vec<_> = found.iter().flatten().filter_map(|it| placeless(it)).collect();
                 say(&task::show(tasks, &nodes, &services, &list)?);
+                for note in notes {
+                    eprintln!("{note}");
+                }
             }
             for service in found {
                 service?;

@@ -113,8 +113,11 @@ impl Progress {
     }
 
     /// A service with a task on each node that fits has none.
-    pub fn nowhere(&mut self) {
-        self.tell("verify: No node fits the service. Its tasks start as soon as one does");
+    pub fn nowhere(&mut self, judgement: &Judgement) {
+        let why = judgement.nowhere.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
+        self.warn(&format!(
+            "verify: No node fits the service{why}. Its tasks start as soon as one does"
+        ));
         self.stop();
     }
 
@@ -129,7 +132,11 @@ impl Progress {
             self.tell("job complete");
             return;
         }
-        self.tell(&format!("verify: Service {service_id} converged"));
+        let line = format!("verify: Service {service_id} {}", judgement.verdict());
+        match judgement.lack() {
+            Some(_) => self.warn(&line),
+            None => self.tell(&line),
+        }
         if judgement.rolls_back() && !judgement.update.1.is_empty() {
             self.tell(&format!("rollback: {}", judgement.update.1));
         }
@@ -139,6 +146,14 @@ impl Progress {
     pub fn stop(&mut self) {
         if let Self::Bars { told, places, .. } = self {
             told.values().chain(places.values()).for_each(ProgressBar::abandon);
+        }
+    }
+
+    /// Tells a line that is more than progress, so also to whoever wants none.
+    pub(super) fn warn(&mut self, line: &str) {
+        match self {
+            Self::Quiet => eprintln!("{line}"),
+            _ => self.tell(line),
         }
     }
 

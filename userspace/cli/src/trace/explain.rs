@@ -26,18 +26,23 @@ pub async fn run(client: &Client, (from, to): (&str, &str), format: &Format) -> 
     };
     let nodes = Nodes::read(client).await?;
     let way = client.local().await?.explain(request).await?.into_inner();
+    // Only managers know.
+    let tasks = match way.refusal.is_empty() {
+        true => client.tasks().await.unwrap_or_default(),
+        false => Vec::new(),
+    };
+    let lacks = lacks(&way, &tasks);
     match format {
         Format::Table if way.refusal.is_empty() => {
             say(&text(&way, &nodes));
-            // Only managers know.
-            if let Some(lacks) = lacks(&way, &client.tasks().await.unwrap_or_default()) {
-                say(&lacks);
+            if let Some(lacks) = lacks {
+                say(&format!("But:       {lacks}\n"));
             }
         }
         Format::Table => {}
-        Format::Json => say(&format!("{}\n", document(&way, &nodes))),
+        Format::Json => say(&format!("{}\n", document(&way, &nodes, lacks))),
         Format::Template(template) | Format::Columns(template) => {
-            say(&format!("{}\n", template.render(&document(&way, &nodes))));
+            say(&format!("{}\n", template.render(&document(&way, &nodes, lacks))));
         }
     }
     if !way.refusal.is_empty() {
@@ -63,11 +68,11 @@ fn text(way: &ExplainResponse, nodes: &Nodes) -> String {
 }
 
 /// What the client's task has not got, such as a process that listens there.
-fn lacks(way: &ExplainResponse, tasks: &[Task]) -> Option<String> {
+fn lacks<'t>(way: &ExplainResponse, tasks: &'t [Task]) -> Option<&'t str> {
     let id = &way.candidates.first()?.task.as_ref()?.task_id;
     let task = tasks.iter().find(|task| task.id == *id)?;
     let err = &task.status.as_ref()?.err;
-    (!err.is_empty()).then(|| format!("But:       {err}\n"))
+    (!err.is_empty()).then_some(err.as_str())
 }
 
 /// `web.2 (ID) on n2, by eth0 to 10.0.0.2`.
@@ -89,7 +94,7 @@ fn place(candidate: &Candidate, nodes: &Nodes) -> String {
     text + &format!("; the rest of the way is seen on {node}")
 }
 
-fn document(way: &ExplainResponse, nodes: &Nodes) -> Value {
+fn document(way: &ExplainResponse, nodes: &Nodes, lacks: Option<&str>) -> Value {
     if !way.refusal.is_empty() {
         return json!({ "Served": false, "Refusal": way.refusal });
     }
@@ -122,6 +127,7 @@ fn document(way: &ExplainResponse, nodes: &Nodes) -> Value {
         "Hash": way.hash,
         "Slot": way.slot,
         "Backend": first,
+        "Problem": lacks.unwrap_or_default(),
         "Alternates": others.iter().map(candidate).collect::<Vec<_>>(),
     })
 }
@@ -159,10 +165,10 @@ mod tests {
                                     the way is seen on n2"
         ));
         assert!(lines[3].starts_with("Before:    web.1") && lines[3].contains("it remembers"));
-        assert_eq!(document(&way, &Nodes::default())["Backend"]["Task"], "web.2");
+        assert_eq!(document(&way, &Nodes::default(), None)["Backend"]["Task"], "web.2");
         let status = Some(TaskStatus { err: "nothing listens".into(), ..TaskStatus::default() });
         let deaf = Task { status, ..Task::default() };
-        assert_eq!(lacks(&way, &[deaf]).as_deref(), Some("But:       nothing listens\n"));
+        assert_eq!(lacks(&way, &[deaf]), Some("nothing listens"));
         assert_eq!(lacks(&way, &[Task::default()]), None);
     }
 }

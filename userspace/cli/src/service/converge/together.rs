@@ -13,6 +13,7 @@ use crate::client::Client;
 use crate::service::flags::Patience;
 use crate::service::judge::{Judgement, Picture, judge};
 use crate::service::progress::{Progress, overall};
+use crate::service::unfit;
 
 /// A service to wait for.
 pub struct Awaited {
@@ -36,9 +37,17 @@ pub async fn wait_all(
 ) -> anyhow::Result<bool> {
     let mut progress = Progress::new(patience.quiet);
     let mut left = Left::new();
+    let all: Vec<Service> = services.iter().map(|awaited| awaited.service.clone()).collect();
     let outcome = tokio::select! {
         outcome = follow(client, services, &mut progress, &mut left) => outcome.map(|()| true),
-        over = patience.over() => Err(late(&over, &left)),
+        over = patience.over() => {
+            for service in &all {
+                if let Some(line) = left.get_mut(service.name()) {
+                    *line = unfit::last_word(client, service, line.clone()).await;
+                }
+            }
+            Err(late(&over, &left))
+        }
         signal = tokio::signal::ctrl_c() => signal.map(|()| false).map_err(Into::into),
     };
     progress.stop();
@@ -91,6 +100,8 @@ async fn follow(
                     judge(&Picture { service, tasks: &tasks, nodes: &nodes, status: &status });
                 if awaited.until_complete { judgement.until_complete() } else { judgement }
             });
+            let has_flaw =
+                judgement.as_ref().is_some_and(|it| it.lack().is_some() || it.wanted.is_none());
             let (line, stays) = match judgement {
                 None => (Err("it was removed".to_owned()), false),
                 Some(judgement) if !awaited.changed && judgement.converged() => {
@@ -104,9 +115,12 @@ async fn follow(
             };
             let has_failed = line.is_err();
             let line = line.unwrap_or_else(|reason| reason);
-            progress.tell(&format!("{name}: {line}"));
+            match has_flaw && !stays && !has_failed {
+                true => progress.warn(&format!("{name}: {line}")),
+                false => progress.tell(&format!("{name}: {line}")),
+            }
             if has_failed {
-                failed.push(format!("service {name}: {line}"));
+                failed.push((awaited.service.clone(), format!("service {name}: {line}")));
             }
             if stays || has_failed {
                 left.insert(name.to_owned(), line);
@@ -116,10 +130,14 @@ async fn follow(
             stays
         });
     }
+    let mut lines = Vec::new();
+    for (service, line) in failed {
+        lines.push(unfit::last_word(client, &service, line).await);
+    }
     anyhow::ensure!(
-        failed.is_empty(),
+        lines.is_empty(),
         "{}\n`shoal service ps SERVICE` and `shoal service logs SERVICE` show more",
-        failed.join("\n")
+        lines.join("\n")
     );
     Ok(())
 }
@@ -129,15 +147,11 @@ fn tell(judgement: &Judgement, next: &Next) -> (Result<String, String>, bool) {
     let lines = overall(judgement);
     let count = lines.first().and_then(|line| line.split_once(": ")).map_or("", |(_, count)| count);
     let line = match next {
-        Next::Done => {
-            // A task may run and yet not listen where it is asked.
-            let lack = judgement.places.iter().find(|place| !place.err.is_empty());
-            let but = lack.map(|place| format!(", but {}", place.err.replace('\n', " ")));
-            return (Ok(format!("converged{}", but.unwrap_or_default())), false);
-        }
+        Next::Done => return (Ok(judgement.verdict()), false),
         Next::Nowhere => {
             let line = "no node fits it, and its tasks start as soon as one does";
-            return (Ok(line.to_owned()), false);
+            let why = judgement.nowhere.as_ref().map(|why| format!(" ({why})")).unwrap_or_default();
+            return (Ok(format!("{line}{why}")), false);
         }
         Next::Watch(_) => format!("{count}, which are watched"),
         _ => match judgement.refusing.as_ref().or(judgement.stuck.as_ref()) {
@@ -180,6 +194,9 @@ mod tests {
         let places = vec![PlaceState { place: Place::Slot(1), state: TaskState::Running, err }];
         let deaf = Judgement { places, ..some.clone() };
         check(&deaf, Next::Done, "converged, but nothing listens on port 80", false);
+        let nowhere = Judgement { nowhere: Some("n1 is down".into()), ..Judgement::default() };
+        let told = "no node fits it, and its tasks start as soon as one does (n1 is down)";
+        check(&nowhere, Next::Nowhere, told, false);
         let stuck = Judgement { stuck: Some("no suitable\nnode".into()), ..some };
         check(&stuck, Next::Wait, "1 out of 3 tasks (no suitable node)", true);
     }
