@@ -181,14 +181,20 @@ fn a_container_of_a_user_is_on_the_clusters_networks_each_time_it_starts() {
     cluster.must(docker("n1", "rm both"));
     cluster.must(docker("n1", &run("--network none", "true")));
 
-    // Streams pass whole in both directions: an archive in and out, a build's, and an input.
+    // Streams pass whole in both directions: an archive in and out, a build's, an input, and output
+    // that is followed.
     let streams = format!(
         "set -e; mkdir streams; cd streams; head -c 9000000 /dev/urandom >data
          docker cp data shell:/data; docker cp shell:/data back; cmp data back
          printf 'FROM {IMAGE}\\nCOPY data /built\\n' >Dockerfile
          DOCKER_BUILDKIT=0 docker build --quiet --network none --tag built .
          docker run --rm -i --network none built /bin/sh -c 'cat - /built' <data >twice
-         cat data data | cmp - twice"
+         cat data data | cmp - twice
+         docker run -d --name talk --network none built /bin/sh -c \
+           'echo early; until [ -e /heard ]; do sleep 0.05; done; echo late'
+         timeout 30 docker logs -f talk | {{ read -r first; docker cp Dockerfile talk:/heard
+           test \"$first $(cat)\" = 'early late'; }}
+         docker rm --force talk"
     );
     let mut shell = cluster.lab.command("n1", "sh");
     shell.current_dir(cluster.lab.dir()).args(["-c", &streams]);

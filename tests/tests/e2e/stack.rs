@@ -127,16 +127,23 @@ fn a_stack_is_deployed_updated_where_its_file_changed_and_removed() {
     assert_eq!(String::from_utf8_lossy(&again.stderr), "Nothing found in stack: shop\n");
 }
 
-/// A migration, and a service that must not start before its end.
+/// A migration, a database that is healthy after a while, and a service that must wait for both.
 const MIGRATION: &str = "
 services:
   migrate:
     image: TOOLS
     command: [/bin/sh, -c, 'sleep 2; echo RELEASE']
     deploy: {update_config: {monitor: MONITOR}}
+  db:
+    image: TOOLS
+    command: [/bin/sh, -c, 'sleep 3; echo ready; touch /dev/shm/ready; exec sleep 1000']
+    healthcheck: {test: test -e /dev/shm/ready, interval: 100ms, start_period: 30s}
+    deploy: {update_config: {monitor: 0s}}
   app:
     image: TOOLS
-    depends_on: {migrate: {condition: service_completed_successfully}}
+    depends_on:
+      migrate: {condition: service_completed_successfully}
+      db: {condition: service_healthy}
     volumes: ['data:/mnt']
     deploy: {replicas: 0, update_config: {monitor: 0s, order: start-first}}
 volumes: {data: }
@@ -159,4 +166,9 @@ fn a_service_waits_for_the_end_of_each_releases_migration() {
         let logs = cluster.shoal(&["service", "logs", "--raw", "shop_migrate"]);
         assert_eq!(logs.matches(release).count(), 1, "{release}: {logs}");
     }
+    // Times in UTC sort as texts.
+    let ready = cluster.shoal(&["service", "logs", "--raw", "--timestamps", "shop_db"]);
+    let made =
+        cluster.shoal(&["service", "inspect", "--format", "{{json .CreatedAt}}", "shop_app"]);
+    assert!(ready.ends_with(" ready\n") && *ready < *made.trim_matches('"'), "{ready} {made}");
 }

@@ -10,13 +10,20 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use shoal_tests::cluster::Cluster;
 use shoal_tests::needs_root;
 
-/// How long a refusal may take here: tests run beside others, and what they run is not optimized.
-/// By itself, and optimized, it takes a tenth of a second.
+/// How long a refusal may take.
+const PROMISED: Duration = Duration::from_secs(1);
+/// The same for a binary that is not optimized.
 const SOON: Duration = Duration::from_secs(5);
 /// Kilobytes that the command may ask for, most of them its own program.
 const COMMAND_MAX: u32 = 400_000;
 /// Kilobytes that the daemon may grow by.
 const DAEMON_MAX: u64 = 16_000;
+
+/// How long the lab's binary may take to refuse. Cargo names its folder after its profile.
+fn allowed(cluster: &Cluster) -> Duration {
+    let is_release = cluster.lab.binary().parent().is_some_and(|it| it.ends_with("release"));
+    if is_release { PROMISED } else { SOON }
+}
 
 /// The most that a process has ever held, in kilobytes.
 fn peak(pid: i32) -> Result<u64> {
@@ -61,7 +68,7 @@ fn what_is_far_too_large_is_refused_at_once_and_held_by_nobody() {
         assert!(answer.starts_with("HTTP/1.1 413 "), "{head}: {answer}");
         assert!(answer.contains("too large: the most is 4194304 bytes"), "{head}: {answer}");
         println!("{head}: refused after {:?}", started.elapsed());
-        assert!(started.elapsed() < SOON, "{head}: {:?}", started.elapsed());
+        assert!(started.elapsed() < allowed(&cluster), "{head}: {:?}", started.elapsed());
     }
     let grown = cluster.must(peak(pid)) - before;
     assert!(grown < DAEMON_MAX, "the daemon grew by {grown} kB");
@@ -89,7 +96,7 @@ fn what_is_far_too_large_is_refused_at_once_and_held_by_nobody() {
         let said = String::from_utf8_lossy(&output.stderr);
         assert!(!output.status.success() && said.contains(expected), "{said}");
         println!("{expected}: refused after {:?}", started.elapsed());
-        assert!(started.elapsed() < SOON, "{expected}: {:?}", started.elapsed());
+        assert!(started.elapsed() < allowed(&cluster), "{expected}: {:?}", started.elapsed());
     }
 }
 
