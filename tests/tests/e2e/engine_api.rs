@@ -5,22 +5,38 @@ mod limits;
 mod mask;
 mod moved;
 mod remote;
+mod schema;
 mod stock;
 mod tutorial;
 
 use std::io::Write as _;
-use std::process::{Output, Stdio};
+use std::path::PathBuf;
+use std::process::{Command, Output, Stdio};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use shoal_tests::cluster::Cluster;
 use shoal_tests::images::{Layer, saved};
 use shoal_tests::lab::checked;
 use shoal_tests::lab::engine::IMAGE;
-use shoal_tests::needs_root;
+use shoal_tests::{needs_root, root};
 use tar::EntryType;
 
 /// Debian's command. Newer ones take no folder of a node for an image of a stack.
 pub const DOCKER: &str = "/usr/bin/docker";
+
+/// A folder with these packages for Python; the first run fetches them.
+fn from_pypi(packages: &[&str]) -> Result<PathBuf> {
+    let folder = root().join("target").join(packages[0]);
+    if !folder.exists() {
+        let begun = tempfile::tempdir_in(root().join("target"))?;
+        let mut pip = Command::new("pip3");
+        pip.args(["install", "--quiet", "--disable-pip-version-check", "--no-compile", "--target"]);
+        let output = pip.arg(begun.path()).args(packages).output().context("cannot run pip3")?;
+        checked("pip3 install", &output)?;
+        std::fs::rename(begun.keep(), &folder)?;
+    }
+    Ok(folder)
+}
 
 /// Makes an archive of [`IMAGE`], which has a small shell.
 fn archive(cluster: &Cluster) -> String {
@@ -106,6 +122,13 @@ fn dockers_own_command_runs_a_cluster_from_its_beginning_to_its_end() {
     services(&docker);
     stack(&docker);
 
+    if !cluster.lab.has_engines() {
+        let image = image(&cluster, "n1");
+        let removed = docker.run(&["rmi", &image]);
+        assert!(removed.starts_with("Untagged: ") && removed.contains("Deleted: "), "{removed}");
+        assert_eq!(docker.run(&["images", "--quiet"]), "");
+    }
+
     let last = docker.refused(&["swarm", "leave"]);
     assert!(last.contains("Removing the last manager erases all current state"), "{last}");
     assert_eq!(docker.run(&["swarm", "leave", "--force"]), "Node left the swarm.");
@@ -148,6 +171,11 @@ fn services(docker: &Docker<'_>) {
     let pretty = docker.run(&["service", "inspect", "--pretty", "web"]);
     assert!(pretty.contains(" Replicas:\t2") && pretty.contains("tier=front"), "{pretty}");
     assert!(docker.run(&["network", "ls"]).contains("back"));
+    let verbose = ["network", "inspect", "--verbose", "--format"];
+    let members =
+        "{{len .Services.web.Tasks}} {{.Services.web.VIP}} {{range .Peers}}{{.IP}}{{end}}";
+    let members = docker.run(&[verbose.as_slice(), &[members, "back"]].concat());
+    assert!(members.starts_with("2 10.") && members.ends_with(" 10.88.0.1"), "{members}");
     assert_eq!(docker.run(&["secret", "ls", "--format", "{{.Name}}"]), "key");
     let data = docker.run(&["config", "inspect", "--pretty", "motd"]);
     assert!(data.ends_with("hello"), "{data}");
@@ -182,6 +210,9 @@ fn services(docker: &Docker<'_>) {
         ensure!(err.ends_with("@n1    | err\n"), "{output:?}");
         Ok(())
     });
+    let container = docker.run(&["ps", "--quiet", "--filter", "name=talk"]);
+    let output = cluster.must(docker.output(&["logs", &container], ""));
+    assert_eq!((&*output.stdout, &*output.stderr), (&b"out\n"[..], &b"err\n"[..]), "{output:?}");
     let events = ["events", "--since", "1h", "--until", "0s", "--filter", "service=talk"];
     assert!(docker.run(&events).contains("service create"), "{}", docker.run(&events));
 

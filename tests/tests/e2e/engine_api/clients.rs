@@ -2,8 +2,6 @@
 //! and bollard.
 
 use std::collections::HashMap;
-use std::path::PathBuf;
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -18,32 +16,18 @@ use futures::StreamExt as _;
 use serde_json::{Value, from_value, json};
 use shoal_tests::cluster::Cluster;
 use shoal_tests::lab::checked;
-use shoal_tests::{needs_root, root};
+use shoal_tests::needs_root;
 
-use super::image;
+use super::{from_pypi, image};
 
 /// docker-py and what it needs, in the versions that this was written with.
 const DOCKER_PY: [&str; 3] = ["docker==7.1.0", "requests==2.34.2", "urllib3==2.8.1"];
-
-/// The folder of docker-py; the first run fetches it.
-fn docker_py() -> Result<PathBuf> {
-    let folder = root().join("target").join(DOCKER_PY[0]);
-    if !folder.exists() {
-        let begun = tempfile::tempdir_in(root().join("target"))?;
-        let mut pip = Command::new("pip3");
-        pip.args(["install", "--quiet", "--disable-pip-version-check", "--target"]);
-        let output = pip.arg(begun.path()).args(DOCKER_PY).output().context("cannot run pip3")?;
-        checked("pip3 install", &output)?;
-        std::fs::rename(begun.keep(), &folder)?;
-    }
-    Ok(folder)
-}
 
 #[test]
 fn docker_py_and_bollard_run_a_cluster() {
     needs_root!();
     let cluster = Cluster::hosts("ec", 1);
-    let libraries = cluster.must(docker_py());
+    let libraries = cluster.must(from_pypi(&DOCKER_PY));
     cluster.must(cluster.lab.start("n1"));
     let image = image(&cluster, "n1");
 
