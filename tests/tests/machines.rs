@@ -7,10 +7,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use shoal_tests::lab::wait_for;
-use shoal_tests::machines::{CARDS, CLIENT, CLIENT_ADDR, Machines};
-use shoal_tests::{debian, needs_root, qemu};
+use shoal_tests::machines::{CARDS, CLIENT, CLIENT_ADDR, Machines, why_not};
+use shoal_tests::{debian, needs_root};
 
 const HOSTS: [&str; 3] = ["n1", "n2", "n3"];
+/// What each of them says of its card.
+const WITHOUT_XDP: [&str; 3] =
+    ["eth1: its driver has none", "eth1: the driver igb may", "eth1: virtio gives up"];
 /// The tour's service.
 const SERVICE: &str = "shoal service create --name web --replicas 3 -p 8080:80 rootfs:/ \
      /usr/bin/shoal responder --port 80";
@@ -68,7 +71,7 @@ fn links(machines: &Machines, host: &str) -> Result<String> {
 /// The package that the machines install; `None`, and said so, where something is missing.
 fn package() -> Option<PathBuf> {
     let package = debian::package().map_err(|error| error.to_string());
-    match qemu::why_not(qemu::OLDEST).map_or(package, Err) {
+    match why_not().map_or(package, Err) {
         Ok(package) => Some(package),
         Err(missing) => {
             eprintln!("SKIPPED: {missing}");
@@ -107,6 +110,7 @@ fn a_machine_serves_from_its_package_and_its_card_keeps_its_link() {
     a_task_sees_its_limits(machines).unwrap();
     an_address_without_a_wire_serves(machines, &["n1"]).unwrap();
     the_cards_keep_their_link(machines, &["n1"]).unwrap();
+    a_pulled_cable_serves_again(machines, "n1").unwrap();
 }
 
 #[test]
@@ -157,7 +161,7 @@ fn the_tour_runs_on_machines_whose_cards_keep_their_link() {
     let update = || machines.run("n1", "shoal service update --env-add VERSION=2 web").map(drop);
     let asked = asked_meanwhile(machines, update).unwrap();
     println!("{asked} requests through an update");
-    // On each host in turn.
+    // On each host in turn. The package is the same one: its scripts do what an upgrade's do.
     let changes = [
         ("killed daemons", "systemctl kill --signal KILL --kill-whom main shoal"),
         (
@@ -258,6 +262,18 @@ fn a_task_sees_its_limits(machines: &Machines) -> Result<()> {
     })
 }
 
+/// Also shows that a link that goes down is seen by those who watch.
+fn a_pulled_cable_serves_again(machines: &Machines, host: &str) -> Result<()> {
+    machines.cut(host)?;
+    wait_for("the link to go down", PATIENCE, || {
+        let seen = links(machines, host)?;
+        ensure!(seen.contains("NO-CARRIER"), "{host}: {seen}");
+        Ok(())
+    })?;
+    machines.heal(host)?;
+    wait_for("the host to serve again", PATIENCE, || ask(machines, &Machines::addr(host)))
+}
+
 /// Through the start of a daemon, a cluster, a restart and a trace.
 fn the_cards_keep_their_link(machines: &Machines, hosts: &[&str]) -> Result<()> {
     for host in hosts {
@@ -270,7 +286,12 @@ fn the_cards_keep_their_link(machines: &Machines, hosts: &[&str]) -> Result<()> 
                 Ok(())
             })
         };
-        wait_for("the daemon to answer", PATIENCE, || machines.run(host, "shoal info"))?;
+        wait_for("the daemon to say why the card has no XDP", PATIENCE, || {
+            let why = machines.run(host, "shoal info --format '{{.Dataplane.without_xdp}}'")?;
+            let mut cards = HOSTS.iter().zip(WITHOUT_XDP);
+            ensure!(cards.any(|(of, told)| of == host && why.contains(told)), "{host}: {why}");
+            Ok(())
+        })?;
         machines.run(host, "setsid shoal trace >/dev/null 2>&1 & echo $! >/run/trace")?;
         told("programs tell what they do")?;
         machines.run(host, "kill $(cat /run/trace)")?;

@@ -22,6 +22,14 @@ pub fn has_all_cards(qemu: &mut Command) -> bool {
     qemu.output().is_ok_and(|output| !output.stdout.is_empty())
 }
 
+/// Why machines cannot be emulated here; `None` when they can.
+#[must_use]
+pub fn why_not() -> Option<String> {
+    let program = qemu().swap_remove(0);
+    let failure = Command::new(&program).arg("--version").output().err()?;
+    Some(format!("cannot run {}: {failure}", program.display()))
+}
+
 /// The program and its first arguments.
 pub(super) fn qemu() -> Vec<PathBuf> {
     let newer = newer_qemu();

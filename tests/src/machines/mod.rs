@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 
-pub use self::emulator::{has_all_cards, newer_qemu};
+pub use self::emulator::{has_all_cards, newer_qemu, why_not};
 use crate::debian;
 use crate::lab::net::{inside, ip_batch};
 use crate::lab::sweep::is_alive;

@@ -10,14 +10,16 @@
 //!
 //! - `sfc`: change a pointer (`efx_xdp_setup_prog`).
 //! - `igb`, `ixgbe`, `ena`: close and open the card, or its queues (`igb_xdp_setup`,
-//!   `ixgbe_xdp_setup`, `ena_xdp_set`); `i40e` resets it (`i40e_xdp_setup`).
+//!   `ixgbe_xdp_setup`, `ena_xdp_set`); `i40e` resets it (`i40e_xdp_setup`), and so does
+//!   `vmxnet3` (`vmxnet3_xdp_set`, in `drivers/net/vmxnet3`).
+//! - `mlx4_en`, `gve`: stop the port, or its queues (`mlx4_xdp_set`, `gve_set_xdp`).
 //! - `ice`, `mana`: stop the queues (`ice_xdp_setup_prog`, `mana_xdp_set`).
 //! - `mlx5_core`: drop all that comes in until the old queues are closed
 //!   (`mlx5e_switch_priv_channels`).
 //! - `bnxt_en`: close and open the card, also for one program in place of another (`bnxt_xdp_set`).
 //!
 //! And `e1000e`, which has no native XDP, resets the card for each change of `rx-vlan-offload`
-//! (`e1000_set_features`).
+//! (`e1000_set_features`). Drivers that are not named here count as ones that reset.
 
 /// What comes of a program at a driver's interface.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +38,9 @@ pub(crate) fn effect(driver: &str) -> Effect {
     match driver {
         // It has no `rx-vlan-offload` to be switched, either (`EF10_OFFLOAD_FEATURES`).
         "sfc" => Effect::Smooth,
+        "e1000e" => Effect::Worse("its driver has none"),
+        // Its `rx-vlan-offload` cannot be turned off.
+        "hv_netvsc" => Effect::Worse("Hyper-V's driver hides VLAN tags from it"),
         "virtio_net" => Effect::Worse("virtio gives up its offloads for it"),
         "veth" => {
             Effect::Worse("what it sends back from a veth arrives only if the far end has XDP, too")
@@ -62,16 +67,13 @@ mod tests {
             }
         };
         check(&["sfc"], |effect| effect == Effect::Smooth);
+        let is_worse = |effect| matches!(effect, Effect::Worse(_));
+        check(&["e1000e", "hv_netvsc", "virtio_net", "veth", "tun", "vif"], is_worse);
+        check(&["bonding", "team", "802.1Q VLAN Support"], is_worse);
         check(
-            &["virtio_net", "veth", "tun", "vif", "bonding", "team", "802.1Q VLAN Support"],
-            |effect| matches!(effect, Effect::Worse(_)),
-        );
-        check(
-            &["e1000e", "igb", "igc", "ixgbe", "i40e", "ice", "bnxt_en", "mlx4_en", "mlx5_core"],
+            &["igb", "igc", "ixgbe", "i40e", "ice", "bnxt_en", "mlx4_en", "mlx5_core"],
             |effect| effect == Effect::Reset,
         );
-        check(&["ena", "gve", "hv_netvsc", "vmxnet3", "one of tomorrow", ""], |effect| {
-            effect == Effect::Reset
-        });
+        check(&["ena", "gve", "vmxnet3", "one of tomorrow", ""], |effect| effect == Effect::Reset);
     }
 }

@@ -122,8 +122,8 @@ impl XdpLinks {
             Effect::Reset if !self.is_native(uplink.index) => {
                 if mode == XdpMode::Auto {
                     let why = format!(
-                        "the driver {driver} may take the link down once when it comes; with \
-                         xdp = \"native\" it comes all the same"
+                        "the driver {driver} may take the link down when it comes or goes; \
+                         xdp = \"native\" asks for it all the same"
                     );
                     return Err(why.into());
                 }
