@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
-use openraft::metrics::RaftMetrics;
+use openraft::metrics::{RaftMetrics, RaftServerMetrics};
 use shoal_api::leader_client::LeaderClient;
 use shoal_api::{AnnounceRequest, ManagerAddress, Write, write};
 use shoal_loops::End;
@@ -59,23 +59,21 @@ impl Announcer {
     /// Keeps the book in step with the membership and announces where that is needed; runs until
     /// Raft ends.
     pub async fn run(self) -> End {
-        let mut metrics = self.raft.metrics();
+        // The latter do not change with each heartbeat.
+        let (metrics, mut members) = (self.raft.metrics(), self.raft.server_metrics());
         let mut round = interval(ROUND);
         round.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
-                changed = metrics.changed() => {
+                changed = members.changed() => {
                     if changed.is_err() {
                         return End::Told;
                     }
-                    self.note_members(&metrics.borrow_and_update());
+                    self.note_members(&members.borrow_and_update());
                 }
                 _ = round.tick() => {
-                    let lonely = {
-                        let now = metrics.borrow_watched();
-                        self.note_members(&now);
-                        self.is_lonely(&now)
-                    };
+                    self.note_members(&members.borrow_watched());
+                    let lonely = self.is_lonely(&metrics.borrow_watched());
                     self.write_down();
                     if lonely {
                         self.ask_all().await;
@@ -85,7 +83,7 @@ impl Announcer {
         }
     }
 
-    fn note_members(&self, now: &RaftMetrics<TypeConfig>) {
+    fn note_members(&self, now: &RaftServerMetrics<TypeConfig>) {
         let membership = now.membership_config.membership();
         self.book.set_members(membership.nodes().map(|(id, at)| (*id, at.addr.clone())).collect());
     }

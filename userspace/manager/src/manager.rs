@@ -380,14 +380,12 @@ impl Manager {
     }
 
     async fn raft_stopped(&self) -> String {
-        let mut metrics = self.shared.raft.metrics();
-        loop {
-            if let Err(fatal) = &metrics.borrow_and_update().running_state {
-                return fatal.to_string();
-            }
-            if metrics.changed().await.is_err() {
-                return "Raft has ended".into();
-            }
+        // Not the whole metrics, which change with each heartbeat.
+        let mut seldom = self.shared.raft.server_metrics();
+        while seldom.changed().await.is_ok() {}
+        match &self.shared.raft.metrics().borrow_watched().running_state {
+            Err(fatal) => fatal.to_string(),
+            Ok(()) => "Raft has ended".into(),
         }
     }
 
