@@ -99,8 +99,10 @@ pub async fn run(client: &Client, verb: Verb) -> anyhow::Result<()> {
             inspect::print(&words, &tasks, format.as_ref())
         }
         Verb::Ls(list) => {
-            let (tasks, nodes) = (client.tasks().await?, client.nodes().await?);
-            say(&show(tasks, &nodes, &client.services().await?, &list)?);
+            let (mut tasks, nodes) = (client.tasks().await?, client.nodes().await?);
+            let services = client.services().await?;
+            unfit::name_what_is_free(client, &mut tasks, &services, &nodes).await?;
+            say(&show(tasks, &nodes, &services, &list)?);
             Ok(())
         }
     }
