@@ -161,13 +161,13 @@ macro_rules! settings {
                 })
             }
 
-            /// Holds the lists of file and environment to what their flags take.
-            fn check_lists(&self) -> anyhow::Result<()> {
-                $(for text in &self.$list {
-                    $parse(text)
-                        .map_err(|error| anyhow::anyhow!("{}: {error}", stringify!($list)))?;
+            /// What the flags would say to the lists of file and environment.
+            fn doubts(&self) -> Vec<String> {
+                let mut doubts = Vec::new();
+                $(for error in self.$list.iter().filter_map(|text| $parse(text).err()) {
+                    doubts.push(format!("{}: {error}", stringify!($list)));
                 })*
-                Ok(())
+                doubts
             }
         }
     };
@@ -274,6 +274,8 @@ pub struct Config {
     pub xdp: Xdp,
     /// How answers reach clients of other nodes.
     pub replies: Replies,
+    /// Entries of lists that cannot mean what they say. No errors: 0.1.0 starts with them.
+    pub doubts: Vec<String>,
     /// Where an address must be to answer published ports; everywhere if empty.
     pub publish_on: Vec<IpNetwork>,
     /// When tasks' images are asked for.
@@ -350,7 +352,7 @@ pub fn load(
         None => env.read("SHOAL_SOCKET")?.or_else(|| read.socket.take()),
     };
     let merged = Merged::new(flags, env, read)?;
-    merged.check_lists()?;
+    let doubts = merged.doubts();
     let publish_on = merged.publish_on.iter().map(|text| parse::network(text));
     let publish_on = publish_on
         .collect::<Result<_, _>>()
@@ -376,6 +378,7 @@ pub fn load(
         name: merged.name,
         xdp: merged.xdp.unwrap_or_default(),
         replies: merged.replies.unwrap_or_default(),
+        doubts,
         publish_on,
         image_pull: merged.image_pull.unwrap_or_default(),
         image_size_max: merged.image_size_max.map_or(IMAGE_SIZE_MAX, |size| size.0),
@@ -488,13 +491,15 @@ mod tests {
     }
 
     #[test]
-    fn a_list_of_the_file_takes_no_more_than_its_flag() {
+    fn an_entry_of_a_list_that_its_flag_would_refuse_is_told() {
         for (key, value, expected) in [
             ("insecure_registries", "http://reg.example:5000", "expected HOST[:PORT] or"),
             ("registry_mirrors", "mirror.example", "invalid mirror 'mirror.example'"),
             ("uplink", "eth0, eth1", "invalid interface 'eth0, eth1'"),
         ] {
-            let text = error(&format!("{key} = ['{value}']"));
+            let (_dir, path) = with_file(&format!("{key} = ['{value}']"));
+            let config = load(Flags::default(), None, Some(&path), &Environment(&nothing)).unwrap();
+            let text = config.doubts.concat();
             assert!(text.starts_with(&format!("{key}: {expected}")), "{text}");
         }
     }

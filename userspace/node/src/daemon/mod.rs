@@ -42,6 +42,7 @@ const END: Duration = Duration::from_secs(10);
 /// Threads on hosts with fewer processors. The start of a task holds one up for milliseconds while
 /// the kernel makes its network, and commands must not wait for that.
 const THREADS_MIN: usize = 4;
+const NO_LEVEL: &str = "is not a log level: use error, warn, info, debug or trace, or MODULE=LEVEL";
 
 /// Runs the daemon until it is told to stop.
 ///
@@ -120,30 +121,43 @@ fn cannot_go_on(reason: String) -> anyhow::Error {
     anyhow::anyhow!(reason).context("the daemon cannot go on and must be started again")
 }
 
+/// The filter, and the words in it that are neither a level nor have one.
+///
 /// * `levels` - `LEVEL` and `MODULE=LEVEL`, with commas between them.
-fn log_filter(levels: &str) -> anyhow::Result<EnvFilter> {
-    let parts: Vec<&str> = levels.split(',').map(str::trim).filter(|it| !it.is_empty()).collect();
-    // Any other word, such as `warning`, would be taken for a module, and silence all others.
-    let is_known = |part: &&str| part.contains('=') || part.parse::<LevelFilter>().is_ok();
+fn log_filter(levels: &str) -> anyhow::Result<(EnvFilter, Vec<&str>)> {
+    let mut parts: Vec<&str> =
+        levels.split(',').map(str::trim).filter(|it| !it.is_empty()).collect();
+    let is_level = |part: &&str| part.parse::<LevelFilter>().is_ok();
+    let bare = parts.iter().copied().filter(|part| !part.contains('=') && !is_level(part));
+    let bare: Vec<&str> = bare.collect();
+    // Such a word, as `warning`, is taken for a module, and would silence all others.
+    if (parts.is_empty() || !bare.is_empty()) && !parts.iter().any(is_level) {
+        parts.push("info");
+    }
     // Raft tells each of its steps at info, and each try to reach a lost peer at warn; who wants to
     // see them names it.
-    let quiet = if levels.contains("openraft") { "" } else { ",openraft=error" };
-    match EnvFilter::try_new(format!("{}{quiet}", parts.join(","))) {
-        Ok(filter) if !parts.is_empty() && parts.iter().all(is_known) => Ok(filter),
-        _ => anyhow::bail!(
-            "{levels:?} is not a log level: use error, warn, info, debug or trace, or MODULE=LEVEL"
-        ),
+    if !levels.contains("openraft") {
+        parts.push("openraft=error");
     }
+    let filter = EnvFilter::try_new(parts.join(","));
+    let filter = filter.map_err(|_| anyhow::anyhow!("{levels:?} {NO_LEVEL}"))?;
+    Ok((filter, bare))
 }
 
 fn start_log(config: &Config) -> anyhow::Result<()> {
-    let filter = log_filter(&config.log_level)?;
+    let (filter, bare) = log_filter(&config.log_level)?;
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
     // It would tell of a full disk by the same way, and end the daemon when that fails.
     let log = log.log_internal_errors(false);
     match config.log_format {
         LogFormat::Text => log.with_ansi(false).init(),
         LogFormat::Json => log.json().init(),
+    }
+    for word in bare {
+        warn!("log_level: {word:?} {NO_LEVEL}");
+    }
+    for doubt in &config.doubts {
+        warn!("{doubt}");
     }
     Ok(())
 }
@@ -154,16 +168,17 @@ mod tests {
 
     #[test]
     fn a_word_that_is_no_log_level_does_not_silence_the_log() {
-        for (levels, most) in [
-            ("info", LevelFilter::INFO),
-            ("WARN ", LevelFilter::WARN),
-            ("info, shoal_agent=debug", LevelFilter::DEBUG),
-        ] {
-            assert_eq!(log_filter(levels).unwrap().max_level_hint(), Some(most), "{levels}");
-        }
-        for levels in ["warning", "info.", "", "info,verbose", "shoal_agent=loud"] {
-            let error = log_filter(levels).unwrap_err().to_string();
-            assert!(error.starts_with(&format!("{levels:?} is not a log level")), "{error}");
-        }
+        let check = |levels, in_filter: &str, expected: &[&str]| {
+            let (filter, bare) = log_filter(levels).unwrap();
+            assert!(filter.to_string().split(',').any(|part| part == in_filter), "{filter}");
+            assert_eq!(bare, expected);
+        };
+        check("WARN ", "warn", &[]);
+        check("info, shoal_agent=debug", "shoal_agent=debug", &[]);
+        check("", "info", &[]);
+        check("warning", "info", &["warning"]);
+        check("error,shoal_agent", "error", &["shoal_agent"]);
+        let error = log_filter("shoal_agent=loud").unwrap_err().to_string();
+        assert!(error.starts_with("\"shoal_agent=loud\" is not a log level"), "{error}");
     }
 }
