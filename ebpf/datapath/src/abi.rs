@@ -8,7 +8,7 @@
 
 /// Grows with every change to this file; kept in [`Config::abi`] so that a daemon recognises the
 /// maps of another release.
-pub const ABI_VERSION: u32 = 25;
+pub const ABI_VERSION: u32 = 26;
 
 /// Slots of a ring. A prime, and over 200 times the places of the services that have such a one:
 /// with fewer, more slots than must change their owner with each place that comes or goes. With the
@@ -252,6 +252,8 @@ pub struct Uplink {
     pub address: Address,
     /// The IPv6 one.
     pub address6: Address,
+    /// [`DIRECT_RETURN`] where replies may leave by it straight to their clients, or zero.
+    pub flags: u32,
 }
 
 /// One slot of a ring, in one word, so that programs read it at once.
@@ -575,7 +577,7 @@ pub struct Config {
     pub node: u16,
     /// This node's data-path address: the outer source.
     pub address: Address,
-    /// [`DIRECT_RETURN`], [`SEVERAL_UPLINKS`] and [`RETURN_BY_XDP`], or zero.
+    /// [`DIRECT_RETURN`], [`SEVERAL_UPLINKS`], [`RETURN_BY_XDP`] and [`DIRECT_BY_UPLINK`], or zero.
     pub flags: u32,
 }
 
@@ -589,6 +591,9 @@ pub const SEVERAL_UPLINKS: u32 = 2;
 /// Flag of a node's configuration: XDP runs in the driver, where no packets are merged yet, and may
 /// take replies out of the tunnel.
 pub const RETURN_BY_XDP: u32 = 4;
+/// Flag of a node's configuration: [`DIRECT_RETURN`] holds only at the uplinks that have that flag,
+/// too.
+pub const DIRECT_BY_UPLINK: u32 = 8;
 
 /// One counter; per CPU in the kernel.
 #[repr(C)]
@@ -602,7 +607,7 @@ pub struct Counter {
 
 const _: () = {
     assert!(size_of::<Frontend>() == 12);
-    assert!(size_of::<Uplink>() == 32);
+    assert!(size_of::<Uplink>() == 36);
     assert!(8 * size_of::<Client>() == Client::BITS as usize);
     assert!(size_of::<Slot>() == 8);
     assert!((1 + PREVIOUS_OWNERS) * BACKEND_BITS as usize <= 64);

@@ -12,12 +12,15 @@
 
 use crate::{
     Reason, Skb, Tables, Verdict,
-    abi::{ASKED_AGAIN, Counter, DIRECT_RETURN, Endpoint, EndpointKey, OUTSIDE, VNI_RETURN},
+    abi::{
+        ASKED_AGAIN, Config, Counter, DIRECT_BY_UPLINK, DIRECT_RETURN, Endpoint, EndpointKey,
+        OUTSIDE, VNI_RETURN,
+    },
     echo,
     headers::read,
     ip::{Coverage, ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, ParseError, V4, V6},
     packet::{ETHERTYPE_ARP, ethertype, macs},
-    reply::{key_of, restore_frontend, to_client},
+    reply::{key_of, restore_frontend, to_client, uplink_to},
     snat::{self, Exit},
     tunnel::encapsulate,
 };
@@ -138,7 +141,8 @@ fn decide<F: Family, P: Skb, T: Tables>(
             && ip.destination != frontend
             && !F::is_host_local(frontend)
             && node.is_none_or(|node| F::wide(ip.destination) != node.address)
-            && !tables.is_own(&F::wide(ip.destination));
+            && !tables.is_own(&F::wide(ip.destination))
+            && leaves_directly::<F, _, _>(packet, config, tables, uplink);
         if is_direct { None } else { Some(node.ok_or(Reason::TaskNoNode)?) }
     };
     if !restore_frontend(packet, &ip, &key, flow, tables) {
@@ -147,9 +151,29 @@ fn decide<F: Family, P: Skb, T: Tables>(
     let Some(node) = way else {
         // Read again: kept all the while, they would take room that Linux 6.1 does not have.
         let ends = F::addresses(packet).ok_or(Reason::TaskRefused)?;
-        let way = to_client::<F, _>(packet, ends, config);
+        let way = match *uplink {
+            0 => to_client::<F, _>(packet, ends, config),
+            chosen => Verdict::neighbour(chosen),
+        };
         return Ok(Sent::Reply(way, Reason::TaskReplied));
     };
     let way = encapsulate(packet, &ip, (VNI_RETURN, ip.spread()), node, config);
     Ok(Sent::Reply(way.ok_or(Reason::TaskRefused)?, Reason::TaskTunneled))
+}
+
+/// Whether a reply may leave with another node's address by the uplink that leads to its client.
+///
+/// * `uplink` - leaves with that one where it had to be asked for: the reply must take no other.
+#[inline(always)]
+fn leaves_directly<F: Family, P: Skb, T: Tables>(
+    packet: &P,
+    config: &Config,
+    tables: &T,
+    uplink: &mut u32,
+) -> bool {
+    if config.flags & DIRECT_BY_UPLINK == 0 {
+        return true;
+    }
+    *uplink = uplink_to::<F, _>(packet, false, config);
+    tables.uplink(*uplink).is_some_and(|uplink| uplink.flags & DIRECT_RETURN != 0)
 }

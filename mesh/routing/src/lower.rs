@@ -116,6 +116,21 @@ pub trait Lower: Send + 'static {
     /// A counter could not be read.
     fn counters(&self) -> Result<BTreeMap<String, (u64, u64)>, Self::Error>;
 
+    /// Whether its replies depend on [`probed`](Self::probed).
+    fn wants_probe(&self) -> bool {
+        false
+    }
+
+    /// Says whether the network carries this node's packets that have another node's address as
+    /// their source, as replies have that go straight to their clients.
+    fn probed(
+        &mut self,
+        carries_foreign: bool,
+    ) -> impl Future<Output = Result<(), Self::Error>> + Send {
+        let _ = carries_foreign;
+        async { Ok(()) }
+    }
+
     /// Parts of the last plan that do not work on this host, one sentence each.
     fn troubles(&self) -> Vec<String> {
         Vec::new()

@@ -182,7 +182,7 @@ pub fn bytes(address: impl Into<IpAddr>) -> Address {
 
 /// An uplink with this address, and the one beside it.
 pub fn uplink_of(address: Ipv4Addr) -> Uplink {
-    Uplink { address: bytes(address), address6: bytes(beside(address)) }
+    Uplink { address: bytes(address), address6: bytes(beside(address)), flags: 0 }
 }
 
 /// An address of a network, as the table has it.

@@ -167,24 +167,49 @@ fn datagrams_find_a_task_and_their_answers_the_way_back() {
 }
 
 #[test]
-fn answers_leave_straight_to_clients_where_the_network_lets_them() {
+fn answers_leave_straight_to_clients_while_the_network_lets_them() {
     needs_root!();
-    let mut cluster = Cluster::hosts("d", 2);
-    cluster.lab.set("SHOAL_REPLIES", "dsr");
-    cluster.must(cluster.lab.form());
-    cluster.create("web", 2, "8080:80", &[]);
+    let mut cluster = Cluster::hosts("d", 3);
+    cluster.lab.set("SHOAL_REPLIES", "auto");
+    cluster.must(cluster.lab.form_with(1, 2));
+    let lab = &cluster.lab;
+    cluster.create("web", 3, "8080:80", &[]);
     // Behind the flags of VXLAN comes the network's number.
     let of = |bytes: &[u8], vni: u32| {
         let header = [0x0800_0000_u32.to_be_bytes(), (vni << 8).to_be_bytes()].concat();
         bytes.windows(header.len()).filter(|window| *window == header).count()
     };
-    let capture = cluster.must(cluster.lab.capture("udp port 4789"));
-    for host in cluster.lab.nodes() {
-        assert_eq!(cluster.answering(&host, 8080, 40), names("web", 2), "through {host}");
+    let check = |replies: &str| {
+        for host in lab.nodes() {
+            cluster.wait("the probe's result", 30, || {
+                let chosen = lab.shoal(&host, &["info", "--format", "{{.Dataplane.replies}}"])?;
+                ensure!(chosen.trim() == replies, "{host}: {chosen}");
+                Ok(())
+            });
+        }
+        let capture = cluster.must(lab.capture("udp port 4789"));
+        for host in lab.nodes() {
+            assert_eq!(cluster.answering(&host, 8080, 40), names("web", 3), "through {host}");
+        }
+        let captured = cluster.must(capture.finish());
+        let (there, back) = (of(&captured, VNI_INGRESS), of(&captured, VNI_RETURN));
+        assert!(there > 0, "no request went through a tunnel");
+        assert_eq!(back == 0, replies == "dsr", "{back} answers went through one");
+    };
+    check("dsr");
+
+    // As a cloud does: each host may send under its own address only.
+    let mut rules = "add table bridge f; \
+                     add chain bridge f forward { type filter hook forward priority 0; }"
+        .to_owned();
+    for host in lab.nodes() {
+        let mac = cluster.must(lab.run(&host, &["ip", "-brief", "link", "show", "eth0"]));
+        let (mac, own) = (mac.split_whitespace().nth(2).expect("its MAC"), lab.addr(&host));
+        rules =
+            format!("{rules}; add rule bridge f forward ether saddr {mac} ip saddr != {own} drop");
     }
-    let captured = cluster.must(capture.finish());
-    let (there, back) = (of(&captured, VNI_INGRESS), of(&captured, VNI_RETURN));
-    assert!(there > 0 && back == 0, "{there} packets went through a tunnel, and {back} answers");
+    cluster.must(lab.run("sw", &["nft", &rules]));
+    check("tunnel");
 }
 
 #[test]

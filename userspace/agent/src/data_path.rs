@@ -4,21 +4,24 @@
 //! Every node sends the others two datagrams in turn to the port of VXLAN, a short one and one as
 //! long as its uplink carries, and answers each that it gets by a short one. Their VXLAN header is
 //! invalid, so no tunnel takes them in; a raw socket sees them behind the host's own firewall.
+//!
+//! A node whose replies are to go straight to clients where they can sends a third one, under
+//! another node's address as those replies would be.
+
+mod probe;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
-use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket as StdSocket};
-use std::os::fd::OwnedFd;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
 use shoal_api::{KernelReport, Way, WayState};
 use shoal_loops::{End, lasting};
-use socket2::{Domain, Protocol, SockFilter, Socket, Type};
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
+use self::probe::{Kind, Probe, open};
 use crate::kernel::{Kernel, Nodes};
 
 /// Between two rounds.
@@ -29,18 +32,6 @@ const PATIENCE: Duration = Duration::from_secs(1);
 const MISSED: u32 = 3;
 /// Nodes of one kind in one round; in a large cluster they take turns.
 const PEERS: usize = 64;
-
-/// Ports of the two kinds of datagrams: no answer is to look like one to a firewall that lets
-/// answers pass.
-const FROM: [u16; 2] = [49_152, 49_153];
-/// Behind a VXLAN header without the flag that each must have.
-const MAGIC: [u8; 12] = *b"\0\0\0\0\0\0\0\0way?";
-/// Longest datagram with its UDP header.
-const LONGEST: usize = 65_515;
-const IP_HEADER: usize = 20;
-const UDP_HEADER: usize = 8;
-/// Without padding: the UDP header, the magic, the kind, the size, and the round's number.
-const SHORT: usize = UDP_HEADER + MAGIC.len() + 2 + 8;
 
 /// What this node found, by the other nodes' addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -113,10 +104,16 @@ impl DataPath {
             None => {}
             Some((own, Ok(socket))) => {
                 tell.send_modify(|paths| paths.answers = true);
-                let (port, nodes, peers) = (own.port(), kernel.nodes(), BTreeMap::new());
-                let tell = tell.clone();
-                let first = Ipv4Addr::UNSPECIFIED;
-                let prober = Prober { socket, port, kernel, nodes, tell, peers, last: [first; 2] };
+                let prober = Prober {
+                    socket,
+                    own,
+                    nodes: kernel.nodes(),
+                    kernel,
+                    tell: tell.clone(),
+                    peers: BTreeMap::new(),
+                    last: [Ipv4Addr::UNSPECIFIED; 2],
+                    carries_foreign: false,
+                };
                 looking.spawn(lasting("data-path", prober.run()));
             }
             Some((_, Err(error))) => tracing::warn!(%error, "the data path is not watched"),
@@ -130,86 +127,20 @@ impl DataPath {
     }
 }
 
-/// A socket that gets the datagrams of this module and no others.
-fn open(own: SocketAddrV4) -> io::Result<UdpSocket> {
-    let socket = Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::UDP))?;
-    socket.attach_filter(&filter(own.port()))?;
-    socket.set_header_included_v4(true)?;
-    socket.bind(&SocketAddrV4::new(*own.ip(), 0).into())?;
-    socket.set_nonblocking(true)?;
-    // What the standard library does with a UDP socket can be done with this one.
-    UdpSocket::from_std(StdSocket::from(OwnedFd::from(socket)))
-}
-
-/// Takes the beginning of what goes to the port and has the magic.
-fn filter(port: u16) -> [SockFilter; 7] {
-    const LENGTH_OF_IP_HEADER: u16 = 0xb1;
-    const HALF_WORD_BEHIND: u16 = 0x48;
-    const WORD_BEHIND: u16 = 0x40;
-    const JUMP_IF_EQUAL: u16 = 0x15;
-    const RETURN: u16 = 0x06;
-    /// Behind the UDP header and the eight bytes of VXLAN's.
-    const MAGIC_AT: u32 = 16;
-    let magic = u32::from_be_bytes([MAGIC[8], MAGIC[9], MAGIC[10], MAGIC[11]]);
-    [
-        SockFilter::new(LENGTH_OF_IP_HEADER, 0, 0, 0),
-        SockFilter::new(HALF_WORD_BEHIND, 0, 0, 2),
-        SockFilter::new(JUMP_IF_EQUAL, 0, 3, port.into()),
-        SockFilter::new(WORD_BEHIND, 0, 0, MAGIC_AT),
-        SockFilter::new(JUMP_IF_EQUAL, 0, 1, magic),
-        SockFilter::new(RETURN, 0, 0, 128),
-        SockFilter::new(RETURN, 0, 0, 0),
-    ]
-}
-
-/// One datagram.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Probe {
-    is_answer: bool,
-    is_long: bool,
-    /// Random: who does not get the question cannot answer it.
-    round: u64,
-}
-
-impl Probe {
-    /// With its UDP header.
-    ///
-    /// * `length` - of all.
-    fn write(self, port: u16, length: usize) -> Vec<u8> {
-        let udp_length = u16::try_from(length).expect("no link carries more than 64 KiB");
-        let mut bytes = Vec::with_capacity(length);
-        for word in [FROM[usize::from(self.is_answer)], port, udp_length, 0] {
-            bytes.extend(word.to_be_bytes());
-        }
-        bytes.extend(MAGIC);
-        bytes.extend([u8::from(self.is_answer), u8::from(self.is_long)]);
-        bytes.extend(self.round.to_be_bytes());
-        bytes.resize(length, 0);
-        bytes
-    }
-
-    /// * `packet` - from its IP header on.
-    fn read(packet: &[u8]) -> Option<Self> {
-        let header = usize::from(packet.first()? & 0xf) * 4;
-        let rest = packet.get(header + UDP_HEADER..)?.strip_prefix(&MAGIC)?;
-        let (&[is_answer, is_long], rest) = rest.split_first_chunk()?;
-        let round = u64::from_be_bytes(*rest.first_chunk()?);
-        Some(Self { is_answer: is_answer == 1, is_long: is_long == 1, round })
-    }
-}
-
 /// Another node.
 #[derive(Debug)]
 struct Peer {
     node_id: String,
     /// How many rounds in a row its answers to short and long datagrams were missed.
     missed: [u32; 2],
+    /// Whether it answered under a third node's address, when it last answered anything.
+    hears_foreign: Option<bool>,
 }
 
 impl Peer {
     /// One that nothing is known of: it is asked soon.
     fn new(node_id: String) -> Self {
-        Self { node_id, missed: [1; 2] }
+        Self { node_id, missed: [1; 2], hears_foreign: None }
     }
 
     fn is_in_doubt(&self) -> bool {
@@ -228,13 +159,15 @@ impl Peer {
 
 struct Prober {
     socket: UdpSocket,
-    port: u16,
+    own: SocketAddrV4,
     kernel: Kernel,
     nodes: watch::Receiver<Nodes>,
     tell: watch::Sender<Paths>,
     peers: BTreeMap<Ipv4Addr, Peer>,
     /// Who was asked last, of those in doubt and of the others.
     last: [Ipv4Addr; 2],
+    /// What the kernel was told of packets under other nodes' addresses.
+    carries_foreign: bool,
 }
 
 impl Prober {
@@ -254,6 +187,7 @@ impl Prober {
             }
             self.ask(&asked).await;
             self.say();
+            self.choose_replies().await;
             let in_doubt = self.peers.values().any(Peer::is_in_doubt);
             let end = if in_doubt { Instant::now() + PATIENCE } else { next_turn };
             let mut nodes = self.nodes.clone();
@@ -284,21 +218,44 @@ impl Prober {
         let round = rand::random();
         let report = self.kernel.report().borrow().clone();
         let mtu = report.dataplane.iter().find_map(|pair| pair.strip_prefix("mtu=")?.parse().ok());
-        let long = mtu.unwrap_or(0_usize).saturating_sub(IP_HEADER).clamp(SHORT, LONGEST);
+        let foreign = Kind::Foreign { asker: *self.own.ip() };
+        let own = [Kind::Short, Kind::Long].map(|kind| (kind, Ipv4Addr::UNSPECIFIED));
+        let tries_foreign = self.kernel.wants_probe() && self.peers.len() > 1;
         for address in asked {
-            for (is_long, length) in [(false, SHORT), (true, long)] {
-                let probe = Probe { is_answer: false, is_long, round };
-                self.send(*address, &probe.write(self.port, length)).await;
+            // Not the node's that is asked: its kernel would drop that.
+            let third = self.peers.keys().find(|third| tries_foreign && *third != address);
+            for (kind, source) in own.into_iter().chain(third.map(|third| (foreign, *third))) {
+                let probe = Probe { is_answer: false, kind, round };
+                self.send(probe, source, *address, mtu.unwrap_or_default()).await;
             }
         }
-        let all = asked.len() * 2;
+        let all = asked.len() * (own.len() + usize::from(tries_foreign));
         let answered = self.answer_until(Instant::now() + PATIENCE, round, all).await;
         for address in asked {
             let Some(peer) = self.peers.get_mut(address) else { continue };
-            for (is_long, missed) in [false, true].into_iter().zip(&mut peer.missed) {
-                let is_answered = answered.contains(&(*address, is_long));
-                *missed = if is_answered { 0 } else { (*missed + 1).min(MISSED) };
+            let is_answered = |kind| answered.contains(&(*address, kind));
+            for ((kind, _), missed) in own.into_iter().zip(&mut peer.missed) {
+                *missed = if is_answered(kind) { 0 } else { (*missed + 1).min(MISSED) };
             }
+            if tries_foreign && is_answered(Kind::Short) {
+                peer.hears_foreign = Some(is_answered(foreign));
+            }
+        }
+    }
+
+    /// Lets replies go straight while every node that was heard hears foreign addresses. One miss
+    /// ends that until the next round: the tunnel always works, and connections notice no change.
+    async fn choose_replies(&mut self) {
+        let found: BTreeSet<bool> = self.peers.values().filter_map(|it| it.hears_foreign).collect();
+        let carries_foreign = found == BTreeSet::from([true]);
+        if carries_foreign == self.carries_foreign {
+            return;
+        }
+        self.carries_foreign = carries_foreign;
+        let replies = if carries_foreign { "dsr" } else { "tunnel" };
+        match self.kernel.probed(carries_foreign).await {
+            Ok(()) => tracing::info!(replies, "the probe has changed the way of replies"),
+            Err(error) => tracing::warn!(%error, replies, "replies change with the next repair"),
         }
     }
 
@@ -309,7 +266,7 @@ impl Prober {
         end: Instant,
         round: u64,
         all: usize,
-    ) -> BTreeSet<(Ipv4Addr, bool)> {
+    ) -> BTreeSet<(Ipv4Addr, Kind)> {
         let mut answered = BTreeSet::new();
         let mut packet = [0; 128];
         loop {
@@ -320,15 +277,17 @@ impl Prober {
             let Ok((length, from)) = received else { continue };
             let std::net::IpAddr::V4(from) = from.ip() else { continue };
             // Strangers get no answer.
-            let probe =
-                Probe::read(&packet[..length]).filter(|_| self.nodes.borrow().contains_key(&from));
-            match probe {
+            let is_node = |address| self.nodes.borrow().contains_key(&address);
+            match Probe::read(&packet[..length]).filter(|_| is_node(from)) {
                 Some(probe) if !probe.is_answer => {
-                    let answer = Probe { is_answer: true, ..probe };
-                    self.send(from, &answer.write(self.port, SHORT)).await;
+                    let asker = if let Kind::Foreign { asker } = probe.kind { asker } else { from };
+                    if is_node(asker) {
+                        let answer = Probe { is_answer: true, ..probe };
+                        self.send(answer, Ipv4Addr::UNSPECIFIED, asker, 0).await;
+                    }
                 }
                 Some(probe) if probe.round == round => {
-                    answered.insert((from, probe.is_long));
+                    answered.insert((from, probe.kind));
                     if answered.len() == all {
                         return answered;
                     }
@@ -339,12 +298,8 @@ impl Prober {
     }
 
     /// What the kernel refuses to send is missed like what gets lost.
-    async fn send(&self, to: Ipv4Addr, datagram: &[u8]) {
-        // The kernel fills in lengths, checksum and source. Routers may cut it, as they may tasks'
-        // packets in the tunnel.
-        let mut packet = vec![0x45, 0, 0, 0, 0, 0, 0, 0, 64, 17, 0, 0, 0, 0, 0, 0];
-        packet.extend(to.octets());
-        packet.extend(datagram);
+    async fn send(&self, probe: Probe, source: Ipv4Addr, to: Ipv4Addr, mtu: usize) {
+        let packet = probe.write(source, SocketAddrV4::new(to, self.own.port()), mtu);
         if let Err(error) = self.socket.send_to(&packet, SocketAddrV4::new(to, 0)).await {
             tracing::debug!(%to, %error, "the data path refuses a datagram");
         }
@@ -369,26 +324,5 @@ impl Prober {
             *told = paths;
             is_news
         });
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_datagram_is_read_as_it_was_written_and_is_no_vxlan() {
-        let probe = Probe { is_answer: true, is_long: false, round: 0x0102_0304_0506_0708 };
-        let bytes = probe.write(4_789, SHORT);
-        assert_eq!((bytes.len(), &bytes[2..4]), (SHORT, &4_789_u16.to_be_bytes()[..]));
-        assert_eq!(bytes[UDP_HEADER] & 0x08, 0, "VXLAN's flag for a valid network number");
-        for words in [5, 15] {
-            let mut packet = vec![0; usize::from(words) * 4];
-            packet[0] = 0x40 | words;
-            packet.extend(&bytes);
-            assert_eq!(Probe::read(&packet), Some(probe));
-            packet.pop();
-            assert_eq!(Probe::read(&packet), None);
-        }
     }
 }

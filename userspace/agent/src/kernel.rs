@@ -62,6 +62,7 @@ pub struct Kernel {
     names: watch::Receiver<Names>,
     nodes: watch::Receiver<Nodes>,
     report: watch::Receiver<KernelReport>,
+    wants_probe: bool,
 }
 
 type Answer<T> = oneshot::Sender<Result<T, KernelError>>;
@@ -71,6 +72,7 @@ enum Command {
     Assign(Arc<Assignments>, oneshot::Sender<Result<(), Gap>>),
     Attach(TaskLink, OwnedFd, Answer<()>),
     Detach(String, Vec<u8>, Answer<()>),
+    Probed(bool, Answer<()>),
     Counters(Answer<Counters>),
     Choices(Answer<Vec<(String, String)>>),
     Directory(Answer<Directory>),
@@ -92,6 +94,7 @@ impl Kernel {
         let (names, names_seen) = watch::channel(Names::default());
         let (nodes, nodes_seen) = watch::channel(Nodes::default());
         let (report, report_seen) = watch::channel(KernelReport::default());
+        let wants_probe = lower.wants_probe();
         let owner = Owner {
             lower,
             node_id,
@@ -111,7 +114,7 @@ impl Kernel {
         };
         tokio::spawn(lasting("kernel", owner.run(inbox)));
         let (held, names, nodes) = (held_seen, names_seen, nodes_seen);
-        Self { commands, held, names, nodes, report: report_seen }
+        Self { commands, held, names, nodes, report: report_seen, wants_probe }
     }
 
     /// Raft index of the plan that the kernel holds; 0 before the first one.
@@ -138,6 +141,16 @@ impl Kernel {
     /// How the kernel is, for the managers.
     pub(crate) fn report(&self) -> watch::Receiver<KernelReport> {
         self.report.clone()
+    }
+
+    /// See [`Lower::wants_probe`].
+    pub(crate) fn wants_probe(&self) -> bool {
+        self.wants_probe
+    }
+
+    /// See [`Lower::probed`].
+    pub(crate) async fn probed(&self, carries_foreign: bool) -> Result<(), KernelError> {
+        self.ask(|done| Command::Probed(carries_foreign, done)).await
     }
 
     /// What the data plane counted.
@@ -291,6 +304,11 @@ impl<L: Lower> Owner<L> {
             }
             Command::Detach(task_id, kept, done) => {
                 let result = self.lower.detach(&task_id, &kept).await;
+                let _ = done.send(result.map_err(lower_error));
+            }
+            Command::Probed(carries_foreign, done) => {
+                let result = self.lower.probed(carries_foreign).await;
+                self.tell();
                 let _ = done.send(result.map_err(lower_error));
             }
             Command::Counters(done) => {

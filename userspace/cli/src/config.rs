@@ -229,6 +229,9 @@ settings! {{
     /// Interface that clients come in by, or several as in 'eth*'.
     uplink: "uplink", "SHOAL_UPLINK", "INTERFACE",
         "the one with the data path address, and all with a default route", parse::interface;
+    /// Uplink by which answers leave straight to their clients, whatever replies says, or several
+    /// as in 'eth*'.
+    dsr_uplink: "dsr-uplink", "SHOAL_DSR_UPLINK", "INTERFACE", "", parse::interface;
     /// Network whose addresses on this node answer published ports.
     publish_on: "publish-on", "SHOAL_PUBLISH_ON", "CIDR", "all of the uplinks'", parse::network;
     /// Registry that may speak plain HTTP or have any certificate, by its name or its network.
@@ -274,6 +277,8 @@ pub struct Config {
     pub xdp: Xdp,
     /// How answers reach clients of other nodes.
     pub replies: Replies,
+    /// Names and patterns of uplinks by which they leave straight in any case.
+    pub dsr_uplinks: Vec<String>,
     /// Entries of lists that cannot mean what they say. No errors: 0.1.0 starts with them.
     pub doubts: Vec<String>,
     /// Where an address must be to answer published ports; everywhere if empty.
@@ -378,6 +383,7 @@ pub fn load(
         name: merged.name,
         xdp: merged.xdp.unwrap_or_default(),
         replies: merged.replies.unwrap_or_default(),
+        dsr_uplinks: merged.dsr_uplink,
         doubts,
         publish_on,
         image_pull: merged.image_pull.unwrap_or_default(),

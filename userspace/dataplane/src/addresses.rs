@@ -13,7 +13,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use aya::maps::{HashMap, MapData};
 use ipnetwork::IpNetwork;
 use shoal_datapath::abi::{
-    ADDRESSES_MAX, ANY_IPV4, ANY_IPV6, Address, LEFT_TO_HOST, SERVES, Uplink, maps,
+    ADDRESSES_MAX, ANY_IPV4, ANY_IPV6, Address, DIRECT_RETURN, LEFT_TO_HOST, SERVES, Uplink, maps,
 };
 use shoal_routing::keys::address_bytes;
 use tracing::{info, warn};
@@ -52,7 +52,13 @@ impl Addresses {
     /// Makes the maps equal to what the host has now.
     ///
     /// * `uplinks` - their indexes.
-    pub(crate) fn refresh(&mut self, seen: &Seen, uplinks: &[u32]) -> Result<(), Error> {
+    /// * `direct` - those of them by which replies leave straight.
+    pub(crate) fn refresh(
+        &mut self,
+        seen: &Seen,
+        uplinks: &[u32],
+        direct: &[u32],
+    ) -> Result<(), Error> {
         let flags = |address: IpAddr| {
             let serves = self.only_in.is_empty()
                 || self.only_in.iter().any(|network| network.contains(address));
@@ -82,7 +88,7 @@ impl Addresses {
         self.left_out = left_out;
         wanted.truncate(ADDRESSES_MAX as usize);
         self.put(&wanted.into_iter().collect())?;
-        self.put_sources(seen, uplinks)
+        self.put_uplinks(seen, uplinks, direct)
     }
 
     /// At most [`ADDRESSES_MAX`] of them.
@@ -116,8 +122,8 @@ impl Addresses {
         remove(&mut self.map, address, maps::ADDRESSES)
     }
 
-    /// Makes `UPLINKS` hold each uplink's source addresses.
-    fn put_sources(&mut self, seen: &Seen, uplinks: &[u32]) -> Result<(), Error> {
+    /// Makes `UPLINKS` hold each uplink's source addresses and flags.
+    fn put_uplinks(&mut self, seen: &Seen, uplinks: &[u32], direct: &[u32]) -> Result<(), Error> {
         let held: BTreeMap<u32, Uplink> = self.uplinks.iter().filter_map(Result::ok).collect();
         for index in uplinks {
             let held_here = held.get(index).copied().unwrap_or_default();
@@ -128,6 +134,7 @@ impl Addresses {
             let wanted = Uplink {
                 address: self.source(own, held_here.address, IpAddr::is_ipv4),
                 address6: self.source(own6, held_here.address6, IpAddr::is_ipv6),
+                flags: if direct.contains(index) { DIRECT_RETURN } else { 0 },
             };
             if held.get(index) != Some(&wanted) {
                 self.uplinks.insert(index, wanted, 0).map_err(failed(maps::UPLINKS))?;

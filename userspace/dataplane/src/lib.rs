@@ -43,5 +43,5 @@ mod xdp;
 pub use error::{Error, LoadError};
 pub use load::Dataplane;
 pub use lower::WHOLE_EVERY;
-pub use options::{Options, TcMode, XdpMode};
+pub use options::{Options, ReplyMode, TcMode, XdpMode};
 pub use unload::unload;

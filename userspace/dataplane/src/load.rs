@@ -12,9 +12,7 @@ use std::sync::Arc;
 
 use nix::sys::resource::{RLIM_INFINITY, Resource, setrlimit};
 use parking_lot::Mutex;
-use shoal_datapath::abi::{
-    ABI_VERSION, Config, DIRECT_RETURN, RETURN_BY_XDP, SEVERAL_UPLINKS, maps, programs,
-};
+use shoal_datapath::abi::{ABI_VERSION, Config, RETURN_BY_XDP, maps, programs};
 use shoal_routing::Plan;
 use shoal_routing::keys::address_bytes;
 use tracing::{debug, info};
@@ -35,7 +33,7 @@ use crate::ports::Ports;
 use crate::tables::Tables;
 use crate::takeover::{Before, make_room, put_back, undo};
 use crate::traced::Tracing;
-use crate::uplinks::Uplinks;
+use crate::uplinks::{OF_UPLINKS, Uplinks};
 
 /// Names of the pinned links, without the interface's index.
 const VXLAN_LINK: &str = "vxlan-tc";
@@ -226,12 +224,12 @@ impl Dataplane {
 
     pub(crate) fn chosen(&self) -> Vec<(String, String)> {
         let tc = self.links.lock().tc().map_or("not attached yet", crate::links::Tc::word);
-        let [uplinks, xdp] = self.uplinks.chosen();
+        let [uplinks, xdp, replies] = self.uplinks.chosen();
         let pairs = [
             ("xdp", xdp),
             ("tc", tc.to_owned()),
             ("uplink", uplinks),
-            ("replies", if self.options.direct_return { "dsr" } else { "tunnel" }.to_owned()),
+            ("replies", replies),
             ("mtu", self.uplinks.mtu().to_string()),
             ("vxlan", format!("{} port {}", self.vxlan.name, self.options.vxlan_port)),
             ("abi", ABI_VERSION.to_string()),
@@ -261,7 +259,6 @@ fn check_privileges() -> Result<(), LoadError> {
 
 /// * `held` - what a former process had found out stays until it is found again.
 fn config(options: &Options, uplink: &Interface, vxlan: &Interface, held: &Config) -> Config {
-    let direct_return = if options.direct_return { DIRECT_RETURN } else { 0 };
     let by_xdp = if options.xdp == XdpMode::Generic { 0 } else { RETURN_BY_XDP };
     Config {
         abi: ABI_VERSION,
@@ -270,6 +267,6 @@ fn config(options: &Options, uplink: &Interface, vxlan: &Interface, held: &Confi
         vxlan_port: options.vxlan_port,
         node: held.node,
         address: address_bytes(options.data_path_addr),
-        flags: direct_return | by_xdp | held.flags & SEVERAL_UPLINKS,
+        flags: by_xdp | held.flags & OF_UPLINKS,
     }
 }

@@ -13,6 +13,7 @@ use tracing::warn;
 
 use crate::error::{Error, LoadError};
 use crate::load::Dataplane;
+use crate::options::ReplyMode;
 use crate::own_ports;
 
 /// Of so many comparisons with the kernel, one takes the whole of the big maps. It costs tens of
@@ -84,6 +85,14 @@ impl Lower for Dataplane {
 
     async fn trace(&mut self, filter: Option<Filter>, teller: &Teller) -> Result<(), Error> {
         self.trace_with(filter, teller).await
+    }
+
+    fn wants_probe(&self) -> bool {
+        self.options.replies == ReplyMode::Auto
+    }
+
+    async fn probed(&mut self, carries_foreign: bool) -> Result<(), Error> {
+        self.uplinks.probed(&self.net, carries_foreign).await.map_err(plain)
     }
 
     fn troubles(&self) -> Vec<String> {

@@ -30,9 +30,10 @@ pub struct Options {
     pub xdp: XdpMode,
     /// How programs are attached to TC.
     pub tc: TcMode,
-    /// Whether replies leave straight to their clients, from the address of the node that these
-    /// asked. Only where the network lets packets with another node's source address pass.
-    pub direct_return: bool,
+    /// How replies reach clients that asked another node.
+    pub replies: ReplyMode,
+    /// Uplinks by which they leave straight whatever `replies` says, named as in `uplinks`.
+    pub dsr_uplinks: Vec<String>,
     /// Networks of the node's addresses that serve published ports; all of the uplinks' if empty.
     pub publish_on: Vec<IpNetwork>,
     /// Size of the flow table, in flows. A table that is pinned already keeps its size.
@@ -52,7 +53,8 @@ impl Options {
             prefix: "shoal".into(),
             xdp: XdpMode::Auto,
             tc: TcMode::Auto,
-            direct_return: false,
+            replies: ReplyMode::Tunnel,
+            dsr_uplinks: Vec::new(),
             publish_on: Vec::new(),
             flows_max: FLOWS_MAX,
         }
@@ -115,6 +117,17 @@ impl Options {
 
 /// Highest number of a task's interface: beyond it, the name of the first one would come.
 pub(crate) const INTERFACE_MAX: u8 = 30;
+
+/// How replies reach clients that asked another node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplyMode {
+    /// Back through that node.
+    Tunnel,
+    /// Straight, from that node's address. Only where the network lets such packets pass.
+    Dsr,
+    /// Straight by the data path's uplink while a probe shows that, else back through the node.
+    Auto,
+}
 
 /// Whether and how an uplink gets an XDP program. Without one, TC does its work.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -9,16 +9,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use shoal_datapath::abi::SEVERAL_UPLINKS;
+use shoal_datapath::abi::{DIRECT_BY_UPLINK, DIRECT_RETURN, SEVERAL_UPLINKS};
 use tracing::{info, warn};
 
 use crate::addresses::Addresses;
 use crate::error::LoadError;
-use crate::interfaces::{Choice, Seen, choose};
+use crate::interfaces::{Choice, Seen, choose, fits};
 use crate::links::Links;
 use crate::loopback::LOOPBACK;
 use crate::net::{Interface, Net};
-use crate::options::{Options, XdpMode};
+use crate::options::{Options, ReplyMode, XdpMode};
 use crate::tables::Settings;
 
 /// How long an uplink with native XDP may be without an address before it is let go.
@@ -28,6 +28,9 @@ use crate::tables::Settings;
 /// So it waits for longer than an address can take to return: a switch with spanning tree lets
 /// nothing through for up to 50 s, and DHCP's fifth question comes after 60 s.
 const PATIENCE: Duration = Duration::from_secs(120);
+
+/// The flags of the node's configuration that follow from its uplinks.
+pub(crate) const OF_UPLINKS: u32 = SEVERAL_UPLINKS | DIRECT_RETURN | DIRECT_BY_UPLINK;
 
 /// The uplinks, shared by who loads the data plane and the task in the background.
 pub(crate) struct Uplinks {
@@ -54,6 +57,8 @@ struct Held {
     /// What was said to be no uplink.
     passed_over: Vec<String>,
     absent: Absent,
+    /// Whether the data path's network was found to carry packets with other nodes' addresses.
+    carries_foreign: bool,
 }
 
 /// Since when interfaces have been without an address, by index.
@@ -87,6 +92,7 @@ impl Uplinks {
             may_attach: false,
             passed_over: Vec::new(),
             absent: Absent::default(),
+            carries_foreign: false,
         };
         Self { turn: tokio::sync::Mutex::default(), options, held: Mutex::new(held) }
     }
@@ -123,6 +129,12 @@ impl Uplinks {
         self.follow_in_turn(net).await
     }
 
+    /// Takes what the probe of [`ReplyMode::Auto`] has found.
+    pub(crate) async fn probed(&self, net: &Net, carries_foreign: bool) -> Result<(), LoadError> {
+        self.held.lock().carries_foreign = carries_foreign;
+        self.follow(net).await.map(drop)
+    }
+
     /// Attaches nothing any more. Whoever unloads afterwards leaves nothing behind.
     pub(crate) fn rest(&self) {
         self.held.lock().may_attach = false;
@@ -141,21 +153,14 @@ impl Uplinks {
         each.chain([held.data_path.mtu]).min().unwrap_or_default()
     }
 
-    /// Their names, and how XDP runs there: one word where it is the same for all.
-    pub(crate) fn chosen(&self) -> [String; 2] {
+    /// Their names, how XDP runs there, and how replies leave.
+    pub(crate) fn chosen(&self) -> [String; 3] {
         let held = self.held.lock();
-        let name = |uplink: &Uplink| uplink.interface.name.clone();
-        let xdp = |uplink: &Uplink| uplink.xdp.unwrap_or("off");
-        let names: Vec<String> = held.all.iter().map(name).collect();
-        let ways: BTreeSet<&str> = held.all.iter().map(xdp).collect();
-        let xdp = match ways.first() {
-            Some(way) if ways.len() == 1 => (*way).to_owned(),
-            _ => {
-                let each = held.all.iter().map(|it| format!("{}:{}", it.interface.name, xdp(it)));
-                each.collect::<Vec<_>>().join(",")
-            }
-        };
-        [names.join(","), xdp]
+        let names: Vec<&str> = held.all.iter().map(|it| it.interface.name.as_str()).collect();
+        let xdp = held.in_words(|uplink| uplink.xdp.unwrap_or("off"));
+        let replies =
+            held.in_words(|it| if held.is_direct(&self.options, it) { "dsr" } else { "tunnel" });
+        [names.join(","), xdp, replies]
     }
 
     /// Why XDP runs on some of them not; empty where it does on all.
@@ -171,6 +176,29 @@ impl Uplinks {
 }
 
 impl Held {
+    /// One word where it is the same for all uplinks, else each one's.
+    fn in_words(&self, word: impl Fn(&Uplink) -> &'static str) -> String {
+        let words: BTreeSet<&str> = self.all.iter().map(&word).collect();
+        match words.first() {
+            Some(word) if words.len() == 1 => (*word).to_owned(),
+            _ => {
+                let each = self.all.iter().map(|it| format!("{}:{}", it.interface.name, word(it)));
+                each.collect::<Vec<_>>().join(",")
+            }
+        }
+    }
+
+    /// Whether replies leave by an uplink straight to their clients.
+    fn is_direct(&self, options: &Options, Uplink { interface, .. }: &Uplink) -> bool {
+        let by_mode = match options.replies {
+            ReplyMode::Tunnel => false,
+            ReplyMode::Dsr => true,
+            // The probe says nothing of other uplinks' networks.
+            ReplyMode::Auto => self.carries_foreign && interface.index == self.data_path.index,
+        };
+        by_mode || options.dsr_uplinks.iter().any(|pattern| fits(pattern, &interface.name))
+    }
+
     /// Whether an uplink seems to be gone, or to have lost its address.
     fn misses_any(&self, seen: &Seen) -> bool {
         self.all.iter().any(|uplink| !seen.has_all_of(uplink.interface.index))
@@ -196,12 +224,19 @@ impl Held {
         let new = if self.may_attach { self.attach(options.xdp) } else { Ok(0) };
         // Without programs there, a task's answers would reach the host.
         let serving = self.all.iter().filter(|uplink| uplink.refusal.is_none());
+        let direct = serving.clone().filter(|uplink| self.is_direct(options, uplink));
+        let direct: Vec<u32> = direct.map(|uplink| uplink.interface.index).collect();
         let serving: Vec<u32> = serving.map(|uplink| uplink.interface.index).collect();
-        self.addresses.refresh(seen, &serving)?;
+        self.addresses.refresh(seen, &serving, &direct)?;
         self.settings.change(|config| {
             config.uplink = self.data_path.index;
-            config.flags &= !SEVERAL_UPLINKS;
+            config.flags &= !OF_UPLINKS;
             config.flags |= if serving.len() > 1 { SEVERAL_UPLINKS } else { 0 };
+            config.flags |= match direct.len() {
+                0 => 0,
+                all if all == serving.len() => DIRECT_RETURN,
+                _ => DIRECT_RETURN | DIRECT_BY_UPLINK,
+            };
         })?;
         let new = new?;
         if self.may_attach && self.attached.as_ref() != Some(&indexes) {

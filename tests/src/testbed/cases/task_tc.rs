@@ -2,7 +2,7 @@
 
 use std::net::Ipv6Addr;
 
-use shoal_datapath::abi::{ASKED_AGAIN, DIRECT_RETURN, Flow, VNI_RETURN};
+use shoal_datapath::abi::{ASKED_AGAIN, DIRECT_BY_UPLINK, DIRECT_RETURN, Flow, VNI_RETURN};
 use shoal_datapath::protocol::Protocol;
 use shoal_datapath::{Reason, Verdict};
 
@@ -22,6 +22,13 @@ fn dropped(name: &'static str, packet: &Packet, reason: Reason) -> Case {
     Case::new(Hook::TaskTc, name, packet)
         .when(|world| world.flows.extend([flow(Protocol::Tcp, 90, THERE, 9090, 2)]))
         .is(Verdict::DROP, reason)
+}
+
+/// A client of another node, at a node whose second uplink lets replies leave straight.
+fn direct_by_second_uplink(world: &mut World) {
+    world.flows.extend([flow(Protocol::Tcp, 90, THERE, 9090, 2)]);
+    world.config.flags = DIRECT_RETURN | DIRECT_BY_UPLINK;
+    world.uplinks.get_mut(&SECOND_UPLINK).expect("the world has two").flags = DIRECT_RETURN;
 }
 
 fn tunneled(name: &'static str, packet: &Packet) -> Case {
@@ -67,6 +74,15 @@ pub fn cases() -> Vec<Case> {
             world.config.flags = DIRECT_RETURN;
         })
         .becomes(&from_frontend(THERE).tcp(9090, 40_000).payload(b"200 OK")),
+        Case::new(Hook::TaskTc, "a reply leaves straight by the one uplink that lets it", &reply)
+            .when(direct_by_second_uplink)
+            .routed_to(SECOND_UPLINK)
+            .is(Verdict::neighbour(SECOND_UPLINK), Reason::TaskReplied)
+            .becomes(&from_frontend(THERE).tcp(9090, 40_000).payload(b"200 OK")),
+        tunneled("but not if another one leads to its client", &reply)
+            .when(direct_by_second_uplink)
+            .routed_to(UPLINK)
+            .becomes(&from_frontend(THERE).tcp(9090, 40_000).payload(b"200 OK")),
         Case::new(Hook::TaskTc, "a reply leaves straight where its client came in", &reply)
             .when(|world| world.flows.extend([flow(Protocol::Tcp, 90, HERE, 9090, 1)]))
             .is(Verdict::neighbour(UPLINK), Reason::TaskReplied)

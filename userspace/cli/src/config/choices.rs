@@ -29,6 +29,9 @@ pub enum Replies {
     /// Straight to the client, from that node's address: only where the network lets it pass, which
     /// most clouds do not.
     Dsr,
+    /// Straight by the data path's interface while a probe between three nodes shows that the
+    /// network lets it pass, else back through that node.
+    Auto,
 }
 
 /// When a task's image is asked for at its registry.

@@ -41,7 +41,7 @@ from_text! {
     Xdp => |text| <Xdp as ValueEnum>::from_str(text, false)
         .map_err(|_| "expected auto, native, generic or off".to_owned());
     Replies => |text| <Replies as ValueEnum>::from_str(text, false)
-        .map_err(|_| "expected tunnel or dsr".to_owned());
+        .map_err(|_| "expected tunnel, dsr or auto".to_owned());
     ImagePull => |text| <ImagePull as ValueEnum>::from_str(text, false)
         .map_err(|_| "expected always or missing".to_owned());
     Size => str::parse;

@@ -12,7 +12,7 @@ use crate::common::cluster::{
     CLIENT, Cluster, PATIENCE, ask, ask_udp, asked_while, bulk, connect, counted, line, node,
 };
 use crate::common::{needs_root, task};
-use shoal_dataplane::{TcMode, XdpMode};
+use shoal_dataplane::{ReplyMode, TcMode, XdpMode};
 
 #[test]
 fn every_node_answers_and_every_task_sees_the_client() {
@@ -65,7 +65,7 @@ fn replies_leave_straight_where_the_network_lets_them() {
         return;
     }
     let mut cluster = Cluster::with(2, &[task(7, 1), task(8, 2)], |options| {
-        (options.xdp, options.direct_return) = (XdpMode::Native, true);
+        (options.xdp, options.replies) = (XdpMode::Native, ReplyMode::Dsr);
     });
     for through in [1, 2] {
         cluster.both_answer(&cluster.client, CLIENT.into(), through);
@@ -84,7 +84,7 @@ fn an_answer_that_is_lost_on_the_straight_way_comes_back_through_the_ingress_nod
         return;
     }
     let mut cluster = Cluster::with(2, &[task(7, 1), task(8, 2)], |options| {
-        (options.xdp, options.direct_return) = (XdpMode::Native, true);
+        (options.xdp, options.replies) = (XdpMode::Native, ReplyMode::Dsr);
     });
     // The client's port and node 2's carry nothing to each other.
     cluster.switch.ns.sh("for port in p0 p2; do bridge link set dev $port isolated on; done");

@@ -3,7 +3,9 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use crate::common::cluster::{CLIENT, Cluster, ask, ask_udp_at, bulk, bulk_at, node, serve};
+use crate::common::cluster::{
+    CLIENT, Cluster, ask, ask_udp_at, bulk, bulk_at, counted, node, serve,
+};
 use crate::common::{Host, Ns, Switch, TASK_PORT, load, needs_root, programs_on, task, until};
 use shoal_dataplane::{Dataplane, TcMode, XdpMode, unload};
 use shoal_routing::{Lower, TaskLink};
@@ -321,6 +323,29 @@ fn a_published_port_answers_at_every_address_and_from_every_network() {
         }
         cluster.no_checksum_errors();
     }
+}
+
+#[test]
+fn replies_leave_straight_by_the_uplinks_that_are_named_for_it() {
+    if !needs_root() {
+        return;
+    }
+    let tasks = [task(7, 1), task(8, 2)];
+    let mut cluster = Cluster::with(2, &tasks, |options| options.dsr_uplinks = vec!["eth1".into()]);
+    let outside = Outer::new("eth1", &cluster);
+    let tunneled = |cluster: &mut Cluster| {
+        let so_far = counted(&cluster.kill()[1], "task_tunneled");
+        cluster.start(&tasks);
+        so_far
+    };
+    // Until node 2 had noticed the uplink.
+    let before = tunneled(&mut cluster);
+    cluster.both_answer_at(&outside.client, OUTER.into(), outer(1));
+    cluster.both_answer_at(&outside.client, beside(OUTER), beside(outer(1)));
+    assert_eq!(tunneled(&mut cluster), before);
+    cluster.both_answer(&cluster.client, CLIENT.into(), 1);
+    assert!(tunneled(&mut cluster) > before);
+    cluster.no_checksum_errors();
 }
 
 #[test]

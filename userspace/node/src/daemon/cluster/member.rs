@@ -10,7 +10,7 @@ use anyhow::Context as _;
 use shoal_agent::{Agent, Kernel};
 use shoal_api::{JoinRequest, NodeSpec};
 use shoal_cli::config::{ImagePull, Replies, Xdp};
-use shoal_dataplane::{Dataplane, Options, XdpMode};
+use shoal_dataplane::{Dataplane, Options, ReplyMode, XdpMode};
 use shoal_loops::{End, lasting};
 use shoal_manager::{Manager, Vault};
 use shoal_transport::Credentials;
@@ -50,7 +50,12 @@ impl Cluster {
                 Xdp::Generic => XdpMode::Generic,
                 Xdp::Off => XdpMode::Off,
             },
-            direct_return: config.replies == Replies::Dsr,
+            replies: match config.replies {
+                Replies::Tunnel => ReplyMode::Tunnel,
+                Replies::Dsr => ReplyMode::Dsr,
+                Replies::Auto => ReplyMode::Auto,
+            },
+            dsr_uplinks: config.dsr_uplinks.clone(),
             data_path_allow: config.data_path_allow.clone(),
             publish_on: config.publish_on.clone(),
             ..Options::new(&config.pin_dir, record.data_path_addr)

@@ -1,0 +1,150 @@
+//! The datagrams by which nodes try the way between them, and the raw socket for these.
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket as StdSocket};
+use std::os::fd::OwnedFd;
+
+use socket2::{Domain, Protocol, SockFilter, Socket, Type};
+use tokio::net::UdpSocket;
+
+/// Source ports of questions and answers: no answer is to look like one to a firewall that lets
+/// answers pass.
+const FROM: [u16; 2] = [49_152, 49_153];
+/// Behind a VXLAN header without the flag that each must have.
+const MAGIC: [u8; 12] = *b"\0\0\0\0\0\0\0\0way?";
+/// Longest datagram with its UDP header.
+const LONGEST: usize = 65_515;
+const IP_HEADER: usize = 20;
+const UDP_HEADER: usize = 8;
+/// Without padding: the UDP header, the magic, whether it answers, its kind, and the round.
+const SHORT: usize = UDP_HEADER + MAGIC.len() + 2 + 8;
+
+/// What a question tries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Kind {
+    /// Whether anything passes.
+    Short,
+    /// Whether packets as long as the uplink carries do.
+    Long,
+    /// Whether one with a third node's address as its source does. So it names who asks.
+    Foreign { asker: Ipv4Addr },
+}
+
+/// One datagram.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Probe {
+    pub(super) is_answer: bool,
+    pub(super) kind: Kind,
+    /// Random: who does not get the question cannot answer it.
+    pub(super) round: u64,
+}
+
+impl Probe {
+    /// The whole IP packet. The kernel fills in its length and checksum, and a source that is
+    /// unspecified. Routers may cut it, as they may tasks' packets in the tunnel.
+    ///
+    /// * `mtu` - how long a long question is.
+    pub(super) fn write(self, source: Ipv4Addr, to: SocketAddrV4, mtu: usize) -> Vec<u8> {
+        let (kind, behind) = match self.kind {
+            Kind::Short => (0, Vec::new()),
+            Kind::Long if self.is_answer => (1, Vec::new()),
+            Kind::Long => (1, vec![0; mtu.saturating_sub(IP_HEADER).clamp(SHORT, LONGEST) - SHORT]),
+            Kind::Foreign { asker } => (2, asker.octets().to_vec()),
+        };
+        let length = u16::try_from(SHORT + behind.len()).expect("it is no longer than the longest");
+        let mut packet = vec![0x45, 0, 0, 0, 0, 0, 0, 0, 64, 17, 0, 0];
+        packet.extend(source.octets());
+        packet.extend(to.ip().octets());
+        for word in [FROM[usize::from(self.is_answer)], to.port(), length, 0] {
+            packet.extend(word.to_be_bytes());
+        }
+        packet.extend(MAGIC);
+        packet.extend([u8::from(self.is_answer), kind]);
+        packet.extend(self.round.to_be_bytes());
+        packet.extend(behind);
+        packet
+    }
+
+    /// * `packet` - from its IP header on.
+    pub(super) fn read(packet: &[u8]) -> Option<Self> {
+        let header = usize::from(packet.first()? & 0xf) * 4;
+        let rest = packet.get(header + UDP_HEADER..)?.strip_prefix(&MAGIC)?;
+        let (&[is_answer, kind], rest) = rest.split_first_chunk()?;
+        let (round, rest) = rest.split_first_chunk()?;
+        let kind = match kind {
+            0 => Kind::Short,
+            1 => Kind::Long,
+            2 => Kind::Foreign { asker: Ipv4Addr::from(*rest.first_chunk::<4>()?) },
+            _ => return None,
+        };
+        Some(Self { is_answer: is_answer == 1, kind, round: u64::from_be_bytes(*round) })
+    }
+}
+
+/// A socket that gets the datagrams of this module and no others.
+pub(super) fn open(own: SocketAddrV4) -> io::Result<UdpSocket> {
+    let socket = Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::UDP))?;
+    socket.attach_filter(&filter(own.port()))?;
+    socket.set_header_included_v4(true)?;
+    socket.bind(&SocketAddrV4::new(*own.ip(), 0).into())?;
+    socket.set_nonblocking(true)?;
+    // What the standard library does with a UDP socket can be done with this one.
+    UdpSocket::from_std(StdSocket::from(OwnedFd::from(socket)))
+}
+
+/// Takes the beginning of what goes to the port and has the magic.
+fn filter(port: u16) -> [SockFilter; 7] {
+    const LENGTH_OF_IP_HEADER: u16 = 0xb1;
+    const HALF_WORD_BEHIND: u16 = 0x48;
+    const WORD_BEHIND: u16 = 0x40;
+    const JUMP_IF_EQUAL: u16 = 0x15;
+    const RETURN: u16 = 0x06;
+    /// Behind the UDP header and the eight bytes of VXLAN's.
+    const MAGIC_AT: u32 = 16;
+    let magic = u32::from_be_bytes([MAGIC[8], MAGIC[9], MAGIC[10], MAGIC[11]]);
+    [
+        SockFilter::new(LENGTH_OF_IP_HEADER, 0, 0, 0),
+        SockFilter::new(HALF_WORD_BEHIND, 0, 0, 2),
+        SockFilter::new(JUMP_IF_EQUAL, 0, 3, port.into()),
+        SockFilter::new(WORD_BEHIND, 0, 0, MAGIC_AT),
+        SockFilter::new(JUMP_IF_EQUAL, 0, 1, magic),
+        SockFilter::new(RETURN, 0, 0, 128),
+        SockFilter::new(RETURN, 0, 0, 0),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TO: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(10, 0, 0, 2), 4_789);
+
+    #[test]
+    fn a_datagram_is_read_as_it_was_written_and_is_no_vxlan() {
+        for kind in [Kind::Short, Kind::Long, Kind::Foreign { asker: [10, 0, 0, 1].into() }] {
+            let probe = Probe { is_answer: true, kind, round: 0x0102_0304_0506_0708 };
+            let written = probe.write(Ipv4Addr::UNSPECIFIED, TO, 1_500);
+            let datagram = &written[IP_HEADER..];
+            assert_eq!(datagram[2..4], TO.port().to_be_bytes());
+            assert_eq!(datagram[UDP_HEADER] & 0x08, 0, "VXLAN's flag for a valid network number");
+            for words in [5, 15] {
+                let mut packet = vec![0; usize::from(words) * 4];
+                packet[0] = 0x40 | words;
+                packet.extend(datagram);
+                assert_eq!(Probe::read(&packet), Some(probe));
+                packet.pop();
+                assert_eq!(Probe::read(&packet), None);
+            }
+        }
+    }
+
+    #[test]
+    fn a_long_question_fills_the_uplink_and_its_answer_is_short() {
+        let length = |is_answer, mtu| {
+            let probe = Probe { is_answer, kind: Kind::Long, round: 1 };
+            probe.write(Ipv4Addr::UNSPECIFIED, TO, mtu).len()
+        };
+        assert_eq!([length(false, 1_500), length(false, 65_536)], [1_500, 65_535]);
+        assert_eq!([length(false, 0), length(true, 1_500)], [IP_HEADER + SHORT; 2]);
+    }
+}
