@@ -13,7 +13,7 @@
 use crate::{
     Reason, Skb, Tables, Verdict,
     abi::{
-        ASKED_AGAIN, Config, Counter, DIRECT_BY_UPLINK, DIRECT_RETURN, Endpoint, EndpointKey,
+        ASKED_AGAIN, Config, Counter, DIRECT_BY_UPLINK, DIRECT_RETURN, Endpoint, EndpointKey, Node,
         OUTSIDE, VNI_RETURN,
     },
     echo,
@@ -129,51 +129,54 @@ fn decide<F: Family, P: Skb, T: Tables>(
     if config.node == 0 || config.uplink == 0 {
         return Err(Reason::NotReady);
     }
-    let frontend = F::narrow(&flow.frontend);
     // The way back first: a packet without one stays as it was.
-    let way = if flow.node == config.node {
+    let node = if flow.node == config.node {
         None
     } else {
         let node = tables.node(flow.node).filter(|node| node.address != [0; 16]);
-        // A node's own clients hear from it alone.
-        let is_direct = config.flags & DIRECT_RETURN != 0
-            && flow.client_end & ASKED_AGAIN == 0
-            && ip.destination != frontend
-            && !F::is_host_local(frontend)
-            && node.is_none_or(|node| F::wide(ip.destination) != node.address)
-            && !tables.is_own(&F::wide(ip.destination))
-            && leaves_directly::<F, _, _>(packet, config, tables, uplink);
-        if is_direct { None } else { Some(node.ok_or(Reason::TaskNoNode)?) }
+        Some(node.ok_or(Reason::TaskNoNode)?)
     };
     if !restore_frontend(packet, &ip, &key, flow, tables) {
         return Err(Reason::TaskRefused);
     }
-    let Some(node) = way else {
-        // Read again: kept all the while, they would take room that Linux 6.1 does not have.
+    // Addresses are read again: kept all the while, they would take room that Linux 6.1 does not
+    // have.
+    let Some(node) = node else {
         let ends = F::addresses(packet).ok_or(Reason::TaskRefused)?;
-        let way = match *uplink {
-            0 => to_client::<F, _>(packet, ends, config),
-            chosen => Verdict::neighbour(chosen),
-        };
-        return Ok(Sent::Reply(way, Reason::TaskReplied));
+        return Ok(Sent::Reply(to_client::<F, _>(packet, ends, config), Reason::TaskReplied));
     };
+    if config.flags & DIRECT_RETURN != 0
+        && flow.client_end & ASKED_AGAIN == 0
+        && let Some(uplink) = direct_uplink::<F, _, _>(packet, node, config, tables)
+    {
+        return Ok(Sent::Reply(Verdict::neighbour(uplink), Reason::TaskReplied));
+    }
     let way = encapsulate(packet, &ip, (VNI_RETURN, ip.spread()), node, config);
     Ok(Sent::Reply(way.ok_or(Reason::TaskRefused)?, Reason::TaskTunneled))
 }
 
-/// Whether a reply may leave with another node's address by the uplink that leads to its client.
+/// The uplink by which a reply, which has its frontend's address by now, may leave straight to its
+/// client.
 ///
-/// * `uplink` - leaves with that one where it had to be asked for: the reply must take no other.
+/// * `ingress` - the node that the client asked.
 #[inline(always)]
-fn leaves_directly<F: Family, P: Skb, T: Tables>(
+fn direct_uplink<F: Family, P: Skb, T: Tables>(
     packet: &P,
+    ingress: &Node,
     config: &Config,
     tables: &T,
-    uplink: &mut u32,
-) -> bool {
-    if config.flags & DIRECT_BY_UPLINK == 0 {
-        return true;
+) -> Option<u32> {
+    let [frontend, client] = F::addresses(packet)?;
+    // A node's own clients hear from it alone.
+    if client == frontend
+        || F::is_host_local(frontend)
+        || F::wide(client) == ingress.address
+        || tables.is_own(&F::wide(client))
+    {
+        return None;
     }
-    *uplink = uplink_to::<F, _>(packet, false, config);
-    tables.uplink(*uplink).is_some_and(|uplink| uplink.flags & DIRECT_RETURN != 0)
+    let uplink = uplink_to::<F, _>(packet, true, config);
+    let is_direct =
+        config.flags & DIRECT_BY_UPLINK == 0 || tables.uplink(uplink)?.flags & DIRECT_RETURN != 0;
+    is_direct.then_some(uplink)
 }

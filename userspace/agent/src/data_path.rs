@@ -220,7 +220,7 @@ impl Prober {
         let mtu = report.dataplane.iter().find_map(|pair| pair.strip_prefix("mtu=")?.parse().ok());
         let foreign = Kind::Foreign { asker: *self.own.ip() };
         let own = [Kind::Short, Kind::Long].map(|kind| (kind, Ipv4Addr::UNSPECIFIED));
-        let tries_foreign = self.kernel.wants_probe() && self.peers.len() > 1;
+        let tries_foreign = self.tries_foreign();
         for address in asked {
             // Not the node's that is asked: its kernel would drop that.
             let third = self.peers.keys().find(|third| tries_foreign && *third != address);
@@ -243,11 +243,17 @@ impl Prober {
         }
     }
 
-    /// Lets replies go straight while every node that was heard hears foreign addresses. One miss
+    /// It takes a third node's address.
+    fn tries_foreign(&self) -> bool {
+        self.kernel.wants_probe() && self.peers.len() > 1
+    }
+
+    /// Lets replies go straight while every node that is heard hears foreign addresses. One miss
     /// ends that until the next round: the tunnel always works, and connections notice no change.
     async fn choose_replies(&mut self) {
-        let found: BTreeSet<bool> = self.peers.values().filter_map(|it| it.hears_foreign).collect();
-        let carries_foreign = found == BTreeSet::from([true]);
+        let heard = self.peers.values().filter(|peer| peer.way() != WayState::Closed);
+        let found: BTreeSet<bool> = heard.filter_map(|peer| peer.hears_foreign).collect();
+        let carries_foreign = self.tries_foreign() && found == BTreeSet::from([true]);
         if carries_foreign == self.carries_foreign {
             return;
         }
@@ -280,8 +286,7 @@ impl Prober {
             let is_node = |address| self.nodes.borrow().contains_key(&address);
             match Probe::read(&packet[..length]).filter(|_| is_node(from)) {
                 Some(probe) if !probe.is_answer => {
-                    let asker = if let Kind::Foreign { asker } = probe.kind { asker } else { from };
-                    if is_node(asker) {
+                    if let Some(asker) = probe.asker(from).filter(|asker| is_node(*asker)) {
                         let answer = Probe { is_answer: true, ..probe };
                         self.send(answer, Ipv4Addr::UNSPECIFIED, asker, 0).await;
                     }

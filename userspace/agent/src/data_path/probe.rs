@@ -40,6 +40,16 @@ pub(super) struct Probe {
 }
 
 impl Probe {
+    /// Who waits for the answer to a question that came from an address.
+    pub(super) fn asker(self, from: Ipv4Addr) -> Option<Ipv4Addr> {
+        match self.kind {
+            // Its host has masqueraded it, as it would no reply: it shows nothing.
+            Kind::Foreign { asker } if asker == from => None,
+            Kind::Foreign { asker } => Some(asker),
+            Kind::Short | Kind::Long => Some(from),
+        }
+    }
+
     /// The whole IP packet. The kernel fills in its length and checksum, and a source that is
     /// unspecified. Routers may cut it, as they may tasks' packets in the tunnel.
     ///
@@ -136,6 +146,13 @@ mod tests {
                 assert_eq!(Probe::read(&packet), None);
             }
         }
+    }
+
+    #[test]
+    fn a_question_that_was_to_come_under_a_third_address_counts_only_if_it_did() {
+        let [asker, third] = [1, 3].map(|last| Ipv4Addr::new(10, 0, 0, last));
+        let probe = Probe { is_answer: false, kind: Kind::Foreign { asker }, round: 1 };
+        assert_eq!([probe.asker(third), probe.asker(asker)], [Some(asker), None]);
     }
 
     #[test]
