@@ -268,10 +268,11 @@ fn routes() -> anyhow::Result<BTreeSet<Ipv4Network>> {
     loop {
         let (answers, _) = socket.recv_from_full()?;
         let mut rest = &answers[..];
-        while !rest.is_empty() {
-            let answer = NetlinkMessage::<RouteNetlinkMessage>::deserialize(rest)?;
-            let length = (answer.header.length as usize).next_multiple_of(4);
-            rest = rest.get(length..).unwrap_or_default();
+        while let Some(length) = rest.first_chunk().map(|bytes| u32::from_ne_bytes(*bytes)) {
+            let answer = NetlinkMessage::<RouteNetlinkMessage>::deserialize(rest);
+            rest = rest.get((length as usize).max(1).next_multiple_of(4)..).unwrap_or_default();
+            // A route with something that only a newer kernel knows must not hide the others.
+            let Ok(answer) = answer else { continue };
             match answer.payload {
                 NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewRoute(route)) => {
                     found.extend(destination(&route).filter(|subnet| subnet.ip().is_private()));
