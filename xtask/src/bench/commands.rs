@@ -49,6 +49,15 @@ fn docker(lab: &Lab, host: &str, args: &[&str]) -> Result<(String, f64)> {
     Ok((checked(&format!("docker {}", args.join(" ")), &output)?, seconds))
 }
 
+/// Waits until so many containers run on a host.
+fn containers(lab: &Lab, host: &str, wanted: usize) -> Result<()> {
+    wait_for(&format!("{wanted} containers on {host}"), Duration::from_secs(120), || {
+        let running = docker(lab, host, &["ps", "--quiet"])?.0.lines().count();
+        ensure!(running == wanted, "{running} run");
+        Ok(())
+    })
+}
+
 /// A stack of services that are alike.
 fn stack(lab: &Lab, name: &str, services: usize, deploy: &str) -> Result<String> {
     let service = |number: usize| {
@@ -90,7 +99,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
             docker(&lab, host, &[&deploy[..], &[&many, "many"]].concat())?;
         }
         let create = ["service", "create", "--detach", "--no-resolve-image", "--replicas", "0"];
-        let mut times = [const { [const { Vec::new() }; 4] }; HOSTS.len()];
+        let mut times = [const { [const { Vec::new() }; 5] }; HOSTS.len()];
         for round in 0..args.rounds {
             eprintln!("bench: round {} of {}", round + 1, args.rounds);
             for (host, times) in HOSTS.into_iter().zip(&mut times) {
@@ -100,14 +109,12 @@ pub fn run(args: &Args) -> Result<ExitCode> {
                 times[1].push(docker(&lab, host, &create)?.1);
                 times[2].push(docker(&lab, host, &[&deploy[..], &[&idle, "idle"]].concat())?.1);
                 docker(&lab, host, &["stack", "rm", "idle"])?;
+                let started = Instant::now();
                 times[3].push(docker(&lab, host, &[&deploy[..], &[&few, "few"]].concat())?.1);
+                containers(&lab, host, STACK)?;
+                times[4].push(started.elapsed().as_secs_f64());
                 docker(&lab, host, &["stack", "rm", "few"])?;
-                wait_for("the stack to go", Duration::from_secs(120), || {
-                    let tasks = ["node", "ps", "--quiet", "--filter", "desired-state=running"];
-                    let (left, _) = docker(&lab, host, &tasks)?;
-                    ensure!(left.is_empty(), "tasks still run");
-                    Ok(())
-                })?;
+                containers(&lab, host, 0)?;
             }
         }
         let mut table = Table::new(&["command", "Shoal, s", "stock, s"]);
@@ -117,6 +124,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
             "service create",
             "stack deploy, 50 services without tasks",
             "stack deploy, 50 services with a task each",
+            "the same, until all tasks run",
         ];
         for ((command, ours), stock) in commands.into_iter().zip(ours).zip(stock) {
             let shown = |times| format!("{:.2}", median(times).unwrap_or_default());
