@@ -39,12 +39,7 @@ fn follow(machines: &Machines, line: &str, token: &str) -> Result<String> {
             let command = command.replace("sudo ", "").replace("TOKEN", token);
             // The loop of a terminal that somebody watches.
             let command = command.replace("while sleep 0.3", "for try in 1 2 3 4 5 6");
-            let (status, said) = wait_for("a leader", PATIENCE, || {
-                let answer = machines.try_run(host, &command)?;
-                // Emulated managers hear each other late while all of them work.
-                ensure!(!answer.1.contains("does not have a leader"), "{}", answer.1);
-                Ok(answer)
-            })?;
+            let (status, said) = with_a_leader(machines, host, &command)?;
             if said.contains("will continue in the background") {
                 // An emulated processor verifies the packet programs for a minute.
                 return wait_for("the node to join", PATIENCE, || {
@@ -61,6 +56,16 @@ fn follow(machines: &Machines, line: &str, token: &str) -> Result<String> {
         ["vagrant", "up"] | ["vagrant", "destroy", "-f"] => Ok(String::new()),
         _ => anyhow::bail!("nobody knows what {line:?} means here"),
     }
+}
+
+/// Gives a command again that met no leader: emulated managers hear each other late while all of
+/// them work.
+fn with_a_leader(machines: &Machines, host: &str, command: &str) -> Result<(i32, String)> {
+    wait_for("a leader", PATIENCE, || {
+        let answer = machines.try_run(host, command)?;
+        ensure!(!answer.1.contains("does not have a leader"), "{}", answer.1);
+        Ok(answer)
+    })
 }
 
 /// What became of a machine's cards since it booted.
@@ -158,7 +163,12 @@ fn the_tour_runs_on_machines_whose_cards_keep_their_link() {
     })
     .unwrap();
 
-    let update = || machines.run("n1", "shoal service update --env-add VERSION=2 web").map(drop);
+    let update = || {
+        let update = "shoal service update --env-add VERSION=2 web";
+        let (status, said) = with_a_leader(machines, "n1", update)?;
+        ensure!(status == 0, "`{update}`: exit status {status}: {said}");
+        Ok(())
+    };
     let asked = asked_meanwhile(machines, update).unwrap();
     println!("{asked} requests through an update");
     // On each host in turn. The package is the same one: its scripts do what an upgrade's do.

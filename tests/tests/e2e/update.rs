@@ -119,6 +119,8 @@ fn no_request_fails_while_host_after_host_is_upgraded_from_a_former_release() {
     let first = all_new(&cluster, &BTreeSet::new());
     let loads = cluster.must(Loads::start(&cluster.lab, &[PORT]));
 
+    // As the manual says: each daemon's first start verifies its programs.
+    cluster.shoal(&["update", "--dispatcher-heartbeat", "5s"]);
     cluster.lab.run_binary(new);
     for host in cluster.lab.nodes() {
         cluster.must(cluster.lab.kill(&host));
@@ -131,6 +133,7 @@ fn no_request_fails_while_host_after_host_is_upgraded_from_a_former_release() {
         });
         assert_eq!(running(&cluster), first, "tasks run on");
     }
+    cluster.shoal(&["update", "--dispatcher-heartbeat", "1s"]);
     cluster.shoal(&["service", "update", "--quiet", "--env-add", "VERSION=2", "web"]);
     all_new(&cluster, &first);
     cluster.shoal(&["node", "update", "--availability", "drain", "n3"]);

@@ -46,6 +46,7 @@ fn merged_packets_arrive_whole_and_linux_7_3_takes_them_out_at_the_uplink() {
             row.split_whitespace().nth(1).unwrap().parse::<usize>().unwrap()
         })
         .sum();
+    println!("{late} segments out of order");
     assert!(late < 16 * 2 * BULK / 1500 / 100, "{late} segments out of order");
     let unwrapped: u64 =
         cluster.kill().iter().filter_map(|counters| Some(counters.get("tc_unwrapped")?.1)).sum();
