@@ -8,7 +8,7 @@
 
 /// Grows with every change to this file; kept in [`Config::abi`] so that a daemon recognises the
 /// maps of another release.
-pub const ABI_VERSION: u32 = 26;
+pub const ABI_VERSION: u32 = 27;
 
 /// Slots of a ring. A prime, and over 200 times the places of the services that have such a one:
 /// with fewer, more slots than must change their owner with each place that comes or goes. With the
@@ -122,6 +122,8 @@ pub mod maps {
     pub const NODES: &str = "NODES";
     /// Node numbers by data-path address.
     pub const NODE_NUMBERS: &str = "NODE_NUMBERS";
+    /// Node numbers by [`node_hint`](super::node_hint) of their addresses, or 0.
+    pub const NODE_HINTS: &str = "NODE_HINTS";
     /// Local tasks by MAC.
     pub const ENDPOINTS: &str = "ENDPOINTS";
     /// What the addresses of overlay networks stand for.
@@ -143,7 +145,7 @@ pub mod maps {
     /// Counters by service, at the ingress node.
     pub const SERVICES: &str = "SERVICES";
     /// All of them.
-    pub const ALL: [&str; 19] = [
+    pub const ALL: [&str; 20] = [
         FRONTENDS,
         ADDRESSES,
         UPLINKS,
@@ -153,6 +155,7 @@ pub mod maps {
         BACKENDS,
         NODES,
         NODE_NUMBERS,
+        NODE_HINTS,
         ENDPOINTS,
         PEERS,
         FLOWS,
@@ -357,6 +360,14 @@ pub struct Node {
 
 /// Flag of a node: its packets may come by any interface and from any MAC.
 pub const ANY_WAY: u32 = 1;
+
+/// The place of an address in `NODE_HINTS`, an array that spares most packets the hash of
+/// `NODE_NUMBERS`. Addresses may share a place, so a hint counts only where `NODES` bears it out.
+#[inline(always)]
+#[must_use]
+pub const fn node_hint(address: &Address) -> u32 {
+    u16::from_be_bytes([address[14], address[15]]) as u32 % NODES_MAX
+}
 
 /// `ENDPOINTS[mac]`: a task of this node. The key is the task's MAC and two zero bytes.
 #[repr(C)]
@@ -577,8 +588,33 @@ pub struct Config {
     pub node: u16,
     /// This node's data-path address: the outer source.
     pub address: Address,
-    /// [`DIRECT_RETURN`], [`SEVERAL_UPLINKS`], [`RETURN_BY_XDP`] and [`DIRECT_BY_UPLINK`], or zero.
+    /// [`DIRECT_RETURN`], [`SEVERAL_UPLINKS`], [`RETURN_BY_XDP`] and [`DIRECT_BY_UPLINK`], or zero;
+    /// and see [`Config::address_flags`].
     pub flags: u32,
+}
+
+impl Config {
+    /// Among the flags: the data-path address serves, and its bits of [`LEFT_TO_HOST`] are there.
+    const ADDRESS_SERVES: u32 = 16;
+
+    /// What `ADDRESSES` says of the data-path address, if it serves. Most clients ask there, and
+    /// this copy spares their packets a hash.
+    #[inline(always)]
+    #[must_use]
+    pub const fn address_flags(&self) -> Option<u32> {
+        match self.flags & Self::ADDRESS_SERVES {
+            0 => None,
+            _ => Some(self.flags & LEFT_TO_HOST | SERVES),
+        }
+    }
+
+    /// Makes that copy.
+    pub const fn set_address_flags(&mut self, flags: u32) {
+        self.flags &= !(Self::ADDRESS_SERVES | LEFT_TO_HOST);
+        if flags & SERVES != 0 {
+            self.flags |= Self::ADDRESS_SERVES | flags & LEFT_TO_HOST;
+        }
+    }
 }
 
 /// Flag of a node's configuration: replies leave straight to their clients, though the address that

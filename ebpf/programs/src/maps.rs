@@ -23,7 +23,7 @@ use shoal_datapath::{
         Client, Config, Counter, ENDPOINTS_MAX, Endpoint, EndpointKey, FLOWS_MAX, FRAGMENTS_MAX,
         FRONTENDS_MAX, Flow, FlowKey, FragmentKey, Frontend, NODES_MAX, Node, PEERS_MAX, Peer,
         PeerKey, RING_SIZE, Ring, SERVICES_MAX, SNAT_MAX, SNAT_UNANSWERED_MAX, Slot, SnatEntry,
-        SnatKey, UNCONFIRMED, UNCONFIRMED_MAX, UPLINKS_MAX, Uplink,
+        SnatKey, UNCONFIRMED, UNCONFIRMED_MAX, UPLINKS_MAX, Uplink, node_hint,
     },
     hash::{big_slot, slot},
 };
@@ -55,6 +55,8 @@ static BACKENDS: Array<Backend, { BACKENDS_MAX as usize }> = Array::new();
 static NODES: Array<Node, { NODES_MAX as usize }> = Array::new();
 #[btf_map]
 static NODE_NUMBERS: HashMap<Address, u32, { NODES_MAX as usize }> = HashMap::new();
+#[btf_map]
+static NODE_HINTS: Array<u32, { NODES_MAX as usize }> = Array::new();
 #[btf_map]
 static ENDPOINTS: HashMap<EndpointKey, Endpoint, { ENDPOINTS_MAX as usize }> = HashMap::new();
 #[btf_map]
@@ -156,8 +158,20 @@ impl Tables for Maps {
 
     #[inline(always)]
     fn own_address(&self, address: &Address) -> Option<u32> {
+        if let Some(config) = CONFIG.get(0)
+            && config.address == *address
+            && let Some(flags) = config.address_flags()
+        {
+            return Some(flags);
+        }
         // SAFETY: looked at before anything else runs.
         unsafe { ADDRESSES.get(Aligned::new(address).bytes()) }.copied()
+    }
+
+    /// Without the copy: it is asked of others' addresses, which the copy says nothing of.
+    #[inline(always)]
+    fn is_own(&self, address: &Address) -> bool {
+        ADDRESSES.get_ptr(Aligned::new(address).bytes()).is_some()
     }
 
     #[inline(always)]
@@ -199,6 +213,11 @@ impl Tables for Maps {
 
     #[inline(always)]
     fn node_number(&self, address: &Address) -> Option<u32> {
+        if let Some(&hint) = NODE_HINTS.get(node_hint(address))
+            && NODES.get(hint).is_some_and(|node| node.address == *address)
+        {
+            return Some(hint);
+        }
         // SAFETY: copied out before anything else runs.
         unsafe { NODE_NUMBERS.get(Aligned::new(address).bytes()) }.copied()
     }

@@ -1,7 +1,7 @@
 //! Runs a case in the kernel: the programs as they were built, real maps, `BPF_PROG_TEST_RUN`.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use log::{Log, Metadata, Record};
 use parking_lot::Mutex;
 use shoal_datapath::abi::{
     BIG_RING_SIZE, Client, Config, Counter, EndpointKey, Flow, FlowKey, FragmentKey, Frontend, Mac,
-    RING_SIZE, Ring, Slot, SnatEntry, SnatKey, UNCONFIRMED, maps, programs,
+    RING_SIZE, Ring, Slot, SnatEntry, SnatKey, UNCONFIRMED, maps, node_hint, programs,
 };
 use shoal_datapath::protocol::frontend_index;
 use shoal_datapath::trace::{self, Event, Filter};
@@ -163,7 +163,10 @@ impl Loaded {
     /// The kernel's; a ring that is not there any more, which no case needs.
     pub fn fill(&mut self, world: &World) -> Result<()> {
         let old = self.world.replace(world.clone()).unwrap_or_else(World::empty);
-        self.array::<Config>(maps::CONFIG)?.set(0, world.config, 0)?;
+        let mut config = world.config;
+        let address = Ipv6Addr::from(config.address).to_canonical();
+        config.set_address_flags(world.own_address(address).unwrap_or_default());
+        self.array::<Config>(maps::CONFIG)?.set(0, config, 0)?;
         let frontends = |world: &World| {
             let by_index = |(key, value): (&(_, _), &_)| (frontend_index(key.0, key.1), *value);
             world.frontends.iter().map(by_index).collect::<BTreeMap<u32, Frontend>>()
@@ -179,6 +182,12 @@ impl Loaded {
         self.fill_hash(maps::UPLINKS, uplinks)?;
         let numbers = world.node_numbers.iter().map(|(address, number)| (*address, *number));
         self.fill_hash(maps::NODE_NUMBERS, numbers)?;
+        // Of addresses that share a place, the highest has it.
+        let hints = |world: &World| {
+            let numbers = world.node_numbers.iter();
+            numbers.map(|(address, number)| (node_hint(address), *number)).collect()
+        };
+        self.fill_array(maps::NODE_HINTS, &hints(&old), &hints(world))?;
         let key = |mac: &Mac| EndpointKey { mac: *mac, pad: [0; 2] };
         let endpoints = world.endpoints.iter().map(|(mac, endpoint)| (key(mac), *endpoint));
         self.fill_hash(maps::ENDPOINTS, endpoints)?;

@@ -49,6 +49,11 @@ impl Addresses {
         self.uplinks.keys().filter_map(Result::ok).collect()
     }
 
+    /// What `ADDRESSES` says of the data-path address.
+    pub(crate) fn of_data_path(&self) -> u32 {
+        self.map.get(&address_bytes(self.data_path), 0).unwrap_or_default()
+    }
+
     /// Makes the maps equal to what the host has now.
     ///
     /// * `uplinks` - their indexes.

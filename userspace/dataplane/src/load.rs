@@ -117,13 +117,14 @@ impl Dataplane {
         settings.change(|held| *held = config(&options, &data_path, &vxlan, held))?;
         let nodes = take(&mut ebpf, maps::NODES)?;
         let numbers = take(&mut ebpf, maps::NODE_NUMBERS)?;
+        let hints = take(&mut ebpf, maps::NODE_HINTS)?;
         let (own, sources) = (take(&mut ebpf, maps::ADDRESSES)?, take(&mut ebpf, maps::UPLINKS)?);
         let known = (settings, Addresses::new(own, sources, &options));
         let links = Arc::new(Mutex::new(Links::new(ebpf, pins.clone(), &options)));
         let uplinks = Uplinks::new(options.clone(), Arc::clone(&links), known, data_path);
         let uplinks = Arc::new(uplinks);
         uplinks.follow(&net).await?;
-        let nodes = Nodes::open(nodes, numbers, options.data_path_allow.clone())?;
+        let nodes = Nodes::open(nodes, numbers, hints, options.data_path_allow.clone())?;
         let neighbours = Neighbours::start(nodes, Arc::clone(&uplinks));
         let mut dataplane = Self {
             options,

@@ -1,4 +1,5 @@
-//! `NODES` and `NODE_NUMBERS`: each node's address with the next hop towards it, and the inverse.
+//! `NODES`, each node's address with the next hop towards it, and the inverse: `NODE_NUMBERS`, and
+//! `NODE_HINTS` before it.
 //!
 //! Addresses come from the plan, next hops from `neighbours`; an entry is written whole, from both.
 
@@ -7,7 +8,7 @@ use std::net::Ipv6Addr;
 
 use aya::maps::{Array, HashMap, MapData};
 use ipnetwork::IpNetwork;
-use shoal_datapath::abi::{ANY_WAY, Address, Mac, NODES_MAX, Node, maps};
+use shoal_datapath::abi::{ANY_WAY, Address, Mac, NODES_MAX, Node, maps, node_hint};
 use tracing::debug;
 
 use crate::error::Error;
@@ -23,10 +24,11 @@ pub(crate) struct Hop {
     pub(crate) mtu: u32,
 }
 
-/// The two maps, and what they are made of.
+/// The maps, and what they are made of.
 pub(crate) struct Nodes {
     map: Array<MapData, Node>,
     numbers: HashMap<MapData, Address, u32>,
+    hints: Array<MapData, u32>,
     wanted: BTreeMap<u16, Address>,
     hops: StdHashMap<Address, Hop>,
     /// Networks whose nodes may send by any way; `None` for all.
@@ -39,10 +41,11 @@ impl Nodes {
     pub(crate) fn open(
         map: Array<MapData, Node>,
         numbers: HashMap<MapData, Address, u32>,
+        hints: Array<MapData, u32>,
         allowed: Option<Vec<IpNetwork>>,
     ) -> Result<Self, Error> {
         let mut nodes =
-            Self { map, numbers, wanted: BTreeMap::new(), hops: StdHashMap::new(), allowed };
+            Self { map, numbers, hints, wanted: BTreeMap::new(), hops: StdHashMap::new(), allowed };
         nodes.hops = nodes.read_hops()?;
         // The last process may have allowed others.
         for (number, address) in nodes.read()? {
@@ -81,7 +84,7 @@ impl Nodes {
         Ok(self.read_entries()?.into_iter().filter_map(known).collect())
     }
 
-    /// Makes `NODE_NUMBERS` the inverse of `NODES`.
+    /// Makes `NODE_NUMBERS` the inverse of `NODES`, and each hint one of its place's nodes.
     pub(crate) fn repair_numbers(&mut self) -> Result<(), Error> {
         let right: StdHashMap<Address, u32> =
             self.wanted.iter().map(|(number, address)| (*address, u32::from(*number))).collect();
@@ -94,11 +97,18 @@ impl Nodes {
         for address in held.keys().filter(|address| !right.contains_key(*address)) {
             remove(&mut self.numbers, address, maps::NODE_NUMBERS)?;
         }
+        let hinted = self.wanted.values().map(|address| (node_hint(address), right[address]));
+        for (place, number) in hinted.collect::<BTreeMap<_, _>>() {
+            if self.hints.get(&place, 0).ok() != Some(number) {
+                self.hints.set(place, number, 0).map_err(failed(maps::NODE_HINTS))?;
+            }
+        }
         Ok(())
     }
 
     fn put_number(&mut self, address: Address, number: u32) -> Result<(), Error> {
-        self.numbers.insert(address, number, 0).map_err(failed(maps::NODE_NUMBERS))
+        self.numbers.insert(address, number, 0).map_err(failed(maps::NODE_NUMBERS))?;
+        self.hints.set(node_hint(&address), number, 0).map_err(failed(maps::NODE_HINTS))
     }
 
     pub(crate) fn put(&mut self, number: u16, address: Address) -> Result<(), Error> {

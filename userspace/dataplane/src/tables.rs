@@ -27,8 +27,8 @@ use crate::maps::{failed, fd, gone, io_failed, open, remove, sum, take};
 use crate::rings::Rings;
 use crate::sys;
 
-/// Up to so many addresses are read one by one: a walk visits a million buckets, however few there
-/// are.
+/// Up to so many ports or addresses are read one by one: a walk visits all places of their map,
+/// however few are taken.
 const ONE_BY_ONE_MAX: usize = 10_000;
 
 /// The maps, open.
@@ -104,13 +104,12 @@ impl Tables {
 
     /// What the kernel holds of a plan, without the nodes. Its index is 0: no map holds one.
     ///
-    /// * `known` - what it held last. Of tasks, rings and addresses, whose maps have room for very
-    ///   many, only those are looked at then. Without it, all tasks and addresses are, and the
-    ///   rings that anything leads to.
+    /// * `known` - what it held last. Of ports, tasks, rings and addresses, whose maps have room
+    ///   for very many, only those are looked at then. Without it, all ports, tasks and addresses
+    ///   are, and the rings that anything leads to.
     pub(crate) fn read(&self, known: Option<&Plan>) -> Result<Plan, Error> {
         let mut plan = Plan { node: self.settings.read()?.node, ..Plan::default() };
-        let frontends = sys::read_used(fd(&self.frontends), FRONTENDS_MAX);
-        plan.frontends = frontends.map_err(io_failed(maps::FRONTENDS))?.into_iter().collect();
+        plan.frontends = self.read_frontends(known)?;
         for key in self.allowed.keys() {
             let key = key.map_err(failed(maps::ALLOWED))?;
             plan.allowed.insert((key.prefix_len(), key.data()));
@@ -136,6 +135,16 @@ impl Tables {
         // A service may be in both where a daemon was killed between two steps: this one counts.
         plan.rings.append(&mut self.rings.read(&services)?);
         Ok(plan)
+    }
+
+    fn read_frontends(&self, known: Option<&Plan>) -> Result<BTreeMap<u32, Frontend>, Error> {
+        if let Some(known) = known.filter(|known| known.frontends.len() <= ONE_BY_ONE_MAX) {
+            let held = |key: &u32| Some((*key, self.frontends.get(key, 0).ok()?));
+            let held = known.frontends.keys().filter_map(held);
+            return Ok(held.filter(|(_, frontend)| *frontend != Frontend::default()).collect());
+        }
+        let all = sys::read_used(fd(&self.frontends), FRONTENDS_MAX);
+        Ok(all.map_err(io_failed(maps::FRONTENDS))?.into_iter().collect())
     }
 
     fn read_peers(&self, known: Option<&Plan>) -> Result<BTreeMap<PeerKey, Peer>, Error> {

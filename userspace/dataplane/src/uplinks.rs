@@ -230,6 +230,7 @@ impl Held {
         self.addresses.refresh(seen, &serving, &direct)?;
         self.settings.change(|config| {
             config.uplink = self.data_path.index;
+            config.set_address_flags(self.addresses.of_data_path());
             config.flags &= !OF_UPLINKS;
             config.flags |= if serving.len() > 1 { SEVERAL_UPLINKS } else { 0 };
             config.flags |= match direct.len() {

@@ -3,7 +3,7 @@
 
 use std::net::Ipv4Addr;
 
-use shoal_datapath::abi::{Mac, NO_PREVIOUS_OWNERS, VNI_INGRESS, VNI_RETURN};
+use shoal_datapath::abi::{Mac, NO_PREVIOUS_OWNERS, VNI_INGRESS, VNI_RETURN, node_hint};
 use shoal_datapath::ip::mapped;
 use shoal_datapath::protocol::{Protocol, RST};
 use shoal_datapath::{Reason, Verdict, hash};
@@ -11,6 +11,9 @@ use shoal_datapath::{Reason, Verdict, hash};
 use super::super::{Case, Hook, packet::Packet, packet::frame, world::*};
 use super::fragments::{last, told};
 use super::{from_client, request};
+
+/// Has the same place as node 2's address among the hints for nodes' numbers.
+const ALIKE: Ipv4Addr = Ipv4Addr::new(10, 88, 16, 2);
 
 /// Knows the next hop to node 2.
 fn next_hop(world: &mut World) {
@@ -108,6 +111,21 @@ fn arriving() -> Vec<Case> {
         doubted("a stranger's packet is left to the VXLAN device", &{
             sent(frame(UPLINK_MAC, THERE_MAC).ipv4(STRANGER, HERE), &inner)
         }),
+        doubted("a stranger whose address ends like a node's is a stranger", &{
+            sent(frame(UPLINK_MAC, THERE_MAC).ipv4(ALIKE, HERE), &inner)
+        }),
+        Case::new(Hook::IngressTc, "a node whose address ends like another's is itself", &plain)
+            .when(|world| {
+                next_hop(world);
+                let alike = mapped(ALIKE.octets());
+                assert_eq!(node_hint(&alike), node_hint(&mapped(THERE.octets())));
+                world.nodes.get_mut(&3).expect("node 3").address = alike;
+                world.node_numbers.insert(alike, 3);
+            })
+            .is(Verdict::INSIDE, Reason::TcUnwrapped)
+            .vouches(2)
+            .leaves_through(VNI_INGRESS, THERE)
+            .becomes(&inner),
         doubted("a packet to another of the node's addresses is left to the VXLAN device", &{
             sent(frame(UPLINK_MAC, THERE_MAC).ipv4(THERE, SECOND_HERE), &inner)
         }),

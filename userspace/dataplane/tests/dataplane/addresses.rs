@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr};
 
-use crate::common::{Host, load, needs_root, pinned, plan, until};
+use crate::common::{Host, array, load, needs_root, pinned, plan, until};
 use aya::maps::{HashMap, MapData};
-use shoal_datapath::abi::{ADDRESSES_MAX, Address, SERVES, maps};
+use shoal_datapath::abi::{ADDRESSES_MAX, Address, Config, SERVES, maps};
 use shoal_routing::Lower;
 
 fn serving(host: &Host) -> BTreeSet<IpAddr> {
@@ -62,6 +62,8 @@ fn where_networks_are_named_only_addresses_in_them_serve() {
         let wanted =
             ["192.0.2.9", "fd88::1", "127.0.0.1", "::1"].map(|address| address.parse().unwrap());
         assert_eq!(serving(&host), BTreeSet::from(wanted));
+        let config: Config = array(host.pin_dir(), maps::CONFIG).get(&0, 0).unwrap();
+        assert_eq!(config.address_flags(), None, "the data-path address is in none of them");
     });
 }
 

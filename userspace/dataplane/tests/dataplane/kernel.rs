@@ -65,6 +65,9 @@ fn the_programs_know_their_node_and_its_addresses() {
             numbers.iter().map(Result::unwrap).map(|(address, n)| (address[15], n)).collect();
         held.sort_unstable();
         assert_eq!(held, [(1, 1), (2, 2)]);
+        assert_eq!(config.address_flags(), addresses.get(&config.address, 0).ok());
+        let hints: Array<_, u32> = array(host.pin_dir(), maps::NODE_HINTS);
+        assert_eq!([0, 1, 2, 3].map(|place| hints.get(&place, 0).unwrap()), [0, 1, 2, 0]);
     });
 }
 
@@ -169,18 +172,26 @@ fn drift_is_found_and_repaired() {
         assert_eq!(dataplane.resync().await.unwrap(), 2);
         let mut backends: Array<_, Backend> = array(host.pin_dir(), maps::BACKENDS);
         backends.set(7, Backend::default(), 0).unwrap();
+        let mut frontends: Array<_, Frontend> = array(host.pin_dir(), maps::FRONTENDS);
+        let (port, frontend) = plan.frontends.first_key_value().unwrap();
+        frontends.set(*port, Frontend::default(), 0).unwrap();
+        frontends.set(99, *frontend, 0).unwrap();
         backends.set(99, Backend { node: 1, ..Backend::default() }, 0).unwrap();
         let mut numbers: HashMap<_, Address, u32> =
             pinned(host.pin_dir(), maps::NODE_NUMBERS).try_into().unwrap();
         numbers.insert([9; 16], 9, 0).unwrap();
+        let mut hints: Array<_, u32> = array(host.pin_dir(), maps::NODE_HINTS);
+        hints.set(2, 9, 0).unwrap();
         assert!(dataplane.resync().await.unwrap() > 0);
         assert_eq!(backends.get(&7, 0).unwrap(), plan.backends[&7]);
+        assert_eq!(frontends.get(port, 0).unwrap(), *frontend);
         // What nothing leads to is looked for less often.
         for _ in 0..WHOLE_EVERY {
             dataplane.resync().await.unwrap();
         }
         assert_eq!(dataplane.read().unwrap(), held(&plan));
         assert!(numbers.get(&[9; 16], 0).is_err());
+        assert_eq!(hints.get(&2, 0).unwrap(), 2);
         assert_eq!(dataplane.resync().await.unwrap(), 0);
         assert!(dataplane.repaired() > 0);
     });
