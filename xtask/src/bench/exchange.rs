@@ -5,6 +5,10 @@
 //! on one core, and so does the kernel with their packets: the time of an exchange is all the
 //! processor time on its way. A round counts by its faster exchanges, and ways are compared within
 //! a round, where they met the same machine.
+//!
+//! Every way leads to the same kind of server: a process that the benchmark starts in a task's
+//! network. As a container, with a cgroup, a session and a filter of system calls, it would take 2
+//! to 4 % longer, whatever way led to it.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -15,7 +19,7 @@ use anyhow::{Context as _, Result, ensure};
 use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use nix::unistd::Pid;
 use serde_json::json;
-use shoal_tests::lab::{Lab, net, roots};
+use shoal_tests::lab::net;
 
 use super::Offload;
 use super::measure::percentile;
@@ -73,14 +77,6 @@ impl Exchange {
             Self::Up | Self::Down => 9,
         }
     }
-}
-
-/// Image and path of this program, which is the server, for tasks.
-///
-/// # Errors
-/// See [`roots::image`].
-pub fn image(lab: &Lab) -> Result<(String, String)> {
-    roots::image(&std::env::current_exe()?, &lab.dir().join("rootfs-bench"))
 }
 
 /// Answers one client after the other. A question says how many bytes it has, and how many it

@@ -16,7 +16,7 @@ use shoal_tests::lab::{Lab, wire};
 use super::exchange::{self, Exchange};
 use super::measure;
 use super::report::median;
-use super::ways::{EXCHANGE, Server};
+use super::ways::{EXCHANGE, HOLDER, Server};
 use crate::table::Table;
 use crate::{build, guard};
 
@@ -29,9 +29,9 @@ const DATAGRAM: &str = "1400";
 /// How long and how often.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Rounds; each measures every way once.
-    #[arg(long, default_value_t = 5)]
-    rounds: u32,
+    /// Rounds; each measures every way once. By default 60 of exchanges, and 5 of the others.
+    #[arg(long)]
+    rounds: Option<u32>,
     /// Seconds per measurement.
     #[arg(long, default_value_t = 2)]
     seconds: u32,
@@ -44,6 +44,12 @@ pub struct Args {
     /// The same as `--kind connections`.
     #[arg(long, hide = true)]
     connections: bool,
+}
+
+impl Args {
+    fn kind(&self) -> Kind {
+        if self.connections { Kind::Connections } else { self.kind }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -88,7 +94,7 @@ impl Way {
         let [bulk, web, small] = self.to;
         let (bulk, web) = (SocketAddr::new(bulk, PORT), SocketAddr::new(web, WEB));
         let [tcp, udp, connections, p50, p99, exchanges @ ..] = &mut self.figures;
-        let kind = if args.connections { Kind::Connections } else { args.kind };
+        let kind = args.kind();
         if kind == Kind::Exchanges {
             for (exchange, figures) in Exchange::ALL.into_iter().zip(exchanges) {
                 let server = SocketAddr::new(small, EXCHANGE);
@@ -120,8 +126,10 @@ pub fn run(args: &Args) -> Result<ExitCode> {
     guard::guarded(super::PREFIX, || {
         let lab = super::lab(4, shoal)?;
         let (mut ways, _servers) = ways(&lab)?;
-        for round in 1..=args.rounds {
-            eprintln!("bench: round {round} of {}", args.rounds);
+        let usual = if args.kind() == Kind::Exchanges { 60 } else { 5 };
+        let rounds = args.rounds.unwrap_or(usual);
+        for round in 1..=rounds {
+            eprintln!("bench: round {round} of {rounds}");
             for way in &mut ways {
                 way.measure(args).with_context(|| format!("{} failed", way.name))?;
             }
@@ -145,16 +153,11 @@ fn ways(lab: &Lab) -> Result<(Vec<Way>, Vec<Server>)> {
         let mut responder = Command::new(lab.binary());
         responder.args(["responder", "--port", &WEB.to_string()]);
         responder.env("SHOAL_TASK_NAME", "plain.1").env("SHOAL_NODE_NAME", host);
-        let mut small = Command::new(std::env::current_exe()?);
-        small.args(["bench", "serve", &EXCHANGE.to_string()]);
-        let mut servers = Vec::new();
-        for command in [&mut iperf, &mut responder, &mut small] {
-            servers.push(Server::spawn(lab, host, command)?);
-        }
-        Ok(servers)
+        let netns = lab.netns(host);
+        let servers = [iperf, responder].map(|mut it| Server::spawn(lab, &netns, &mut it));
+        servers.into_iter().chain([Server::of_exchanges(lab, &netns)])
     };
-    let servers: [Result<_>; 2] = [serve(right), serve("n4")];
-    let servers = servers.into_iter().collect::<Result<Vec<_>>>()?.into_iter().flatten().collect();
+    let mut servers = serve(right).chain(serve("n4")).collect::<Result<Vec<_>>>()?;
 
     lab.form_with(2, 0)?;
     lab.shoal("n1", &["network", "create", "back"])?;
@@ -167,17 +170,17 @@ fn ways(lab: &Lab) -> Result<(Vec<Way>, Vec<Server>)> {
     let (image, binary) = lab.image()?;
     service("sink", "n2", &["rootfs:/", "/usr/bin/iperf3", "--server", "--port", "5201"])?;
     service("web", "n2", &[&image, &binary, "responder", "--port", "80"])?;
-    let (image, own) = exchange::image(lab)?;
-    service("small", "n2", &[&image, &own, "bench", "serve", &EXCHANGE.to_string()])?;
+    service("small", "n2", &HOLDER)?;
     // Each way has its own: by both addresses of a task, a client's connections are the same to the
     // task, which refuses one at first that it has just closed.
-    service("source", "n1", &["--replicas", "2", "rootfs:/", "sleep", "1d"])?;
+    service("source", "n1", &[&["--replicas", "2"][..], &HOLDER].concat())?;
     let tasks = lab.tasks();
-    let source = |name: &str| {
+    let task = |name: &str| {
         let found = tasks.iter().find(|task| task.name == name);
         found.with_context(|| format!("{name} is not there"))
     };
-    let (direct, by_service) = (source("source.1")?, source("source.2")?);
+    let (direct, by_service) = (task("source.1")?, task("source.2")?);
+    servers.push(Server::of_exchanges(lab, &task("small.1")?.netns())?);
     let address_of = |name: &str| -> Result<IpAddr> {
         let text = lab.run_in(direct, &["getent", "ahostsv4", name])?;
         text.split_whitespace().next().unwrap_or_default().parse().context("getent gave no address")

@@ -5,8 +5,8 @@
 //! same topology: client, ingress host, backend host, task, and back through the ingress host, but
 //! for the straight answers.
 
-use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use shoal_tests::lab::plain::{TASK, TASK_ADDR};
 use shoal_tests::lab::tasks::Task;
 use shoal_tests::lab::{CLIENT, Lab, http, net, wait_for, wire};
 
-use super::{Offload, exchange};
+use super::Offload;
 
 /// Where the responder listens, one for each way: a proxy and address translation both come from
 /// the ingress host's address, and a connection that is not forgotten yet at the task would refuse
@@ -25,11 +25,19 @@ const WEB: u16 = 80;
 const WEB_NFTABLES: u16 = 81;
 const WEB_HAPROXY: u16 = 82;
 const BULK: u16 = 5201;
-/// Where the server of [`exchange`] listens.
+/// Where the server of exchanges listens.
 pub const EXCHANGE: u16 = 5202;
+
+/// Image and command of a task that only holds a network for a [`Server`].
+pub const HOLDER: [&str; 3] = ["rootfs:/", "sleep", "1d"];
 
 /// Hosts that it takes for all ways.
 pub const HOSTS: usize = 8;
+
+/// Until a task is there and serves.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// For each question meanwhile.
+const ANSWER: Duration = Duration::from_secs(1);
 
 /// Two hosts that run Shoal.
 struct Cluster {
@@ -96,7 +104,7 @@ pub struct Target {
     pub web: SocketAddr,
     /// The `iperf3` server.
     pub bulk: SocketAddr,
-    /// The server of [`exchange`].
+    /// The server of exchanges.
     pub exchange: SocketAddr,
 }
 
@@ -107,7 +115,7 @@ pub struct Ways<'a> {
     shoal: Vec<(Way, Target)>,
     /// Namespaces and interfaces at the ends and at the hosts, by whether Shoal uses them.
     interfaces: Vec<(PathBuf, String)>,
-    /// The plain task's servers.
+    /// Those that are no tasks of Shoal's.
     servers: Vec<Server>,
     /// While it is measured.
     proxy: Option<Server>,
@@ -117,16 +125,25 @@ pub struct Ways<'a> {
 pub struct Server(Child);
 
 impl Server {
-    /// Runs a command on a host.
+    /// Runs a command in a network namespace.
     ///
     /// # Errors
     /// It cannot be started.
-    pub fn spawn(lab: &Lab, host: &str, command: &mut Command) -> Result<Self> {
+    pub fn spawn(lab: &Lab, netns: &Path, command: &mut Command) -> Result<Self> {
         let name = command.get_program().to_string_lossy().into_owned();
         let log = std::fs::File::create(lab.dir().join("bench.log"))?;
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-        let child = lab.inside(host, || command.spawn())?;
-        Ok(Self(child.with_context(|| format!("cannot run {name} on {host}"))?))
+        let child = net::inside(netns, || command.spawn())?;
+        Ok(Self(child.with_context(|| format!("cannot run {name} in {}", netns.display()))?))
+    }
+
+    /// Runs the server of exchanges there.
+    ///
+    /// # Errors
+    /// It cannot be started.
+    pub fn of_exchanges(lab: &Lab, netns: &Path) -> Result<Self> {
+        let mut command = Command::new(std::env::current_exe()?);
+        Self::spawn(lab, netns, command.args(["bench", "serve", &EXCHANGE.to_string()]))
     }
 }
 
@@ -180,15 +197,13 @@ impl<'a> Ways<'a> {
             let mut responder = Command::new(lab.binary());
             responder.args(["responder", "--port", &port.to_string()]);
             responder.env("SHOAL_TASK_NAME", "plain.1").env("SHOAL_NODE_NAME", "n4");
-            self.servers.push(Server::spawn(lab, TASK, &mut responder)?);
+            self.servers.push(Server::spawn(lab, &lab.netns(TASK), &mut responder)?);
         }
         let mut iperf = Command::new("iperf3");
         iperf.args(["--server", "--port", &BULK.to_string()]);
-        self.servers.push(Server::spawn(lab, TASK, &mut iperf)?);
+        self.servers.push(Server::spawn(lab, &lab.netns(TASK), &mut iperf)?);
         for host in [TASK, "n4"] {
-            let mut exchange = Command::new(std::env::current_exe()?);
-            exchange.args(["bench", "serve", &EXCHANGE.to_string()]);
-            self.servers.push(Server::spawn(lab, host, &mut exchange)?);
+            self.servers.push(Server::of_exchanges(lab, &lab.netns(host))?);
         }
         self.wait_until_answers(Way::Direct)
     }
@@ -197,45 +212,50 @@ impl<'a> Ways<'a> {
     fn services(&mut self, hosts: [&str; 2]) -> Result<Target> {
         let (image, binary) = self.lab.image()?;
         let web = [&image, &binary, "responder", "--port", "80"];
-        let web = self.service(hosts, "web", [Ports::SHOAL.web, WEB], &web)?;
+        let (web, _) = self.service(hosts, "web", [Ports::SHOAL.web, WEB], &web)?;
         let bulk = ["rootfs:/", "/usr/bin/iperf3", "--server", "--port", "5201"];
-        let bulk = self.service(hosts, "bulk", [Ports::SHOAL.bulk, BULK], &bulk)?;
-        let (image, binary) = exchange::image(self.lab)?;
-        let exchange = [&image, &binary, "bench", "serve", &EXCHANGE.to_string()];
+        let (bulk, _) = self.service(hosts, "bulk", [Ports::SHOAL.bulk, BULK], &bulk)?;
+        // It is taken to run once its server listens.
+        let holder = [&["--detach"][..], &HOLDER].concat();
         let ports = [Ports::SHOAL.exchange, EXCHANGE];
-        let exchange = self.service(hosts, "exchange", ports, &exchange)?;
+        let (exchange, netns) = self.service(hosts, "exchange", ports, &holder)?;
+        self.servers.push(Server::of_exchanges(self.lab, &netns)?);
+        wait_for("the server of exchanges", PATIENCE, || {
+            Ok(self.lab.inside(CLIENT, || TcpStream::connect_timeout(&exchange, ANSWER))??)
+        })?;
         let eth0 = |host: &str| (self.lab.netns(host), "eth0".to_owned());
         self.interfaces.extend(hosts.map(eth0));
         Ok(Target { web, bulk, exchange })
     }
 
-    /// Creates a service of one task and gives the address to ask it at.
+    /// Creates a service of one task and gives the address to ask it at, and its network.
     fn service(
         &mut self,
         hosts: [&str; 2],
         name: &str,
         [port, target]: [u16; 2],
         argv: &[&str],
-    ) -> Result<SocketAddr> {
+    ) -> Result<(SocketAddr, PathBuf)> {
         let lab = self.lab;
         let publish = format!("{port}:{target}");
         let create =
             ["service", "create", "--name", name, "--update-monitor", "0s", "-p", &publish];
         lab.shoal(hosts[0], &[create.as_slice(), argv].concat())?;
         let wanted = format!("{name}.1");
-        let tasks = lab.tasks();
-        let is_it = |task: &&Task| task.name == wanted && hosts.contains(&task.host.as_str());
-        let task = tasks.iter().find(is_it).with_context(|| format!("{wanted} is not there"))?;
+        let is_it = |task: &Task| task.name == wanted && hosts.contains(&task.host.as_str());
+        let task = wait_for(&wanted, PATIENCE, || {
+            lab.tasks().into_iter().find(is_it).context("it is not there")
+        })?;
         self.interfaces.push((task.netns(), "eth0".to_owned()));
         // Every request crosses both.
         let other = if task.host == hosts[0] { hosts[1] } else { hosts[0] };
-        Ok(SocketAddr::new(lab.addr(other).into(), port))
+        Ok((SocketAddr::new(lab.addr(other).into(), port), task.netns()))
     }
 
     fn wait_until_answers(&self, way: Way) -> Result<()> {
         let target = self.target(way)?.web;
-        wait_for(&format!("{} to answer", way.name()), Duration::from_secs(10), || {
-            self.lab.inside(CLIENT, || http::ask(target, Duration::from_secs(1)))?
+        wait_for(&format!("{} to answer", way.name()), PATIENCE, || {
+            self.lab.inside(CLIENT, || http::ask(target, ANSWER))?
         })?;
         Ok(())
     }
@@ -273,7 +293,7 @@ impl<'a> Ways<'a> {
                 std::fs::write(&config, haproxy_config())?;
                 let proxy = Server::spawn(
                     self.lab,
-                    "n3",
+                    &self.lab.netns("n3"),
                     Command::new("haproxy").arg("-db").arg("-f").arg(config),
                 )?;
                 self.proxy = Some(proxy);
