@@ -7,8 +7,8 @@
 //! a round, where they met the same machine.
 //!
 //! Every way leads to the same kind of server: a process that the benchmark starts in a task's
-//! network. As a container, with a cgroup, a session and a filter of system calls, it would take 2
-//! to 4 % longer, whatever way led to it.
+//! network. As a container, with a cgroup, a session and a filter of system calls, it would take
+//! 1 to 2 % longer, whatever way led to it.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
