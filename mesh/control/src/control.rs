@@ -105,6 +105,11 @@ pub enum Input {
         /// Their node ids.
         node_ids: BTreeSet<String>,
     },
+    /// Whose control this is: that manager's own node may be silent for longer than others.
+    Leader {
+        /// The manager's id in Raft.
+        raft_id: u64,
+    },
     /// Raft's committed membership no longer has a manager that was being demoted.
     MemberRemoved {
         /// The manager's id in Raft.
@@ -297,6 +302,7 @@ impl Control {
                 self.reachable = Some(node_ids);
                 return;
             }
+            Input::Leader { raft_id } => return self.roles.dispatcher_mut().runs_on(raft_id),
             Input::MemberRemoved { raft_id } => return membership::member_removed(draft, raft_id),
         };
         step.answer([(id, result)]);

@@ -18,6 +18,11 @@ use crate::store::Store;
 /// After this time a node that is down will not come back with its tasks, so they are given up.
 pub(crate) const ORPHANED_AFTER: Duration = Duration::from_secs(24 * 60 * 60);
 
+/// How long the leader's own node may be silent, at least. Its agent is part of the process that
+/// judges, so its silence says that the host is busy, and new tasks would make it busier: on a
+/// cluster of one without end. Not for ever: an agent that is refused runs no tasks.
+pub(crate) const OWN_PATIENCE: Duration = Duration::from_secs(30);
+
 /// Whether a node is up, and until when that holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Liveness {

@@ -140,7 +140,7 @@ impl Leader {
             sessions: BTreeMap::new(),
             waiting: BTreeMap::new(),
             tickets: 0,
-            inputs: Vec::new(),
+            inputs: vec![Input::Leader { raft_id: running.raft_id }],
             reachable: BTreeSet::new(),
             removed: BTreeSet::new(),
         };

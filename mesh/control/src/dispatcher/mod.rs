@@ -1,7 +1,7 @@
 //! The dispatcher: keeps the nodes' sessions, marks silent nodes down, and takes in task reports.
 //!
 //! * A node is `READY` once it has opened a session. After three missed heartbeats it is `DOWN`,
-//!   and its session ends.
+//!   and its session ends. The leader's own node has longer.
 //! * Sessions are not stored. Under a new leader every node opens a new one, and counts as up until
 //!   it misses its heartbeats.
 //! * A task's state is accepted only from the task's own node, and only if it is a later state.
@@ -26,7 +26,7 @@ use crate::draft::{Draft, Touched};
 use crate::id::Id;
 use crate::instances::Instances;
 use crate::membership::check_addr;
-use crate::node_liveness::{Liveness, NodeLiveness, ORPHANED_AFTER};
+use crate::node_liveness::{Liveness, NodeLiveness, ORPHANED_AFTER, OWN_PATIENCE};
 use crate::node_registration;
 use crate::orphans::{self, Orphans};
 use crate::refusal::Refusal;
@@ -45,6 +45,8 @@ pub(crate) struct Dispatcher {
     /// Nodes with a new session, whose description is not stored yet.
     unregistered: BTreeSet<Id>,
     liveness: NodeLiveness,
+    /// Raft id of the manager that this runs on.
+    leader: Option<u64>,
     instances: Instances,
     orphans: Orphans,
     reports: Reports,
@@ -163,6 +165,7 @@ impl Dispatcher {
             sessions: Sessions::default(),
             unregistered: BTreeSet::new(),
             liveness,
+            leader: None,
             instances: Instances::default(),
             orphans: Orphans::default(),
             reports: Reports::default(),
@@ -170,6 +173,10 @@ impl Dispatcher {
             due_policies: DuePolicies::default(),
             now,
         }
+    }
+
+    pub(crate) fn runs_on(&mut self, raft_id: u64) {
+        self.leader = Some(raft_id);
     }
 
     /// Begins a step: reports that waited for room come before the step's inputs.
@@ -384,6 +391,11 @@ impl Dispatcher {
             && let Some(id) = self.liveness.pop_due(self.now)
         {
             match self.liveness.get(&id) {
+                Some(Liveness::Alive { seen, patience })
+                    if patience < OWN_PATIENCE && self.is_leader(draft, &id) =>
+                {
+                    self.liveness.set(id, Liveness::Alive { seen, patience: OWN_PATIENCE });
+                }
                 Some(Liveness::Alive { seen, .. }) => {
                     self.liveness.set(id, Liveness::Down(Some(self.now + ORPHANED_AFTER)));
                     let Some(node) = draft.node(&id) else { continue };
@@ -410,6 +422,11 @@ impl Dispatcher {
             }
         }
         ended
+    }
+
+    fn is_leader(&self, draft: &Draft<'_>, id: &Id) -> bool {
+        let manager = draft.node(id).and_then(|node| node.manager.as_ref());
+        manager.is_some_and(|manager| Some(manager.raft_id) == self.leader)
     }
 
     fn end(&mut self, node: &Id) -> Option<String> {

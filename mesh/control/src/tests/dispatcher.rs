@@ -69,6 +69,20 @@ fn a_node_is_down_after_three_missed_heartbeats_and_not_before() {
 }
 
 #[test]
+fn the_leaders_own_node_is_down_only_after_half_a_minute() {
+    let mut bed = Bed::new(2);
+    let raft_id = bed.node("n1").manager.unwrap().raft_id;
+    bed.step(vec![Input::Leader { raft_id }]);
+    bed.now = bed.now + Duration::from_secs(29);
+    bed.step(Vec::new());
+    assert_eq!((state(&bed, "n1"), state(&bed, "n2")), (NodeState::Ready, NodeState::Down));
+    bed.now = bed.now + Duration::from_secs(1);
+    assert_eq!(bed.control.deadline(), Some(bed.now));
+    bed.step(Vec::new());
+    assert_eq!(state(&bed, "n1"), NodeState::Down);
+}
+
+#[test]
 fn a_new_session_makes_a_node_ready_again() {
     let mut bed = Bed::new(1);
     bed.now = bed.now + Duration::from_secs(10);

@@ -6,6 +6,7 @@
 //! whether the change is there. So are tasks that end alike again and again, and places that no
 //! task can come to; the service stays. Ctrl-C ends the waiting and not the change.
 
+mod pace;
 mod together;
 
 use std::time::{Duration, Instant};
@@ -13,6 +14,7 @@ use std::time::{Duration, Instant};
 use shoal_api::{Service, UpdateState};
 use tonic::Code;
 
+use self::pace::Pace;
 use super::flags::Patience;
 use super::judge::{Judgement, Picture, judge};
 use super::progress::Progress;
@@ -21,9 +23,6 @@ use crate::client::Client;
 
 pub use together::{Awaited, wait_all};
 
-/// How often the managers are asked. A cluster converges in a few hundred milliseconds; an answer
-/// costs well under one.
-const POLL: Duration = Duration::from_millis(50);
 /// How long the managers may be without an answer, as while they elect a leader.
 const PATIENCE: Duration = Duration::from_secs(15);
 /// How long a place may be without a task that is on its way to run, for one reason.
@@ -180,12 +179,11 @@ async fn follow(
     progress: &mut Progress,
     obstacle: &mut Option<String>,
 ) -> anyhow::Result<()> {
-    let mut ticks = tokio::time::interval(POLL);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut pace = Pace::default();
     let mut answered = Instant::now();
     let mut watch = Watch::new(goal, service.spec_version);
     loop {
-        ticks.tick().await;
+        pace.rest().await;
         let judgement = match ask(client, &service.id).await {
             Ok(Some(judgement)) => judgement,
             Ok(None) => anyhow::bail!("service {} was removed", service.name()),

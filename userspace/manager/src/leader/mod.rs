@@ -105,7 +105,7 @@ impl Leader {
             waiting: BTreeMap::new(),
             tickets: 0,
             managers: store.manager_addrs(),
-            inputs: Vec::new(),
+            inputs: vec![Input::Leader { raft_id: leadership.raft_id }],
             reports: Reports::default(),
             held_up: false,
         };

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use shoal_api::Service;
 
-use super::{Goal, Next, PATIENCE, POLL, Watch, passes};
+use super::{Goal, Next, PATIENCE, Pace, Watch, passes};
 use crate::client::Client;
 use crate::service::flags::Patience;
 use crate::service::judge::{Judgement, Picture, judge};
@@ -73,11 +73,10 @@ async fn follow(
         (awaited, watch)
     };
     let mut waiting: Vec<(Awaited, Watch)> = services.into_iter().map(watch).collect();
-    let mut ticks = tokio::time::interval(POLL);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut pace = Pace::default();
     let (mut answered, mut failed) = (Instant::now(), Vec::new());
     while !waiting.is_empty() {
-        ticks.tick().await;
+        pace.rest().await;
         let ids: Vec<&str> = waiting.iter().map(|(it, _)| it.service.id.as_str()).collect();
         let asked = async {
             let services = client.services().await?;
