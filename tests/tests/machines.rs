@@ -6,8 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use shoal_tests::lab::wait_for;
-use shoal_tests::machines::{CARDS, CLIENT, CLIENT_ADDR, Machines, why_not};
+use shoal_tests::machines::{CARDS, CLIENT, CLIENT_ADDR, Machines, wait_for, why_not};
 use shoal_tests::{debian, needs_root};
 
 const HOSTS: [&str; 3] = ["n1", "n2", "n3"];
@@ -163,12 +162,14 @@ fn the_tour_runs_on_machines_whose_cards_keep_their_link() {
     })
     .unwrap();
 
-    let update = || {
-        let update = "shoal service update --env-add VERSION=2 web";
-        let (status, said) = with_a_leader(machines, "n1", update)?;
-        ensure!(status == 0, "`{update}`: exit status {status}: {said}");
+    let manage = |command: &str| {
+        let (status, said) = with_a_leader(machines, "n1", command)?;
+        ensure!(status == 0, "`{command}`: exit status {status}: {said}");
         Ok(())
     };
+    // As `docs/upgrade.md` says, with the time that an emulated daemon needs to start.
+    manage("shoal update --dispatcher-heartbeat 20s").unwrap();
+    let update = || manage("shoal service update --env-add VERSION=2 web");
     let asked = asked_meanwhile(machines, update).unwrap();
     println!("{asked} requests through an update");
     // On each host in turn. The package is the same one: its scripts do what an upgrade's do.
@@ -191,16 +192,33 @@ fn the_tour_runs_on_machines_whose_cards_keep_their_link() {
                 })
             })
         };
+        let before = tasks(machines).unwrap();
         let asked = asked_meanwhile(machines, change).unwrap();
         println!("{asked} requests through {what}");
+        assert_eq!(tasks(machines).unwrap(), before, "tasks run on through {what}");
     }
-    wait_for("ten minutes to pass", WATCHED, || {
-        HOSTS.iter().try_for_each(|host| ask(machines, &Machines::addr(host)))?;
-        ensure!(watched.elapsed() > WATCHED, "{:?} so far", watched.elapsed());
-        Ok(())
-    })
-    .unwrap();
+    while watched.elapsed() < WATCHED {
+        HOSTS.iter().try_for_each(|host| ask(machines, &Machines::addr(host))).unwrap();
+    }
     the_cards_keep_their_link(machines, &HOSTS).unwrap();
+}
+
+/// The tasks that the tour's service is to have.
+fn tasks(machines: &Machines) -> Result<String> {
+    wait_for("a list of tasks", PATIENCE, || {
+        machines.run("n1", "shoal service ps --quiet -f desired-state=running web")
+    })
+}
+
+/// What became of the tasks, and what each daemon said last.
+fn story(machines: &Machines) -> String {
+    let log = "journalctl --unit shoal --output cat --lines 40";
+    let asked = HOSTS.iter().map(|host| (*host, log)).chain([("n1", "shoal service ps web")]);
+    let said = asked.map(|(host, command)| match machines.run(host, command) {
+        Ok(said) => format!("{host}:\n{said}\n"),
+        Err(error) => format!("{error:#}\n"),
+    });
+    said.collect()
 }
 
 /// The daemon's process.
@@ -216,7 +234,7 @@ fn asked_meanwhile(machines: &Machines, act: impl FnOnce() -> Result<()>) -> Res
             let mut asked = 0;
             while !over.load(Ordering::Relaxed) {
                 let host = HOSTS[asked % HOSTS.len()];
-                ask(machines, &Machines::addr(host))?;
+                ask(machines, &Machines::addr(host)).with_context(|| format!("asked {host}"))?;
                 asked += 1;
             }
             Ok(asked)
@@ -224,7 +242,7 @@ fn asked_meanwhile(machines: &Machines, act: impl FnOnce() -> Result<()>) -> Res
         let acted = act();
         over.store(true, Ordering::Relaxed);
         let asked = client.join().expect("it does not panic");
-        acted.and(asked)
+        acted.and(asked).inspect_err(|_| eprintln!("{}", story(machines)))
     })
 }
 

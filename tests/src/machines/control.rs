@@ -16,7 +16,8 @@ const QEMU: Duration = Duration::from_secs(20);
 /// Runs lines of shell and gives the exit code and what was said.
 pub(super) fn run(dir: &Path, name: &str, lines: &str, limit: Duration) -> Result<(i32, String)> {
     let mut stream = connect(dir, &format!("{name}.told"), limit)?;
-    write!(stream, "{}\n{lines}", lines.len())?;
+    // In one piece: the machine may take a pause between two for the end of the last connection.
+    stream.write_all(format!("{}\n{lines}", lines.len()).as_bytes())?;
     let mut reader = BufReader::new(stream);
     let mut first = String::new();
     reader.read_line(&mut first).with_context(|| format!("{name} does not answer `{lines}`"))?;

@@ -12,7 +12,7 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 
@@ -20,7 +20,7 @@ pub use self::emulator::{has_all_cards, newer_qemu, why_not};
 use crate::debian;
 use crate::lab::net::{inside, ip_batch};
 use crate::lab::sweep::is_alive;
-use crate::lab::{checked, wait_for};
+use crate::lab::{self, checked};
 use crate::qemu::processor;
 
 /// Network cards by QEMU's names, each with another driver: the first machine gets the first one.
@@ -33,8 +33,10 @@ const NETWORK: &str = "192.168.56";
 
 /// How long emulated machines may take to boot, several at a time.
 const BOOT: Duration = Duration::from_secs(400);
-/// How long a command may take unless it says otherwise.
+/// How long a command may take; `answer.sh` ends it a little earlier.
 const COMMAND: Duration = Duration::from_secs(240);
+/// Between two tries, at most.
+const REST: Duration = Duration::from_secs(5);
 /// Room on a disk.
 const DISK_SIZE: &str = "3G";
 /// Units that a machine of ours starts with.
@@ -63,6 +65,22 @@ const OWNER: &str = "owner";
 /// Where all of them are.
 fn all() -> PathBuf {
     crate::root().join("target/machines")
+}
+
+/// Tries until something holds, as [`lab::wait_for`] does, but rests between tries: each takes the
+/// one processor that a machine has from what is waited for.
+///
+/// # Errors
+/// The last one, once the deadline has passed.
+pub fn wait_for<T>(
+    what: &str,
+    deadline: Duration,
+    mut condition: impl FnMut() -> Result<T>,
+) -> Result<T> {
+    lab::wait_for(what, deadline, || {
+        let began = Instant::now();
+        condition().inspect_err(|_| std::thread::sleep((began.elapsed() * 4).min(REST)))
+    })
 }
 
 /// Takes away machines whose owner is gone.
@@ -172,9 +190,10 @@ impl Machines {
         qemu.args(processor()).args(["-smp", "1", "-m", "1G", "-nodefaults"]);
         qemu.args(["-no-user-config", "-display", "none", "-daemonize", "-name"]);
         qemu.arg(self.title(name));
+        // An emulated processor does not speculate, and pays much for the guards against that.
         qemu.args(["-kernel", "vmlinuz", "-initrd", "initrd", "-append"]).arg(format!(
             "root=/dev/vda rw console=ttyS0 quiet net.ifnames=0 systemd.hostname={name} \
-             ip={addr}:::255.255.255.0::eth1:off ip=:::::eth0:dhcp"
+             mitigations=off ip={addr}:::255.255.255.0::eth1:off ip=:::::eth0:dhcp"
         ));
         let drive = format!("file={name}.disk,format=raw,if=virtio,cache=unsafe");
         // The way out is there, and leads nowhere. Both cards are of one kind: drivers that race
@@ -209,7 +228,7 @@ impl Machines {
     /// It does not, with the end of what it wrote.
     pub fn wait(&self, name: &str) -> Result<()> {
         let booted = wait_for("a machine to boot", BOOT, || {
-            let state = self.run(name, "systemctl is-system-running || true")?;
+            let state = self.run(name, "systemctl is-system-running --wait || true")?;
             ensure!(matches!(state.as_str(), "running" | "degraded"), "{name} is {state}");
             Ok(())
         });
