@@ -197,16 +197,22 @@ fn the_tour_runs_on_machines_whose_cards_keep_their_link() {
         println!("{asked} requests through {what}");
         assert_eq!(tasks(machines).unwrap(), before, "tasks run on through {what}");
     }
-    while watched.elapsed() < WATCHED {
-        HOSTS.iter().try_for_each(|host| ask(machines, &Machines::addr(host))).unwrap();
-    }
+    let rest = || {
+        wait_for("ten minutes to pass", WATCHED, || {
+            ensure!(watched.elapsed() > WATCHED, "{:?} so far", watched.elapsed());
+            Ok(())
+        })
+    };
+    println!("{} requests until ten minutes had passed", asked_meanwhile(machines, rest).unwrap());
     the_cards_keep_their_link(machines, &HOSTS).unwrap();
 }
 
 /// The tasks that the tour's service is to have.
 fn tasks(machines: &Machines) -> Result<String> {
     wait_for("a list of tasks", PATIENCE, || {
-        machines.run("n1", "shoal service ps --quiet -f desired-state=running web")
+        let ids = machines.run("n1", "shoal service ps --quiet -f desired-state=running web")?;
+        ensure!(ids.lines().count() == 3, "{ids}");
+        Ok(ids)
     })
 }
 

@@ -11,7 +11,7 @@ use shoal_api::{
 use shoal_manager::LEADER;
 use tonic::{Code, Streaming};
 
-use crate::harness::{Cluster, Host, PATIENCE, data_path, description, eventually, spec};
+use crate::harness::{Cluster, Host, Member, PATIENCE, data_path, description, eventually, spec};
 
 fn request(node_id: &str) -> SessionRequest {
     SessionRequest {
@@ -32,8 +32,12 @@ struct Agent {
 
 impl Agent {
     async fn open(host: &Host) -> Self {
-        let messages =
-            host.dispatcher().session(request(&host.node_id)).await.unwrap().into_inner();
+        Self::of(&host.member, host).await
+    }
+
+    async fn of(member: &Member, leader: &Host) -> Self {
+        let opened = member.dispatcher(leader).session(request(&member.node_id)).await;
+        let messages = opened.unwrap().into_inner();
         let mut agent = Self { session_id: String::new(), managers: Vec::new(), messages };
         match agent.next().await {
             session_message::Message::Start(start) => {
@@ -164,9 +168,10 @@ async fn a_node_has_no_part_in_the_session_of_another() {
 async fn a_node_is_ready_while_its_heartbeats_come_and_down_when_they_stop() {
     let cluster = Cluster::start(1).await;
     let host = &cluster.hosts[0];
-    let agent = Agent::open(host).await;
+    let worker = &cluster.worker(8).await;
+    let agent = Agent::of(worker, host).await;
     let mut beat = tokio::time::interval(Duration::from_millis(500));
-    let mut dispatcher = host.dispatcher();
+    let mut dispatcher = worker.dispatcher(host);
     for _ in 0..10 {
         beat.tick().await;
         let request = HeartbeatRequest {
@@ -174,27 +179,29 @@ async fn a_node_is_ready_while_its_heartbeats_come_and_down_when_they_stop() {
             ..HeartbeatRequest::default()
         };
         dispatcher.heartbeat(request).await.unwrap();
-        assert_eq!(state(host).await, NodeState::Ready);
+        assert_eq!(state(host, worker).await, NodeState::Ready);
     }
     let last = Instant::now();
     eventually("the silent node is down", || async {
-        (state(host).await == NodeState::Down).then_some(())
+        (state(host, worker).await == NodeState::Down).then_some(())
     })
     .await;
     let silent = last.elapsed();
     println!("a silent node was down after {silent:?}");
     assert!(silent > Duration::from_millis(2_500) && silent < Duration::from_secs(5), "{silent:?}");
+    // The leader's own node has been silent all along.
+    assert_eq!(state(host, &host.member).await, NodeState::Ready);
     // The session ended with it; a new one makes the node ready again.
-    Agent::open(host).await;
+    Agent::of(worker, host).await;
     eventually("the node is ready", || async {
-        (state(host).await == NodeState::Ready).then_some(())
+        (state(host, worker).await == NodeState::Ready).then_some(())
     })
     .await;
 }
 
-async fn state(host: &Host) -> NodeState {
+async fn state(host: &Host, of: &Member) -> NodeState {
     let nodes = host.control().list_nodes(ListRequest {}).await.unwrap().into_inner().nodes;
-    nodes.iter().find(|node| node.id == host.node_id).unwrap().state()
+    nodes.iter().find(|node| node.id == of.node_id).unwrap().state()
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,8 +1,8 @@
 //! How often a wait asks the managers.
 //!
-//! A cluster converges in a few hundred milliseconds, and an answer mostly costs well under one. But
-//! where it costs much, of a large cluster or on a slow host, questions one after the other would
-//! take the processor from the very tasks that are waited for: the daemon comes before them.
+//! A cluster converges in a few hundred milliseconds, and an answer mostly costs well under one.
+//! But where it costs much, of a large cluster or on a slow host, questions one after the other
+//! would take the processor from the very tasks that are waited for: the daemon comes before them.
 
 use std::time::{Duration, Instant};
 
