@@ -19,7 +19,8 @@ pub fn shoal(release: bool) -> Result<PathBuf> {
     match release {
         true => build.args(["--release", "--package", "shoal-node"]),
         // With the features that tests want of what both use, which would be made twice else.
-        false => build.arg("--workspace"),
+        // Those of dev-dependencies count only where a target needs these, as an example does.
+        false => build.args(["--workspace", "--examples"]),
     };
     run(&mut build)?;
     let profile = if release { "release" } else { "debug" };
