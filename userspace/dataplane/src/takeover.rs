@@ -1,12 +1,14 @@
 //! What a start does with what an earlier one left, or with its own half-made things.
 //!
-//! Pinned maps of this ABI are used as they are; those of another are put aside while they forward.
-//! A first start that fails is undone; a restart that fails leaves what forwards.
+//! Pinned maps of this ABI are used as they are; those of another are put aside while they forward,
+//! and both releases share the flows. A first start that fails is undone; a restart that fails
+//! leaves what forwards.
 
+use std::fs;
 use std::path::Path;
 
-use aya::maps::{Array, MapData};
-use shoal_datapath::abi::{ABI_VERSION, Config, maps};
+use aya::maps::{Array, MapData, MapInfo};
+use shoal_datapath::abi::{ABI_VERSION, Config, Flow, FlowKey, SnatEntry, SnatKey, maps};
 use tracing::warn;
 
 use crate::clsact::clsact_handle;
@@ -16,6 +18,16 @@ use crate::loopback;
 use crate::net::Net;
 use crate::options::Options;
 use crate::pins::Pins;
+
+/// The maps of flows, with the bytes of a key and of a value. No plan could fill them again, and a
+/// flow that has not the first port that it would get does not come back with its next packet. So
+/// they pass from release to release, and one whose entries change their meaning needs a new name.
+const FLOW_MAPS: [(&str, [usize; 2]); 4] = [
+    (maps::FLOWS, [size_of::<FlowKey>(), size_of::<Flow>()]),
+    (maps::FLOWS_UNCONFIRMED, [size_of::<FlowKey>(), size_of::<Flow>()]),
+    (maps::SNAT, [size_of::<SnatKey>(), size_of::<SnatEntry>()]),
+    (maps::SNAT_UNANSWERED, [size_of::<SnatKey>(), size_of::<SnatEntry>()]),
+];
 
 /// What a start finds.
 pub(crate) enum Before {
@@ -77,6 +89,27 @@ pub(crate) async fn release_all(net: &Net, pins: &Pins, options: &Options) -> Re
 
 /// Decides about pinned maps. True: those of another release are put aside and still forward.
 pub(crate) fn make_room(pins: &Pins) -> Result<bool, LoadError> {
+    let is_changing_over = put_others_aside(pins)?;
+    if is_changing_over {
+        share_flows(pins)?;
+    }
+    Ok(is_changing_over)
+}
+
+/// Pins the other release's flows among this one's maps, where an earlier start has not.
+fn share_flows(pins: &Pins) -> Result<(), Error> {
+    for (name, sizes) in FLOW_MAPS {
+        let (old, new) = (pins.old_maps().join(name), pins.maps().join(name));
+        let fits = |map: MapInfo| [map.key_size(), map.value_size()].map(|n| n as usize) == sizes;
+        if !new.exists() && MapInfo::from_pin(&old).is_ok_and(fits) {
+            fs::hard_link(old, new).map_err(Error::io(format!("take over the map {name}")))?;
+        }
+    }
+    Ok(())
+}
+
+/// Leaves no maps but this release's in their folder. True: others wait for the first plan.
+fn put_others_aside(pins: &Pins) -> Result<bool, LoadError> {
     let pinned = pins.maps().join(maps::CONFIG);
     if !pinned.exists() {
         if pins.link_names()?.is_empty() {

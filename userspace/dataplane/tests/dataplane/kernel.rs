@@ -321,6 +321,12 @@ fn maps_of_another_release_forward_until_the_first_plan() {
         let old = config.get(&0, 0).unwrap();
         config.set(0, Config { abi: old.abi + 1, ..old }, 0).unwrap();
         let (forwarding, answering) = (programs_on("eth0"), programs_on("shvtask7"));
+        let flows = || {
+            let all = [maps::FLOWS, maps::FLOWS_UNCONFIRMED, maps::SNAT, maps::SNAT_UNANSWERED];
+            let pins = all.map(|name| host.pin_dir().join("maps").join(name));
+            pins.map(|pin| aya::maps::MapInfo::from_pin(pin).unwrap().id())
+        };
+        let known = flows();
 
         for _ in 0..2 {
             // Also a start that comes to no plan leaves what forwards.
@@ -344,6 +350,7 @@ fn maps_of_another_release_forward_until_the_first_plan() {
         let macs: Vec<_> = endpoints.keys().map(|key| key.unwrap().mac).collect();
         assert_eq!(macs, [seven.mac]);
         assert!(!host.pin_dir().join("maps-old").exists());
+        assert_eq!(flows(), known, "flows pass to the new release");
     });
 }
 
