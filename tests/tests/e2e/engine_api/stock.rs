@@ -36,6 +36,8 @@ const OTHERWISE: [(&str, &str); 6] = [
 /// Words of commands that only read: what they show may need a moment.
 const READS: [&str; 8] = ["ls", "ps", "inspect", "logs", "info", "events", "services", "ca"];
 const PATIENCE: Duration = Duration::from_secs(20);
+/// How long a line may take, as `timeout` reads it. Its exit code then tells which side hung.
+const LONGEST: &str = "90s";
 
 /// One of the two clusters.
 struct Side<'a> {
@@ -67,13 +69,13 @@ impl Side<'_> {
         };
         let path = std::env::var("PATH").unwrap_or_default();
         let folder = DOCKER.trim_end_matches("/docker");
-        let mut shell = lab.command(host, "sh");
+        let mut shell = lab.command(host, "timeout");
         shell.env("PATH", format!("{folder}:{path}")).env("DOCKER_HOST", self.socket(host));
         shell.env("FIRST", self.socket(self.hosts[0])).env("IMAGE", IMAGE);
         shell.env("ADDR", lab.addr(host).to_string()).env("MANAGER", self.hosts[0]);
         shell.env("MANAGER_ADDR", lab.addr(self.hosts[0]).to_string());
         shell.env("WORKER", self.hosts[1]).env("STACK", lab.dir().join("stack.yml"));
-        shell.args(["-c", &format!("exec 2>&1; {line}")]);
+        shell.args([LONGEST, "sh", "-c", &format!("exec 2>&1; {line}")]);
         let output = self.cluster.must(lab.output(host, &mut shell));
         let mut said = mask(&String::from_utf8_lossy(&output.stdout));
         // Behind the ids, in which such short names can occur.
@@ -121,8 +123,10 @@ fn every_command_of_swarm_mode_says_what_it_says_with_a_stock_engine() {
         hosts,
         is_stock,
     });
-    let mut differences = String::new();
+    let (mut differences, started) = (String::new(), Instant::now());
     for line in COMMANDS.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        // For whoever reads a run that its time limit has ended.
+        println!("{:.0?}: {line}", started.elapsed());
         let [stock, ours] = both(&sides, line);
         if stock != ours {
             differences += &format!("$ {line}\n--- stock\n{stock}--- Shoal\n{ours}\n");

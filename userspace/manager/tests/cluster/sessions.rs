@@ -168,6 +168,7 @@ async fn a_node_has_no_part_in_the_session_of_another() {
 async fn a_node_is_ready_while_its_heartbeats_come_and_down_when_they_stop() {
     let cluster = Cluster::start(1).await;
     let host = &cluster.hosts[0];
+    let _own = Agent::open(host).await;
     let worker = &cluster.worker(8).await;
     let agent = Agent::of(worker, host).await;
     let mut beat = tokio::time::interval(Duration::from_millis(500));
