@@ -3,7 +3,7 @@
 //! 1. Privileges, pin folder, uplink: what cannot work is said before anything is made.
 //! 2. Maps: pinned ones of this ABI are used as they are, with all flows. Those of another ABI are
 //!    put aside; the programs attached keep forwarding with them until the first plan has filled
-//!    the new maps, then all links change over.
+//!    the new maps, then all links change over. The flows pass to the new programs.
 //! 3. Programs: those of this build as the last process left them, others loaded anew and swapped
 //!    under the pinned links, without a gap.
 
