@@ -31,6 +31,8 @@ use serde_json::json;
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::human::parse_duration;
+
 /// Flags of `shoal responder`.
 #[derive(clap::Args)]
 pub struct Args {
@@ -43,6 +45,10 @@ pub struct Args {
     /// Answer datagrams too.
     #[arg(long)]
     udp: bool,
+    /// When told to stop, how long to wait for the next request of open connections. Choose it
+    /// longer than clients pause, and shorter than the service's stop grace period.
+    #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = parse_duration)]
+    linger: Duration,
 }
 
 /// Connections that may wait to be accepted: a benchmark opens thousands at once.
@@ -50,10 +56,6 @@ const BACKLOG: u32 = 4_096;
 
 /// How long to wait for a descriptor when there is none left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(5);
-
-/// How long a stopping server waits for the next request of its open connections. Well within the
-/// stop grace period of 10 s, and long after the last request of a client that is at work.
-const LINGER: Duration = Duration::from_secs(3);
 
 /// How often a stopping server looks whether it has connections left.
 const LINGER_POLL: Duration = Duration::from_millis(20);
@@ -90,7 +92,7 @@ pub fn main(args: &Args) -> anyhow::Result<()> {
         let open = Open::default();
         tokio::spawn(accept(listener, identity, open.clone()));
         tokio::select! {
-            _ = terminate.recv() => open.closed().await,
+            _ = terminate.recv() => open.closed(args.linger).await,
             // Of a user at a terminal, who wants it to end now.
             _ = interrupt.recv() => {}
         }
@@ -104,12 +106,12 @@ pub fn main(args: &Args) -> anyhow::Result<()> {
 struct Open(Arc<AtomicBool>);
 
 impl Open {
-    /// Lets every connection end with its next answer, and waits for that, but not for ever.
-    async fn closed(&self) {
+    /// Lets every connection end with its next answer, and waits for that, `linger` at most.
+    async fn closed(&self, linger: Duration) {
         self.0.store(true, Ordering::Relaxed);
-        let deadline = tokio::time::Instant::now() + LINGER;
+        let told = tokio::time::Instant::now();
         // Two holders are no connections: this one and the one that accepts.
-        while Arc::strong_count(&self.0) > 2 && tokio::time::Instant::now() < deadline {
+        while Arc::strong_count(&self.0) > 2 && told.elapsed() < linger {
             tokio::time::sleep(LINGER_POLL).await;
         }
     }
@@ -339,7 +341,7 @@ mod tests {
         let mut buffer = [0; 1_024];
         let length = stream.read(&mut buffer).await.unwrap();
         assert!(!String::from_utf8_lossy(&buffer[..length]).contains("connection: close"));
-        let closed = tokio::spawn(async move { open.closed().await });
+        let closed = tokio::spawn(async move { open.closed(Duration::MAX).await });
         stream.write_all(request).await.unwrap();
         let mut text = String::new();
         stream.read_to_string(&mut text).await.unwrap();

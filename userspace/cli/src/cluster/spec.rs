@@ -15,8 +15,8 @@ pub struct SpecFlags {
     /// How many old tasks are kept in each slot, all if negative [default: 5].
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     task_history_limit: Option<i64>,
-    /// How often an agent sends a heartbeat; after three missed ones its node is down
-    /// [default: 1s].
+    /// How often an agent sends a heartbeat; after three missed ones its node is down, the
+    /// leader's own not before 30 seconds [default: 1s].
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     dispatcher_heartbeat: Option<Duration>,
     /// How many Raft snapshots are kept beside the newest [default: 0].
