@@ -8,7 +8,7 @@
 
 /// Grows with every change to this file; kept in [`Config::abi`] so that a daemon recognises the
 /// maps of another release.
-pub const ABI_VERSION: u32 = 27;
+pub const ABI_VERSION: u32 = 28;
 
 /// Slots of a ring. A prime, and over 200 times the places of the services that have such a one:
 /// with fewer, more slots than must change their owner with each place that comes or goes. With the
@@ -49,6 +49,11 @@ pub const PEERS_MAX: u32 = BACKENDS_MAX + SERVICES_MAX;
 pub const COUNTERS_MAX: u32 = 128;
 /// Datagrams in several parts that are on their way at a time.
 pub const FRAGMENTS_MAX: u32 = 8_192;
+/// Entries of `DETOURS`, which flows share.
+pub const DETOURS_MAX: u32 = 4_096;
+/// For how many milliseconds single packets follow a merged one to the VXLAN device: more than a
+/// tick of any kernel's coarse clock.
+pub const DETOUR_MS: u32 = 16;
 /// Flows of which one packet came. A flood of such pushes out nobody but its like.
 pub const UNCONFIRMED_MAX: u32 = 65_536;
 /// Default size of the flow table at the backend node; the daemon may choose another.
@@ -124,6 +129,9 @@ pub mod maps {
     pub const NODE_NUMBERS: &str = "NODE_NUMBERS";
     /// Node numbers by [`node_hint`](super::node_hint) of their addresses, or 0.
     pub const NODE_HINTS: &str = "NODE_HINTS";
+    /// By outer source port, the millisecond until which a flow's packets take the VXLAN device,
+    /// or 0.
+    pub const DETOURS: &str = "DETOURS";
     /// Local tasks by MAC.
     pub const ENDPOINTS: &str = "ENDPOINTS";
     /// What the addresses of overlay networks stand for.
@@ -145,7 +153,7 @@ pub mod maps {
     /// Counters by service, at the ingress node.
     pub const SERVICES: &str = "SERVICES";
     /// All of them.
-    pub const ALL: [&str; 20] = [
+    pub const ALL: [&str; 21] = [
         FRONTENDS,
         ADDRESSES,
         UPLINKS,
@@ -156,6 +164,7 @@ pub mod maps {
         NODES,
         NODE_NUMBERS,
         NODE_HINTS,
+        DETOURS,
         ENDPOINTS,
         PEERS,
         FLOWS,

@@ -9,13 +9,14 @@
 //! the client's port, because all published addresses become the task's one. But a client chooses
 //! its port for each server anew, so it may use one port for two published addresses at a time:
 //!
-//! * A new TCP connection gets an alternate port, by which the task tells the two apart. The reply
-//!   gets the client's own port back. Where the alternate port is taken, too, the SYN is dropped,
-//!   and the client tries again: better than to break a connection that stands.
+//! * A new TCP connection gets an [alternate port](crate::port_search), by which the task tells
+//!   the two apart. The reply gets the client's own port back. Where all alternates are taken, too,
+//!   the SYN is dropped: better than to break a connection that stands.
 //! * Once a connection has ended, its port is free.
-//! * A segment within a connection takes the port over: something before the nodes moved the client
-//!   to another of them. So does a datagram, because nothing tells when UDP's flows begin or end.
-//!   Of two addresses asked from one port, the latest answers.
+//! * A segment of a connection that nobody knows gets an alternate port, too, where the task
+//!   refuses it. It is of a task that is gone, and must not break the connection that has the port.
+//! * A datagram takes the port over, because nothing tells when UDP's flows begin or end. Of two
+//!   addresses asked from one port, the latest answers.
 //!
 //! # Floods
 //! Who sends one packet under each of a million addresses must not push out the flows of others. So
@@ -30,8 +31,8 @@ use crate::{
     },
     bytes::{MacWords, mac_words},
     flow::{
-        self, Side, alternate_port, awaits_last, begins, ending, flow_protocol, has_ended,
-        is_acknowledged_by, is_same,
+        self, Side, awaits_last, begins, ending, flow_protocol, has_ended, is_acknowledged_by,
+        is_same,
     },
     ip::{Coverage, Family, Ip, V6, tcp_flags},
     nat::rewrite,
@@ -157,6 +158,9 @@ pub(crate) fn dnat_to_task<F: Family, P: Skb, T: Tables>(
     if matches!(ip.coverage, Coverage::Later | Coverage::Quoted) && target.entry.known.is_none() {
         return Err(Reason::FlowUnknown);
     }
+    if matches!(target.entry.reason, Reason::FlowClash) {
+        return Err(Reason::FlowClash);
+    }
     // An error says nothing of the flow's future.
     if ip.coverage != Coverage::Quoted
         && !track(&key, flow, target.entry, flags, acknowledged, tables, add)
@@ -236,9 +240,6 @@ fn named_task<'t, F: Family, T: Tables>(
     let address = F::address_of(endpoint).ok_or(request.drops.no_endpoint)?;
     key.task = F::wide(address);
     let entry = find_entry(key, flow, protocol, flags, tables);
-    if matches!(entry.reason, Reason::FlowClash) {
-        return Err(Reason::FlowClash);
-    }
     let takes = match entry.known {
         Some(known) if has_ended(known) => {
             let takes = match request.is_first_hop {
@@ -275,12 +276,8 @@ fn previous_owner<'t, F: Family, T: Tables>(
     // The entry may have become another task's since.
     let address = F::address_of(endpoint).filter(|address| F::wide(*address) == key.task);
     let address = address.ok_or(Reason::FlowUnknown)?;
-    let (entry, is_previous_owner) = match tables.flow(key) {
-        Some(known) if is_same(known, flow) => {
-            (Entry::known(known), !(open_only && has_ended(known)))
-        }
-        _ => (Entry::free(Reason::FlowNew), false),
-    };
+    let entry = Entry::of(tables.flow(key), flow);
+    let is_previous_owner = entry.known.is_some_and(|known| !(open_only && has_ended(known)));
     Ok(Target { endpoint, mac, address, entry, is_previous_owner })
 }
 
@@ -405,7 +402,7 @@ fn track<T: Tables>(
             if !entry.is_taken {
                 flow.client_end |= UNCONFIRMED;
             }
-            entry.reason
+            if key.client_port == flow.client_port { entry.reason } else { Reason::FlowAlternate }
         }
     };
     let is_remembered = tables.remember(key, &flow);
@@ -421,13 +418,27 @@ fn track<T: Tables>(
 struct Entry<'t> {
     /// It is there.
     known: Option<&'t Flow>,
-    /// What counts when it is put there. [`Reason::FlowClash`] where there is no room for it.
+    /// What counts when it is put under its client's own port. [`Reason::FlowClash`] where there is
+    /// no room for it.
     reason: Reason,
     /// Another one is there, which it is put over.
     is_taken: bool,
 }
 
 impl<'t> Entry<'t> {
+    /// The entry of a connection under the port that a search has found for it.
+    ///
+    /// * `there` - what is remembered under that port.
+    #[inline(always)]
+    fn of(there: Option<&'t Flow>, flow: &Flow) -> Self {
+        match there {
+            Some(known) if is_same(known, flow) => Self::known(known),
+            Some(other) if !has_ended(other) => Self::free(Reason::FlowClash),
+            Some(_) => Self::over(Reason::FlowMoved),
+            None => Self::free(Reason::FlowNew),
+        }
+    }
+
     #[inline(always)]
     const fn known(flow: &'t Flow) -> Self {
         Self { known: Some(flow), reason: Reason::FlowNew, is_taken: false }
@@ -444,7 +455,7 @@ impl<'t> Entry<'t> {
     }
 }
 
-/// Finds the entry of a flow: under its client's own port, else under its alternate port.
+/// Finds the entry of a flow: under its client's own port, else under an alternate port.
 ///
 /// * `key` - comes with the client's own port and leaves with the one that the task sees.
 #[inline(always)] // as a call, key and flow would have to be copied
@@ -455,27 +466,16 @@ fn find_entry<'t, T: Tables>(
     flags: u8,
     tables: &'t T,
 ) -> Entry<'t> {
-    let own = match tables.flow(key) {
-        Some(known) if is_same(known, flow) => return Entry::known(known),
-        Some(known) if begins(flags) && !has_ended(known) => None,
-        Some(_) => Some(Entry::over(Reason::FlowMoved)),
-        None => Some(Entry::free(Reason::FlowNew)),
-    };
-    // Only what begins is ever put under an alternate port, and no datagram says so.
-    if protocol == Protocol::Udp
-        && let Some(own) = own
-    {
-        return own;
-    }
-    key.client_port = alternate_port(flow);
-    match (tables.flow(key), own) {
-        (Some(known), _) if is_same(known, flow) => Entry::known(known),
-        (_, Some(own)) => {
-            key.client_port = flow.client_port;
-            own
+    if !begins(flags) {
+        match tables.flow(key) {
+            Some(known) if is_same(known, flow) => return Entry::known(known),
+            // No datagram is ever put under an alternate port.
+            Some(_) if protocol == Protocol::Udp => return Entry::over(Reason::FlowMoved),
+            None if protocol == Protocol::Udp => return Entry::free(Reason::FlowNew),
+            _ => {}
         }
-        (Some(taken), None) if !has_ended(taken) => Entry::free(Reason::FlowClash),
-        (Some(_), None) => Entry::over(Reason::FlowAlternate),
-        (None, None) => Entry::free(Reason::FlowAlternate),
     }
+    let found = tables.find_client_port(key, flow, begins(flags));
+    key.client_port = found.port();
+    Entry::of(if found.is_unused() { None } else { tables.flow(key) }, flow)
 }

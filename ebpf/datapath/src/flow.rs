@@ -32,11 +32,11 @@ pub(crate) const fn flow_protocol(vni: u32, protocol: Protocol) -> u32 {
     vni << 8 | protocol.number() as u32
 }
 
-/// The port by which the task may know the client instead of its own, network order.
+/// A port by which the task may know the client instead of its own, network order.
 #[inline(always)]
-pub(crate) fn alternate_port(flow: &Flow) -> u16 {
+pub(crate) fn alternate_port(flow: &Flow, turn: u8) -> u16 {
     let (port, frontend_port) = (u16::from_be(flow.client_port), u16::from_be(flow.frontend_port));
-    hash::alternate_port(port, &flow.frontend, frontend_port).to_be()
+    hash::alternate_port(port, &flow.frontend, frontend_port, turn).to_be()
 }
 
 /// Whether two flows are one to their client, whatever node it comes through.

@@ -59,21 +59,26 @@ pub fn source_port(hash: u32) -> u16 {
     0xc000 | (hash & 0x3fff) as u16
 }
 
-/// The port that the task sees for a client that uses its own for another frontend already.
+/// How many alternate ports a flow may try. With half of the range taken, which is 16,000 flows
+/// from one address to one task, one in 65,000 finds none.
+pub const ALTERNATE_PORTS: u8 = 16;
+
+/// A port that the task may see for a client that uses its own for another frontend already.
 ///
 /// From 1024 up to the half, below what Linux, Windows and BSD give their clients, so that it
 /// seldom is another flow's; and never the client's own. It depends on nothing that may change
-/// while the flow lives, so that a flow that was forgotten finds the same one again. Only the
-/// backend node uses it.
+/// while the flow lives, so that each of its packets finds the same one. Only the backend node uses
+/// it.
 ///
 /// * `port`, `frontend_port` - as read from the packet's bytes, big endian.
+/// * `turn` - which of the [`ALTERNATE_PORTS`]. Flows outlive upgrades, so each stays what it is.
 #[inline(always)]
 #[must_use]
-pub fn alternate_port(port: u16, frontend: &Address, frontend_port: u16) -> u16 {
+pub fn alternate_port(port: u16, frontend: &Address, frontend_port: u16, turn: u8) -> u16 {
     let [high, low] = halves(frontend);
     let frontend = ((high ^ low) >> 32 ^ (high ^ low)) & 0xffff_ffff;
     let all = frontend << 32 | u64::from(frontend_port) << 16 | u64::from(port);
-    let mixed = round(round(all, 0), 1).wrapping_mul(MULTIPLIERS[0]);
+    let mixed = round(round(all, 0) ^ u64::from(turn), 1).wrapping_mul(MULTIPLIERS[0]);
     // A sixteen-bit fraction of the range; the mask takes nothing away.
     let fraction = ((mixed >> 48) * (0x8000 - 0x400)) >> 16;
     let alternate = 0x400 + (fraction & 0x7fff) as u16;

@@ -30,6 +30,8 @@
 pub mod abi;
 mod bytes;
 pub mod checksum;
+mod client_port;
+mod detour;
 mod direct;
 mod dnat;
 mod echo;
@@ -47,6 +49,7 @@ mod nat;
 mod overlay_tc;
 mod owner_search;
 pub mod packet;
+mod port_search;
 pub mod previous_owners;
 pub mod protocol;
 mod reason;
@@ -63,6 +66,7 @@ pub mod tunnel;
 #[cfg(feature = "user")]
 mod user;
 
+pub use client_port::ClientPort;
 pub use flow::Side;
 pub use host_tc::host_tc;
 pub use ingress_tc::ingress_tc;
@@ -72,6 +76,7 @@ pub use names_tc::names_tc;
 pub use overlay_tc::overlay_tc;
 pub use owner_search::find_owner;
 pub use packet::{Action, Frame, Packet, Tunnel, Verdict, Way};
+pub use port_search::find_client_port;
 pub use previous_owners::PreviousOwners;
 pub use reason::Reason;
 pub use skb::Skb;

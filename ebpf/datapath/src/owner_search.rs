@@ -18,7 +18,6 @@
 use crate::{
     Tables,
     abi::{Endpoint, EndpointKey, Flow, FlowKey, Mac, PREVIOUS_OWNERS},
-    flow::{alternate_port, has_ended, is_same},
     ip::{Family as _, V4, V6},
     tables::Candidates,
 };
@@ -43,8 +42,6 @@ pub fn find_owner<T: Tables>(
     is_ipv6: bool,
 ) -> Candidates {
     let Some(config) = tables.config() else { return Candidates::EMPTY };
-    // A copy: Linux before 6.2 looks nothing up by what a caller's pointer leads to.
-    let mut asked = *key;
     for _ in 0..=PREVIOUS_OWNERS {
         let here = candidates;
         candidates = candidates.rest();
@@ -57,26 +54,16 @@ pub fn find_owner<T: Tables>(
             continue;
         }
         // The key has the network above the protocol.
-        let endpoint = endpoint_on(asked.protocol >> 8, backend.mac, tables);
+        let endpoint = endpoint_on(key.protocol >> 8, backend.mac, tables);
         let task = endpoint.and_then(|endpoint| match is_ipv6 {
             true => V6::address_of(endpoint).map(V6::wide),
             false => V4::address_of(endpoint).map(V4::wide),
         });
         let Some(task) = task else { continue };
-        asked.task = task;
-        for port in [flow.client_port, alternate_port(flow)] {
-            asked.client_port = port;
-            if let Some(known) = tables.flow(&asked)
-                && is_same(known, flow)
-                && !(open_only && has_ended(known) && !candidates.is_empty())
-            {
-                *key = asked;
-                return here;
-            }
-        }
-        if candidates.is_empty() {
-            asked.client_port = flow.client_port;
-            *key = asked;
+        key.task = task;
+        let found = tables.find_client_port(key, flow, false);
+        key.client_port = found.port();
+        if found.is_known(open_only) || candidates.is_empty() {
             return here;
         }
     }

@@ -148,12 +148,13 @@ reasons! {
     FlowLost = 41, "flow_lost", Dropped;
     /// On top: a flow was seen for the first time.
     FlowNew = 42, "flow_new", Extra;
-    /// On top: a flow came through another ingress node or frontend than before.
+    /// On top: a flow came through another ingress node than before, or took the port of one to
+    /// another frontend.
     FlowMoved = 43, "flow_moved", Extra;
     /// On top: a flow was seen for the first time and got another client port, because its client
     /// uses its own for another frontend of the task, too.
     FlowAlternate = 44, "flow_alternate", Extra;
-    /// A program dropped it: a new flow for which that other port is taken as well.
+    /// A program dropped it: a new flow for which all such other ports are taken as well.
     FlowClash = 45, "flow_clash", Dropped;
     /// A program dropped it: a datagram from the underlay's VXLAN port, whose answer would arrive
     /// in another node's tunnel.

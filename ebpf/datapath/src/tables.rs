@@ -1,7 +1,7 @@
 //! The tables that a packet is looked up in: maps in the kernel, collections in the test bed.
 
 use crate::{
-    Reason,
+    ClientPort, Reason,
     abi::{
         Address, BACKEND_BITS, Backend, Client, Config, Counter, Endpoint, EndpointKey, Flow,
         FlowKey, FragmentKey, Frontend, Node, PREVIOUS_OWNERS, Peer, PeerKey, SERVES, Slot,
@@ -105,6 +105,16 @@ pub trait Tables {
     /// Number of the node that has this data-path address.
     fn node_number(&self, address: &Address) -> Option<u32>;
 
+    /// The [millisecond](Self::milliseconds) until which the flows of this index take the VXLAN
+    /// device; 0 where they do not.
+    fn detour(&self, index: u32) -> u32;
+
+    /// Writes that.
+    fn note_detour(&self, index: u32, until: u32);
+
+    /// Milliseconds of the node's clock, from any beginning; they wrap around.
+    fn milliseconds(&self) -> u32;
+
     /// The local task of this MAC.
     fn endpoint(&self, key: &EndpointKey) -> Option<&Endpoint>;
 
@@ -113,6 +123,10 @@ pub trait Tables {
 
     /// What was remembered of a flow; not to be looked at after [`Self::remember`].
     fn flow(&self, key: &FlowKey) -> Option<&Flow>;
+
+    /// [`find_client_port`](crate::find_client_port) in these tables: the kernel has it as a
+    /// function of its own.
+    fn find_client_port(&self, key: &FlowKey, flow: &Flow, begins: bool) -> ClientPort;
 
     /// [`find_owner`](crate::find_owner) in these tables: the kernel has it as a function of its
     /// own.

@@ -4,7 +4,8 @@
 //! through its stack a second time for it. To it goes what is rare: a packet whose next hop is not
 //! known, one too big for the path, which it sends in parts, parts themselves, and errors; and of
 //! what arrives, merged packets that may go on to another host, all merged ones on kernels before
-//! 7.3, IPv6 before 6.3, and whatever came another way than packets to its sender go.
+//! 7.3, what [follows](crate::detour) those, IPv6 before 6.3, and whatever came another way than
+//! packets to its sender go.
 //!
 //! The outer packet may be cut on the way, as the device's may: a path that is narrower than both
 //! ends know would swallow large packets else, until the kernel learned of it, and again whenever
@@ -14,7 +15,9 @@ use crate::{
     Skb, Tables, Tunnel, Verdict,
     abi::{Config, NO_PREVIOUS_OWNERS, Node, OVERHEAD, VNI_RETURN},
     bytes::{MacWords, mac_words, put, put_mac, take, take_mac},
-    checksum, hash,
+    checksum,
+    detour::Detour,
+    hash,
     ip::{Coverage, ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, Ip, V4, mapped},
     packet::Packet,
     protocol::{Protocol, RST, TCP, UDP},
@@ -164,6 +167,24 @@ pub(crate) fn decapsulate<P: Skb, T: Tables>(packet: &mut P, tables: &T) -> bool
         return false;
     };
     packet.vouch(node);
+    let Some(head) = packet.head::<50>() else {
+        return false;
+    };
+    let detour = Detour::of(u16::from_be_bytes(take(head, 34)), vni(head));
+    let is_merged = packet.segment_size() != 0;
+    if !is_merged && detour.lasts(tables) {
+        return false;
+    }
+    let is_out = take_headers_off(packet, is_merged);
+    if is_merged && !is_out {
+        detour.begin(tables);
+    }
+    is_out
+}
+
+/// False where a node's packet needs the VXLAN device.
+#[inline(always)]
+fn take_headers_off<P: Skb>(packet: &mut P, is_merged: bool) -> bool {
     packet.reach(READ);
     if !may_bypass_device(packet) {
         return false;
@@ -177,7 +198,7 @@ pub(crate) fn decapsulate<P: Skb, T: Tables>(packet: &mut P, tables: &T) -> bool
     // not know where its TCP header is, and Linux 7.3 crashes when such a packet leaves by a
     // device.
     let ends_here = tunnel.vni != VNI_RETURN && macs[1] == mac_words(&NO_PREVIOUS_OWNERS);
-    (ends_here || packet.segment_size() == 0)
+    (ends_here || !is_merged)
         && packet.pop_outer(&tunnel, ethertype)
         && put_frame(packet, macs, ethertype)
 }

@@ -100,8 +100,9 @@ proptest! {
     #[test]
     fn an_alternate_is_another_port_below_those_of_clients(
         port in any::<u16>(), frontend in any::<[u8; 16]>(), frontend_port in any::<u16>(),
+        turn in 0..hash::ALTERNATE_PORTS,
     ) {
-        let alternate = hash::alternate_port(port, &frontend, frontend_port);
+        let alternate = hash::alternate_port(port, &frontend, frontend_port, turn);
         prop_assert!((1024..32_768).contains(&alternate));
         prop_assert_ne!(alternate, port);
     }
@@ -112,9 +113,25 @@ fn a_clients_alternates_for_one_frontend_seldom_meet() {
     // 28,232 ports that a client chooses from, thrown into 31,744: some 18,700 are to be hit.
     let ports = 32_768..61_000;
     let frontend = mapped([10, 88, 0, 2]);
-    let alternate = |port| hash::alternate_port(port, &frontend, 8080);
+    let alternate = |port| hash::alternate_port(port, &frontend, 8080, 0);
     let met: std::collections::HashSet<u16> = ports.map(alternate).collect();
     assert!((18_300..19_100).contains(&met.len()), "{}", met.len());
+}
+
+#[test]
+fn alternates_stay_those_that_flows_of_former_releases_have() {
+    let alternate = |turn| hash::alternate_port(40_000, &mapped([10, 88, 0, 2]), 8080, turn);
+    assert_eq!([0, 1, 15].map(alternate), [30_293, 17_134, 17_068]);
+}
+
+#[test]
+fn a_task_has_alternates_for_12_000_flows_of_one_client() {
+    let mut taken = std::collections::HashSet::new();
+    for (node, port) in (2..5).flat_map(|node| (40_000..44_000).map(move |port| (node, port))) {
+        let alternate = |turn| hash::alternate_port(port, &mapped([10, 88, 0, node]), 8080, turn);
+        let is_placed = (0..hash::ALTERNATE_PORTS).any(|turn| taken.insert(alternate(turn)));
+        assert!(is_placed, "port {port} through node {node}");
+    }
 }
 
 /// Share of the busiest and the idlest of `backends`, of an even share.

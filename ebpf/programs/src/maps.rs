@@ -17,13 +17,13 @@ use aya_ebpf::{
     macros::btf_map,
 };
 use shoal_datapath::{
-    Candidates, Reason, Side, SnatEvent, Tables,
+    Candidates, ClientPort, Reason, Side, SnatEvent, Tables,
     abi::{
         ADDRESSES_MAX, ALLOWED_MAX, Address, BACKENDS_MAX, BIG_RING_SIZE, Backend, COUNTERS_MAX,
-        Client, Config, Counter, ENDPOINTS_MAX, Endpoint, EndpointKey, FLOWS_MAX, FRAGMENTS_MAX,
-        FRONTENDS_MAX, Flow, FlowKey, FragmentKey, Frontend, NODES_MAX, Node, PEERS_MAX, Peer,
-        PeerKey, RING_SIZE, Ring, SERVICES_MAX, SNAT_MAX, SNAT_UNANSWERED_MAX, Slot, SnatEntry,
-        SnatKey, UNCONFIRMED, UNCONFIRMED_MAX, UPLINKS_MAX, Uplink, node_hint,
+        Client, Config, Counter, DETOURS_MAX, ENDPOINTS_MAX, Endpoint, EndpointKey, FLOWS_MAX,
+        FRAGMENTS_MAX, FRONTENDS_MAX, Flow, FlowKey, FragmentKey, Frontend, NODES_MAX, Node,
+        PEERS_MAX, Peer, PeerKey, RING_SIZE, Ring, SERVICES_MAX, SNAT_MAX, SNAT_UNANSWERED_MAX,
+        Slot, SnatEntry, SnatKey, UNCONFIRMED, UNCONFIRMED_MAX, UPLINKS_MAX, Uplink, node_hint,
     },
     hash::{big_slot, slot},
 };
@@ -57,6 +57,8 @@ static NODES: Array<Node, { NODES_MAX as usize }> = Array::new();
 static NODE_NUMBERS: HashMap<Address, u32, { NODES_MAX as usize }> = HashMap::new();
 #[btf_map]
 static NODE_HINTS: Array<u32, { NODES_MAX as usize }> = Array::new();
+#[btf_map]
+static DETOURS: Array<u32, { DETOURS_MAX as usize }> = Array::new();
 #[btf_map]
 static ENDPOINTS: HashMap<EndpointKey, Endpoint, { ENDPOINTS_MAX as usize }> = HashMap::new();
 #[btf_map]
@@ -223,6 +225,28 @@ impl Tables for Maps {
     }
 
     #[inline(always)]
+    fn detour(&self, index: u32) -> u32 {
+        DETOURS.get(index).copied().unwrap_or(0)
+    }
+
+    #[inline(always)]
+    fn note_detour(&self, index: u32, until: u32) {
+        if let Some(entry) = DETOURS.get_ptr_mut(index) {
+            // SAFETY: an array's memory stays, and a word is written whole.
+            unsafe { *entry = until };
+        }
+    }
+
+    #[inline(always)]
+    fn milliseconds(&self) -> u32 {
+        if TEST.load() == 1 {
+            return NOW.load().wrapping_mul(1_000);
+        }
+        // SAFETY: the helper takes nothing.
+        (unsafe { bpf_ktime_get_coarse_ns() } / 1_000_000) as u32
+    }
+
+    #[inline(always)]
     fn endpoint(&self, key: &EndpointKey) -> Option<&Endpoint> {
         // In one word: of parts of a MAC the compiler writes some askew, which no program may.
         let ([a, b, c, d, e, f], [g, h]) = (key.mac, key.pad);
@@ -241,6 +265,12 @@ impl Tables for Maps {
     fn flow(&self, key: &FlowKey) -> Option<&Flow> {
         // SAFETY: the memory stays; see the header for what it may say.
         unsafe { FLOWS.get(key).or_else(|| FLOWS_UNCONFIRMED.get(key)) }
+    }
+
+    #[inline(always)]
+    fn find_client_port(&self, key: &FlowKey, flow: &Flow, begins: bool) -> ClientPort {
+        // SAFETY: they are references.
+        ClientPort(unsafe { apart::find_client_port(key, flow, begins) })
     }
 
     #[inline(always)]

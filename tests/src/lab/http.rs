@@ -75,7 +75,10 @@ fn read_response(stream: &mut TcpStream, deadline: Instant) -> Result<String> {
 }
 
 /// The body, once head and body are there; it needs a `Content-Length`.
-fn complete(bytes: &[u8]) -> Result<Option<String>> {
+///
+/// # Errors
+/// A status other than 200, or no length.
+pub fn complete(bytes: &[u8]) -> Result<Option<String>> {
     let Some(end) = bytes.windows(4).position(|window| window == b"\r\n\r\n") else {
         return Ok(None);
     };

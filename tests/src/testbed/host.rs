@@ -11,8 +11,8 @@ use shoal_datapath::abi::{
 use shoal_datapath::ip::{Family, mapped, unmapped};
 use shoal_datapath::protocol::Protocol;
 use shoal_datapath::{
-    Action, Candidates, Frame, Packet, Reason, Side, Skb, SnatEvent, Tables, Tunnel, Way,
-    allocate_port, find_owner, hash,
+    Action, Candidates, ClientPort, Frame, Packet, Reason, Side, Skb, SnatEvent, Tables, Tunnel,
+    Way, allocate_port, find_client_port, find_owner, hash,
 };
 
 use super::world::{INTERFACE, NOW, World};
@@ -49,6 +49,7 @@ pub fn run(case: &Case) -> Outcome {
         services: tables.services.into_inner(),
         flows: tables.flows.into_inner().into_iter().map(|(key, flow)| (key, *flow)).collect(),
         fragments: tables.fragments.into_inner(),
+        detours: tables.detours.into_inner().into_iter().filter(|(_, until)| *until != 0).collect(),
         snat: tables.snat.into_inner().into_iter().map(|(key, flow)| (key, *flow)).collect(),
     }
 }
@@ -241,6 +242,7 @@ struct Memory<'w> {
     world: &'w World,
     flows: RefCell<BTreeMap<FlowKey, &'static Flow>>,
     fragments: RefCell<BTreeMap<FragmentKey, u32>>,
+    detours: RefCell<BTreeMap<u32, u32>>,
     snat: RefCell<BTreeMap<SnatKey, &'static SnatEntry>>,
     reasons: RefCell<BTreeMap<Reason, Counter>>,
     services: RefCell<BTreeMap<u16, Counter>>,
@@ -253,6 +255,7 @@ impl<'w> Memory<'w> {
         Self {
             world,
             fragments: RefCell::new(world.fragments.clone()),
+            detours: RefCell::new(world.detours.clone()),
             flows: RefCell::new(flows.collect()),
             snat: RefCell::new(snat.collect()),
             reasons: RefCell::default(),
@@ -310,6 +313,18 @@ impl Tables for Memory<'_> {
         self.world.node_numbers.get(address).copied()
     }
 
+    fn detour(&self, index: u32) -> u32 {
+        self.detours.borrow().get(&index).copied().unwrap_or(0)
+    }
+
+    fn note_detour(&self, index: u32, until: u32) {
+        self.detours.borrow_mut().insert(index, until);
+    }
+
+    fn milliseconds(&self) -> u32 {
+        NOW * 1_000
+    }
+
     fn endpoint(&self, key: &EndpointKey) -> Option<&Endpoint> {
         self.world.endpoints.get(&key.mac)
     }
@@ -320,6 +335,10 @@ impl Tables for Memory<'_> {
 
     fn flow(&self, key: &FlowKey) -> Option<&Flow> {
         self.flows.borrow().get(key).copied()
+    }
+
+    fn find_client_port(&self, key: &FlowKey, flow: &Flow, begins: bool) -> ClientPort {
+        find_client_port(self, key, flow, begins)
     }
 
     fn find_owner(

@@ -15,8 +15,9 @@ use aya_log::EbpfLogger;
 use log::{Log, Metadata, Record};
 use parking_lot::Mutex;
 use shoal_datapath::abi::{
-    BIG_RING_SIZE, Client, Config, Counter, EndpointKey, Flow, FlowKey, FragmentKey, Frontend, Mac,
-    RING_SIZE, Ring, Slot, SnatEntry, SnatKey, UNCONFIRMED, maps, node_hint, programs,
+    BIG_RING_SIZE, Client, Config, Counter, DETOURS_MAX, EndpointKey, Flow, FlowKey, FragmentKey,
+    Frontend, Mac, RING_SIZE, Ring, Slot, SnatEntry, SnatKey, UNCONFIRMED, maps, node_hint,
+    programs,
 };
 use shoal_datapath::protocol::frontend_index;
 use shoal_datapath::trace::{self, Event, Filter};
@@ -188,6 +189,7 @@ impl Loaded {
             numbers.map(|(address, number)| (node_hint(address), *number)).collect()
         };
         self.fill_array(maps::NODE_HINTS, &hints(&old), &hints(world))?;
+        self.fill_array(maps::DETOURS, &old.detours, &world.detours)?;
         let key = |mac: &Mac| EndpointKey { mac: *mac, pad: [0; 2] };
         let endpoints = world.endpoints.iter().map(|(mac, endpoint)| (key(mac), *endpoint));
         self.fill_hash(maps::ENDPOINTS, endpoints)?;
@@ -343,7 +345,37 @@ impl Loaded {
             snat.entry(key).or_insert(flow);
         }
         let Run { verdict, packet, tunnel, vouched } = run;
-        Ok(Outcome { verdict, packet, tunnel, vouched, reasons, services, flows, fragments, snat })
+        let detours = self.take_detours(case)?;
+        Ok(Outcome {
+            verdict,
+            packet,
+            tunnel,
+            vouched,
+            reasons,
+            services,
+            flows,
+            fragments,
+            detours,
+            snat,
+        })
+    }
+
+    /// Reads and clears the detours that a case can have touched: all would take too long.
+    fn take_detours(&mut self, case: &Case) -> Result<BTreeMap<u32, u32>> {
+        let port = case.packet.get(34..36).map(|port| u16::from_be_bytes([port[0], port[1]]));
+        let own = port.map(|port| u32::from(port) * 2 % DETOURS_MAX);
+        // That of a reply, and that of all others.
+        let own = own.into_iter().flat_map(|index| [index, index + 1]);
+        let mut map = self.array::<u32>(maps::DETOURS)?;
+        let mut detours = BTreeMap::new();
+        for index in case.world.detours.keys().copied().chain(own) {
+            let until = map.get(&index, 0)?;
+            if until != 0 {
+                detours.insert(index, until);
+                map.set(index, 0, 0)?;
+            }
+        }
+        Ok(detours)
     }
 }
 

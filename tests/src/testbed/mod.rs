@@ -91,6 +91,8 @@ pub struct Outcome {
     pub flows: BTreeMap<FlowKey, Flow>,
     /// Ports remembered of packets in several parts.
     pub fragments: BTreeMap<FragmentKey, u32>,
+    /// Until which millisecond flows take the VXLAN device.
+    pub detours: BTreeMap<u32, u32>,
     /// All flows to the outside remembered.
     pub snat: BTreeMap<SnatKey, SnatEntry>,
 }
@@ -113,6 +115,7 @@ impl Case {
             services: BTreeMap::new(),
             flows: BTreeMap::new(),
             fragments: BTreeMap::new(),
+            detours: BTreeMap::new(),
             snat: BTreeMap::new(),
         };
         Self { name, hook, packet, context: Context::default(), world, expected }
@@ -124,6 +127,7 @@ impl Case {
         change(&mut self.world);
         self.expected.flows = self.world.flows.clone();
         self.expected.fragments = self.world.fragments.clone();
+        self.expected.detours = self.world.detours.clone();
         self.expected.snat = self.world.snat.clone();
         self
     }
@@ -250,6 +254,13 @@ impl Case {
         self
     }
 
+    /// The detours that must be noted afterwards, and no others.
+    #[must_use]
+    pub fn leaves_detours(mut self, detours: &[(u32, u32)]) -> Self {
+        self.expected.detours = detours.iter().copied().collect();
+        self
+    }
+
     /// A flow to the outside that must be remembered afterwards.
     #[must_use]
     pub fn translates(mut self, (key, flow): (SnatKey, SnatEntry)) -> Self {
@@ -321,6 +332,9 @@ impl fmt::Display for Difference<'_> {
         }
         if want.fragments != got.fragments {
             writeln!(f, "  fragments {:?}, not {:?}", got.fragments, want.fragments)?;
+        }
+        if want.detours != got.detours {
+            writeln!(f, "  detours {:?}, not {:?}", got.detours, want.detours)?;
         }
         if want.snat != got.snat {
             writeln!(f, "  source NAT {:?}, not {:?}", got.snat, want.snat)?;

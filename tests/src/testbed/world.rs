@@ -170,6 +170,8 @@ pub struct World {
     pub snat: BTreeMap<SnatKey, SnatEntry>,
     /// Ports of packets in several parts.
     pub fragments: BTreeMap<FragmentKey, u32>,
+    /// Until which millisecond flows take the VXLAN device, by their index.
+    pub detours: BTreeMap<u32, u32>,
 }
 
 /// An address as the tables have it.
@@ -297,6 +299,7 @@ impl World {
             ]),
             flows: BTreeMap::new(),
             fragments: BTreeMap::new(),
+            detours: BTreeMap::new(),
             snat: BTreeMap::new(),
         }
     }
@@ -318,6 +321,7 @@ impl World {
             peers: BTreeMap::new(),
             flows: BTreeMap::new(),
             fragments: BTreeMap::new(),
+            detours: BTreeMap::new(),
             snat: BTreeMap::new(),
         }
     }

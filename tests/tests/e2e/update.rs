@@ -2,12 +2,17 @@
 //! every host and by both versions of IP, while tasks are replaced, a host is drained, and versions
 //! come that crash. Not one request may fail.
 
+mod crowd;
+
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
 use shoal_tests::cluster::Cluster;
 use shoal_tests::lab::wrk::Loads;
 use shoal_tests::needs_root;
+
+use self::crowd::Crowd;
 
 const PORT: u16 = 8080;
 const REPLICAS: usize = 6;
@@ -102,26 +107,21 @@ fn no_request_fails_in_a_stop_first_update_a_drain_and_a_paused_update() {
     update_drain_and_pause("sp", "stop-first");
 }
 
-/// From a former release to this one. To build one takes as long as building this one, so whoever
+/// The `shoal` of a former release. To build one takes as long as building this one, so whoever
 /// prepares a release says where it is.
-#[test]
-fn no_request_fails_while_host_after_host_is_upgraded_from_a_former_release() {
-    needs_root!();
-    let Some(former) = std::env::var_os("SHOAL_FORMER") else {
+fn former_release() -> Option<PathBuf> {
+    let former = std::env::var_os("SHOAL_FORMER");
+    if former.is_none() {
         eprintln!("SKIPPED: SHOAL_FORMER names no `shoal` of a former release");
-        return;
-    };
-    let mut cluster = Cluster::hosts("ug", 3);
-    let new = cluster.lab.binary().to_owned();
-    cluster.lab.run_binary(former.into());
-    cluster.must(cluster.lab.form());
-    service(&cluster, "start-first", "pause");
-    let first = all_new(&cluster, &BTreeSet::new());
-    let loads = cluster.must(Loads::start(&cluster.lab, &[PORT]));
+    }
+    former.map(PathBuf::from)
+}
 
+/// Kills daemon after daemon, and starts the lab's binary in its place. Tasks must run on.
+fn restart_daemons(cluster: &Cluster) {
+    let tasks = running(cluster);
     // As the manual says: each daemon's first start verifies its programs.
     cluster.shoal(&["update", "--dispatcher-heartbeat", "5s"]);
-    cluster.lab.run_binary(new);
     for host in cluster.lab.nodes() {
         cluster.must(cluster.lab.kill(&host));
         cluster.must(cluster.lab.start(&host));
@@ -131,18 +131,95 @@ fn no_request_fails_while_host_after_host_is_upgraded_from_a_former_release() {
             ensure!(ready == 3, "{nodes:?}");
             Ok(())
         });
-        assert_eq!(running(&cluster), first, "tasks run on");
+        assert_eq!(running(cluster), tasks, "tasks run on");
     }
     cluster.shoal(&["update", "--dispatcher-heartbeat", "1s"]);
-    cluster.shoal(&["service", "update", "--quiet", "--env-add", "VERSION=2", "web"]);
-    all_new(&cluster, &first);
-    cluster.shoal(&["node", "update", "--availability", "drain", "n3"]);
+}
+
+fn drain(cluster: &Cluster, host: &str) {
+    cluster.shoal(&["node", "update", "--availability", "drain", host]);
     cluster.wait("the drained host to be empty", 60, || {
         let tasks = cluster.lab.tasks();
-        let left = tasks.iter().filter(|task| task.host == "n3").count();
+        let left = tasks.iter().filter(|task| task.host == host).count();
         ensure!(left == 0 && tasks.len() == REPLICAS, "{tasks:?}");
         Ok(())
     });
+}
+
+/// Keeps 10,000 connections open while daemons are killed, tasks updated and a host drained.
+///
+/// * `former` - the daemon that runs until it is killed, where that is another.
+fn crowd_through_all(letter: &str, former: Option<PathBuf>) {
+    const CLIENTS: u32 = 10_000;
+    let mut cluster = Cluster::hosts(letter, 3);
+    let (image, binary) = cluster.must(cluster.lab.image());
+    let new = cluster.lab.binary().to_owned();
+    // Former releases leave some without an answer, whose alternate port is taken.
+    let left_out = if former.is_some() { 2_000 } else { 0 };
+    cluster.lab.run_binary(former.unwrap_or_else(|| new.clone()));
+    cluster.must(cluster.lab.form());
+    let create: [&[&str]; 4] = [
+        &["service", "create", "--quiet", "--name", "web", "--replicas", &REPLICAS.to_string()],
+        &["--publish", "8080:80", "--update-parallelism", "2", "--update-monitor", "1s"],
+        // A task that stops must hear from each of its clients once more.
+        &["--stop-grace-period", "30s", &image, &binary, "responder"],
+        &["--port", "80", "--linger", "25s"],
+    ];
+    cluster.shoal(&create.concat());
+    let first = all_new(&cluster, &BTreeSet::new());
+    cluster.lab.run_binary(new);
+
+    let crowd = cluster.must(Crowd::start(&cluster.lab, PORT, CLIENTS));
+    let answered_but = |left_out| {
+        let before = crowd.answers();
+        cluster.wait("all clients to be answered", 60, || {
+            let unanswered = crowd.unanswered_since(&before);
+            ensure!(unanswered <= left_out, "{unanswered} are not");
+            Ok(())
+        });
+        cluster.must(crowd.none_failed());
+    };
+    answered_but(left_out);
+    restart_daemons(&cluster);
+    answered_but(0);
+    cluster.shoal(&["service", "update", "--quiet", "--env-add", "VERSION=2", "web"]);
+    all_new(&cluster, &first);
+    cluster.must(crowd.none_failed());
+    drain(&cluster, "n3");
+    answered_but(0);
+}
+
+#[test]
+fn none_of_10_000_connections_fails_through_killed_daemons_an_update_and_a_drain() {
+    needs_root!();
+    crowd_through_all("tk", None);
+}
+
+#[test]
+fn none_of_10_000_connections_fails_in_an_upgrade_from_a_former_release() {
+    needs_root!();
+    if let Some(former) = former_release() {
+        crowd_through_all("tu", Some(former));
+    }
+}
+
+#[test]
+fn no_request_fails_while_host_after_host_is_upgraded_from_a_former_release() {
+    needs_root!();
+    let Some(former) = former_release() else { return };
+    let mut cluster = Cluster::hosts("ug", 3);
+    let new = cluster.lab.binary().to_owned();
+    cluster.lab.run_binary(former);
+    cluster.must(cluster.lab.form());
+    service(&cluster, "start-first", "pause");
+    let first = all_new(&cluster, &BTreeSet::new());
+    let loads = cluster.must(Loads::start(&cluster.lab, &[PORT]));
+
+    cluster.lab.run_binary(new);
+    restart_daemons(&cluster);
+    cluster.shoal(&["service", "update", "--quiet", "--env-add", "VERSION=2", "web"]);
+    all_new(&cluster, &first);
+    drain(&cluster, "n3");
     cluster.shoal(&["node", "update", "--availability", "active", "n3"]);
     let third = running(&cluster);
     cluster.must(cluster.lab.kill("n2"));

@@ -14,12 +14,12 @@ use shoal_datapath::abi::{
     FRONTENDS_MAX, Flow, FlowKey, FragmentKey, Frontend, LEFT_TO_HOST, NODES_MAX, Node, Peer,
     PeerKey, RING_SIZE, Ring, SERVES, Slot, SnatEntry, SnatKey, Uplink, maps,
 };
-use shoal_datapath::hash::{alternate_port, slot};
+use shoal_datapath::hash::{ALTERNATE_PORTS, alternate_port, slot};
 use shoal_datapath::ingress::{Choice, Miss, Origin, choose};
 use shoal_datapath::ip::{Coverage, Family, Ip, V4, V6};
 pub use shoal_datapath::protocol::Protocol;
 use shoal_datapath::protocol::frontend_index;
-use shoal_datapath::{Candidates, Reason, Side, SnatEvent, Tables};
+use shoal_datapath::{Candidates, ClientPort, Reason, Side, SnatEvent, Tables};
 use shoal_routing::keys::address_bytes;
 
 use crate::error::Error;
@@ -300,12 +300,13 @@ impl Live {
         }
     }
 
-    /// Whether a task of this node has had packets of the flow, under the client's own port or the
-    /// other one that it may have there.
+    /// Whether a task of this node has had packets of the flow, under the client's own port or an
+    /// alternate one that it may have there.
     fn knows<F: Family>(&self, ip: &Ip<F>, backend: &Backend, target_port: u16) -> bool {
         let frontend = F::wide(ip.destination);
-        let other = alternate_port(ip.source_port, &frontend, ip.destination_port);
-        [ip.source_port, other].into_iter().any(|port| {
+        let alternate = |turn| alternate_port(ip.source_port, &frontend, ip.destination_port, turn);
+        let ends = (frontend, ip.destination_port.to_be(), ip.source_port.to_be());
+        [ip.source_port].into_iter().chain((0..ALTERNATE_PORTS).map(alternate)).any(|port| {
             let key = FlowKey {
                 client: F::wide(ip.source),
                 task: F::wide(F::narrow(&backend.address)),
@@ -314,9 +315,7 @@ impl Live {
                 protocol: ip.protocol.number().into(),
             };
             let found = self.flows.iter().find_map(|map| map.get(&key, 0).ok());
-            found.is_some_and(|flow| {
-                (flow.frontend, flow.frontend_port) == (frontend, ip.destination_port.to_be())
-            })
+            found.is_some_and(|flow| (flow.frontend, flow.frontend_port, flow.client_port) == ends)
         })
     }
 }
@@ -359,6 +358,16 @@ impl Tables for Live {
         None
     }
 
+    fn detour(&self, _: u32) -> u32 {
+        0
+    }
+
+    fn note_detour(&self, _: u32, _: u32) {}
+
+    fn milliseconds(&self) -> u32 {
+        0
+    }
+
     fn endpoint(&self, _: &EndpointKey) -> Option<&Endpoint> {
         None
     }
@@ -369,6 +378,10 @@ impl Tables for Live {
 
     fn flow(&self, _: &FlowKey) -> Option<&Flow> {
         None
+    }
+
+    fn find_client_port(&self, key: &FlowKey, flow: &Flow, begins: bool) -> ClientPort {
+        shoal_datapath::find_client_port(self, key, flow, begins)
     }
 
     fn find_owner(&self, _: &mut FlowKey, _: &Flow, _: Candidates, _: bool, _: bool) -> Candidates {

@@ -1,7 +1,7 @@
 //! What the verifier follows once and by itself: "global functions", since Linux 5.6.
 //!
 //! Parts of a program, and functions that are not exported, it follows again for each way that
-//! leads there: these two were more than half of all verified instructions. A global function takes
+//! leads there: they would be more than half of all verified instructions. A global function takes
 //! numbers, and pointers that may be null as far as the verifier knows, and gives a number. Its
 //! frame counts on its callers' stack.
 
@@ -30,6 +30,24 @@ pub unsafe extern "C" fn find_owner(
         return 0;
     };
     shoal_datapath::find_owner(&Maps, key, flow, Candidates(candidates), open_only, is_ipv6).0
+}
+
+/// See [`find_client_port`](shoal_datapath::find_client_port).
+///
+/// # Safety
+/// As above.
+#[unsafe(no_mangle)]
+#[inline(never)]
+pub unsafe extern "C" fn find_client_port(
+    key: *const FlowKey,
+    flow: *const Flow,
+    begins: bool,
+) -> u32 {
+    // SAFETY: as the caller promises.
+    let (Some(key), Some(flow)) = (unsafe { (key.as_ref(), flow.as_ref()) }) else {
+        return 0;
+    };
+    shoal_datapath::find_client_port(&Maps, key, flow, begins).0
 }
 
 /// See [`allocate_port`](shoal_datapath::allocate_port).

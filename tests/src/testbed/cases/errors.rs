@@ -65,7 +65,7 @@ impl Version {
             let error = self.packet(ROUTER, TASK).icmp(kind, code, 1400).quotes(&reply, 8);
             error.between(TASK_MAC, GATEWAY_MAC)
         };
-        let alternate = hash::alternate_port(40_000, &known.1.frontend, 9090);
+        let alternate = hash::alternate_port(40_000, &known.1.frontend, 9090, 0);
         vec![
             uplink("a router's complaint reaches the local task", &local)
                 .when(|world| world.flows.extend([known]))

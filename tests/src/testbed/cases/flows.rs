@@ -8,7 +8,7 @@ use shoal_datapath::abi::{
     ASKED_AGAIN, CLOSED, FINISHED, Flow, FlowKey, NO_PREVIOUS_OWNERS, OPEN, UNCONFIRMED,
     VNI_INGRESS,
 };
-use shoal_datapath::hash::alternate_port;
+use shoal_datapath::hash::{ALTERNATE_PORTS, alternate_port};
 use shoal_datapath::protocol::{ACK, FIN, Protocol, RST, SYN};
 use shoal_datapath::{Reason, Verdict};
 
@@ -30,16 +30,24 @@ fn elder(client_end: u8, task_end: u8) -> Entry {
 
 /// The port that the task sees in place of the client's.
 fn alternate(frontend: Ipv4Addr, port: u16) -> u16 {
-    alternate_port(40_000, &bytes(frontend), port)
+    alternate_port(40_000, &bytes(frontend), port, 0)
 }
 
-/// The same flow under its alternate.
-fn moved_aside((key, flow): Entry) -> Entry {
-    let frontend = Ipv4Addr::from_bits(u32::from_be_bytes(
-        *flow.frontend.last_chunk().expect("an address has four bytes"),
-    ));
-    let port = alternate(frontend, u16::from_be(flow.frontend_port));
+/// The same flow under its first alternate.
+fn moved_aside(entry: Entry) -> Entry {
+    at_alternate(0, entry)
+}
+
+fn at_alternate(turn: u8, (key, flow): Entry) -> Entry {
+    let port = alternate_port(40_000, &flow.frontend, u16::from_be(flow.frontend_port), turn);
     (FlowKey { client_port: port.to_be(), ..key }, flow)
+}
+
+/// Flows of other client ports that got the first `count` alternates of this one, and are like it
+/// otherwise.
+fn squatters(count: u8, entry: Entry) -> Vec<Entry> {
+    let entries = (0..count).map(|turn| at_alternate(turn, entry));
+    entries.map(|(key, flow)| (key, Flow { client_port: 50_000_u16.to_be(), ..flow })).collect()
 }
 
 /// The client's flow through node 2, as both ends left it.
@@ -50,8 +58,7 @@ fn ours(client_end: u8, task_end: u8) -> Entry {
 
 /// Another client port's flow that got the alternate of ours first.
 fn squatter(client_end: u8, task_end: u8) -> Entry {
-    let (key, flow) = moved_aside(ours(client_end, task_end));
-    (key, Flow { client_port: 50_000_u16.to_be(), ..flow })
+    squatters(1, ours(client_end, task_end))[0]
 }
 
 /// From the client through node 2.
@@ -108,8 +115,78 @@ fn unconfirmed((key, flow): Entry) -> Entry {
     (key, Flow { client_end: flow.client_end | UNCONFIRMED, ..flow })
 }
 
-#[allow(clippy::too_many_lines, reason = "a table, one entry per case")]
 pub fn cases() -> Vec<Case> {
+    [ports_and_ends(), later_alternates()].concat()
+}
+
+/// The first alternate port is another flow's, too.
+fn later_alternates() -> Vec<Case> {
+    let (live, own, ended) = (elder(OPEN, OPEN), ours(OPEN, OPEN), ours(CLOSED, OPEN));
+    let last = ALTERNATE_PORTS - 1;
+    let port = |turn| u16::from_be(at_alternate(turn, own).0.client_port);
+    let behind = |count, others, more: &[Entry]| [&squatters(count, others), more].concat();
+    let placed = |name, flows: &[Entry], turn| {
+        delivered(name, flows, SYN, port(turn))
+            .remembers(at_alternate(turn, own))
+            .counts(Reason::FlowAlternate)
+    };
+    vec![
+        placed("a taken alternate port is passed over", &behind(1, own, &[live]), 1),
+        placed("so is one whose flow is half closed", &[live, squatter(FINISHED, OPEN)], 1),
+        placed("the last alternate port is as good", &behind(last, own, &[live]), last),
+        placed(
+            "a later alternate port whose flow has ended is free",
+            &[live, squatter(OPEN, OPEN), squatters(2, ended)[1]],
+            1,
+        ),
+        refused("with all ports taken a connection is refused", &behind(last + 1, own, &[live])),
+        delivered(
+            "the client's own port serves, though all alternates are taken",
+            &behind(last + 1, own, &[]),
+            SYN,
+            40_000,
+        )
+        .remembers(own)
+        .counts(Reason::FlowNew),
+        delivered(
+            "a repeated SYN finds its alternate port, though earlier ones are free by now",
+            &behind(2, ended, &[at_alternate(2, own)]),
+            SYN,
+            port(2),
+        )
+        .keeps(at_alternate(2, ours(OPEN | ASKED_AGAIN, OPEN))),
+        delivered(
+            "a connection keeps its port when those before it have ended",
+            &behind(last, ended, &[at_alternate(last, own)]),
+            ACK,
+            port(last),
+        ),
+        delivered("and when one of them is forgotten", &[at_alternate(1, own)], ACK, port(1)),
+        delivered(
+            "a search ends at the second port without a flow",
+            &[at_alternate(2, own)],
+            ACK,
+            40_000,
+        )
+        .remembers(own)
+        .counts(Reason::FlowNew),
+        delivered("that of a SYN at the first", &[at_alternate(1, own)], SYN, 40_000)
+            .remembers(own)
+            .counts(Reason::FlowNew),
+        delivered(
+            "a stray segment gets the first free port",
+            &behind(2, ended, &[live]),
+            SYN | ACK,
+            port(0),
+        )
+        .remembers(at_alternate(0, own))
+        .counts(Reason::FlowAlternate),
+        replied("a reply to a later alternate port gets the own", at_alternate(last, own), ACK),
+    ]
+}
+
+#[allow(clippy::too_many_lines, reason = "a table, one entry per case")]
+fn ports_and_ends() -> Vec<Case> {
     let live = elder(OPEN, OPEN);
     // The number of the byte after a reply and its end.
     let next = 11 << 2;
@@ -206,11 +283,6 @@ pub fn cases() -> Vec<Case> {
         delivered("a port is free once the client broke off", &[elder(CLOSED, OPEN)], SYN, 40_000)
             .remembers(own)
             .counts(Reason::FlowMoved),
-        refused("with both ports taken a connection is refused", &[live, squatter(OPEN, OPEN)]),
-        refused(
-            "an alternate port whose flow is half closed is taken",
-            &[live, squatter(FINISHED, OPEN)],
-        ),
         delivered(
             "an alternate port whose flow has ended is free",
             &[live, squatter(FINISHED, FINISHED)],
@@ -219,12 +291,20 @@ pub fn cases() -> Vec<Case> {
         )
         .remembers(aside)
         .counts(Reason::FlowAlternate),
-        delivered("a segment within a connection takes the port over", &[live], ACK, 40_000)
-            .remembers(own)
-            .counts(Reason::FlowMoved),
-        delivered("an answer to a beginning is none itself", &[live], SYN | ACK, 40_000)
-            .remembers(own)
-            .counts(Reason::FlowMoved),
+        delivered("a stray segment leaves a connection its port", &[live], ACK, other_port)
+            .remembers(aside)
+            .counts(Reason::FlowAlternate),
+        delivered("so does a stray reset", &[live], RST, other_port)
+            .remembers(moved_aside(ours(CLOSED, OPEN)))
+            .counts(Reason::FlowAlternate),
+        delivered(
+            "a stray segment may have the port of one that ended",
+            &[elder(CLOSED, OPEN)],
+            ACK,
+            40_000,
+        )
+        .remembers(own)
+        .counts(Reason::FlowMoved),
         with("another published port is another frontend", &[own], &request_to(9091, SYN))
             .is(Verdict::peer(INTERFACE), Reason::MeshDelivered)
             .becomes(&at_task(SYN, alternate(THERE, 9091)))
@@ -363,11 +443,9 @@ pub fn cases() -> Vec<Case> {
             .remembers(moved_aside(here))
             .counts(Reason::FlowAlternate),
     );
-    let (key, value) = moved_aside(here);
-    let taken = (key, Flow { client_port: 50_000_u16.to_be(), ..value });
     cases.push(
-        local("with both ports taken a connection is refused at the ingress node")
-            .when(|world| world.flows.extend([taken]))
+        local("with all ports taken a connection is refused at the ingress node")
+            .when(|world| world.flows.extend(squatters(ALTERNATE_PORTS, here)))
             .is(Verdict::DROP, Reason::FlowClash),
     );
     cases

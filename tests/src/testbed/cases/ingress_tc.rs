@@ -61,7 +61,7 @@ pub fn cases() -> Vec<Case> {
             .when(|world| world.flows.extend([local_flow]))
             .becomes(&at_task().tcp(40_000, 90).payload(http)),
         delivered("a flow that came through another node before is moved", &request(9090))
-            .when(|world| world.flows.extend([flow(Protocol::Tcp, 90, THERE, 9090, 2)]))
+            .when(|world| world.flows.extend([flow(Protocol::Tcp, 90, HERE, 9090, 2)]))
             .becomes(&at_task().tcp(40_000, 90).payload(http))
             .remembers(local_flow)
             .counts(Reason::FlowMoved),

@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 use shoal_datapath::abi::{
     CLOSED, FINISHED, Flow, FlowKey, Mac, NO_PREVIOUS_OWNERS, OPEN, VNI_DAISY_CHAIN, VNI_INGRESS,
 };
-use shoal_datapath::hash::alternate_port;
+use shoal_datapath::hash::{ALTERNATE_PORTS, alternate_port};
 use shoal_datapath::ip::mapped;
 use shoal_datapath::protocol::{ACK, FIN, Protocol, RST, SYN};
 use shoal_datapath::{PreviousOwners, Reason, Verdict};
@@ -90,7 +90,49 @@ impl Case {
 }
 
 pub fn cases() -> Vec<Case> {
-    [firsts(), seconds(), at_the_uplink()].concat()
+    [firsts(), seconds(), at_the_uplink(), strays()].concat()
+}
+
+/// Segments that nobody knows, at a task where the client's port is another flow's.
+fn strays() -> Vec<Case> {
+    let ours = at_task(OPEN, OPEN);
+    let other = |client_end| (ours.0, Flow { frontend: bytes(THIRD), client_end, ..ours.1 });
+    let port = |turn| alternate_port(40_000, &ours.1.frontend, 9090, turn);
+    let aside = |turn, flow| (FlowKey { client_port: port(turn).to_be(), ..ours.0 }, flow);
+    let squatters = (0..ALTERNATE_PORTS).map(|turn| aside(turn, other(OPEN).1));
+    let all_taken: Vec<Entry> = squatters.chain([other(OPEN)]).collect();
+    let near = naming([SECOND_BACKEND, 0]);
+    let set_aside = |case: Case| {
+        let inside = inside(ACK, TASK_MAC, TASK).tcp_with(ACK, port(0), 90);
+        let case = case.reaches_task(ACK).becomes(&inside);
+        case.remembers(aside(0, ours.1)).counts(Reason::FlowAlternate)
+    };
+    vec![
+        set_aside(first(
+            "a search that ends here leaves a flow its port",
+            ACK,
+            near,
+            &[other(OPEN)],
+        )),
+        set_aside(second(
+            "so does one that comes back here",
+            (TASK_MAC, NO_PREVIOUS_OWNERS),
+            &[other(OPEN)],
+        )),
+        first("a search that ends here may replace a flow that ended", ACK, near, &[other(CLOSED)])
+            .reaches_task(ACK)
+            .remembers(ours)
+            .counts(Reason::FlowMoved),
+        first("a search that ends where all ports are taken drops", ACK, near, &all_taken)
+            .is(Verdict::DROP, Reason::FlowClash),
+        first(
+            "a task's taken ports do not end a search",
+            ACK,
+            naming([PREVIOUS_BACKEND, 0]),
+            &all_taken,
+        )
+        .sent_on(ACK, naming([LOCAL_BACKEND, 0])),
+    ]
 }
 
 #[allow(clippy::too_many_lines, reason = "a table, one entry per case")]
@@ -99,8 +141,11 @@ fn firsts() -> Vec<Case> {
     let near = SECOND_BACKEND;
     let home = LOCAL_BACKEND;
     let (live, elder) = (at_task(OPEN, OPEN), at_second(OPEN, OPEN));
-    let port = alternate_port(40_000, &elder.1.frontend, 9090);
+    let port = alternate_port(40_000, &elder.1.frontend, 9090, 0);
     let apart = (FlowKey { client_port: port.to_be(), ..elder.0 }, elder.1);
+    let later_port = alternate_port(40_000, &elder.1.frontend, 9090, 1);
+    let further = (FlowKey { client_port: later_port.to_be(), ..elder.0 }, elder.1);
+    let squatter = (apart.0, Flow { client_port: 50_000_u16.to_be(), ..elder.1 });
     let remembered = |case: Case| case.remembers(live).counts(Reason::FlowNew);
     vec![
         first("a flow known where the ring sends it stays", ACK, naming([far, near]), &[live])
@@ -159,6 +204,20 @@ fn firsts() -> Vec<Case> {
             &[at_second(CLOSED, FINISHED)],
         )
         .reaches_second(ACK),
+        first(
+            "a previous owner here knows a flow by a later alternate port",
+            ACK,
+            naming([near, far]),
+            &[squatter, further],
+        )
+        .is(Verdict::peer(INTERFACE), Reason::MeshDelivered)
+        .counts(Reason::FlowSecond)
+        .becomes(
+            &frame(SECOND_MAC, GATEWAY_MAC)
+                .ipv4(CLIENT, SECOND)
+                .tcp_with(ACK, later_port, 90)
+                .payload(b"GET /"),
+        ),
         first(
             "a previous owner here knows a flow by its alternate port",
             ACK,

@@ -3,7 +3,9 @@
 
 use std::net::Ipv4Addr;
 
-use shoal_datapath::abi::{Mac, NO_PREVIOUS_OWNERS, VNI_INGRESS, VNI_RETURN, node_hint};
+use shoal_datapath::abi::{
+    DETOUR_MS, DETOURS_MAX, Mac, NO_PREVIOUS_OWNERS, VNI_INGRESS, VNI_RETURN, node_hint,
+};
 use shoal_datapath::ip::mapped;
 use shoal_datapath::protocol::{Protocol, RST};
 use shoal_datapath::{Reason, Verdict, hash};
@@ -14,6 +16,10 @@ use super::{from_client, request};
 
 /// Has the same place as node 2's address among the hints for nodes' numbers.
 const ALIKE: Ipv4Addr = Ipv4Addr::new(10, 88, 16, 2);
+
+/// The index of arriving requests' detour, by their outer source port.
+const DETOUR: u32 = 50_000 * 2 % DETOURS_MAX;
+const NOW_MS: u32 = NOW * 1_000;
 
 /// Knows the next hop to node 2.
 fn next_hop(world: &mut World) {
@@ -65,6 +71,37 @@ fn on_overlay(destination: Ipv4Addr, macs: [Mac; 2]) -> Packet {
 /// What node 2 sends here, between these MACs.
 fn from_there(macs: [Mac; 2]) -> Packet {
     frame(macs[0], macs[1]).ipv4(THERE, HERE).id(0)
+}
+
+/// Single packets of a flow whose merged ones went to the VXLAN device.
+fn following() -> Vec<Case> {
+    let inner = frame(TASK_MAC, NO_PREVIOUS_OWNERS).ipv4(CLIENT, THERE).tcp(40_000, 9090);
+    let outer = from_there([UPLINK_MAC, THERE_MAC]).udp_without_checksum(50_000, VXLAN_PORT);
+    let reply = outer.clone().vxlan(VNI_RETURN, &inner);
+    let packet = outer.vxlan(VNI_INGRESS, &inner);
+    let with = |name, detour: (u32, u32)| {
+        let case = Case::new(Hook::IngressTc, name, &packet).vouches(2).when(next_hop);
+        case.when(|world| world.detours.extend([detour]))
+    };
+    let follows = |name, detour| with(name, detour).is(Verdict::PASS, Reason::TcForeign);
+    let unwrapped = |name, detour| {
+        let case = with(name, detour).is(Verdict::INSIDE, Reason::TcUnwrapped);
+        case.leaves_through(VNI_INGRESS, THERE).becomes(&inner)
+    };
+    vec![
+        follows("a packet follows a merged one to the VXLAN device", (DETOUR, NOW_MS + DETOUR_MS)),
+        follows("and does not prolong the detour", (DETOUR, NOW_MS)),
+        unwrapped("a detour that is over is cleared", (DETOUR, NOW_MS - 1)).leaves_detours(&[]),
+        unwrapped("another flow's detour holds up nobody", (DETOUR + 2, NOW_MS + DETOUR_MS)),
+        unwrapped("nor does a reply's hold up a request", (DETOUR + 1, NOW_MS + DETOUR_MS)),
+        Case::new(Hook::IngressTc, "a merged reply prolongs its detour", &reply)
+            .of_segments(2)
+            .when(next_hop)
+            .when(|world| world.detours.extend([(DETOUR + 1, NOW_MS + 1)]))
+            .vouches(2)
+            .is(Verdict::PASS, Reason::TcForeign)
+            .leaves_detours(&[(DETOUR + 1, NOW_MS + DETOUR_MS)]),
+    ]
 }
 
 /// Packets that come out of the tunnel at the uplink, or are left to the VXLAN device.
@@ -167,7 +204,8 @@ fn arriving() -> Vec<Case> {
             .of_segments(2)
             .when(next_hop)
             .vouches(2)
-            .is(Verdict::PASS, Reason::TcForeign),
+            .is(Verdict::PASS, Reason::TcForeign)
+            .leaves_detours(&[(DETOUR, NOW_MS + DETOUR_MS)]),
         doubted("a later part has no port to be vouched by", &{
             sent(from_there([UPLINK_MAC, THERE_MAC]).fragment(0x0010), &inner)
         }),
@@ -179,7 +217,7 @@ fn arriving() -> Vec<Case> {
 }
 
 pub fn cases() -> Vec<Case> {
-    [arriving(), leaving()].concat()
+    [arriving(), following(), leaving()].concat()
 }
 
 fn leaving() -> Vec<Case> {

@@ -1,25 +1,100 @@
 //! Packets that a host has merged, between nodes: whole at their task, and on new kernels past the
 //! VXLAN device.
 
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use aya::util::KernelVersion;
+use aya::util::{KernelVersion, nr_cpus};
+use nix::mount::{MsFlags, mount};
+use nix::sched::{CloneFlags, unshare};
 use shoal_dataplane::{TcMode, XdpMode};
 use shoal_tests::qemu::{self, Guest};
 
 use crate::common::cluster::{BULK, Cluster, bulk, node};
 use crate::common::{Ns, needs_root};
 
-/// Has every link of a namespace carry packets as large as its stack makes them, by two queues with
-/// an interrupt each.
-fn merges(ns: &Ns) {
+fn veths(ns: &Ns) -> Vec<String> {
     let links = ns.sh("ip -o link show type veth");
-    for link in links.lines().filter_map(|line| line.split([' ', ':', '@']).nth(2)) {
-        ns.sh(&format!(
-            "ethtool -K {link} tx on tso on gso on gro on >/dev/null; ethtool -L {link} rx 2 tx 2"
-        ));
+    links.lines().filter_map(|line| line.split([' ', ':', '@']).nth(2)).map(str::to_owned).collect()
+}
+
+/// Gives every veth of a namespace these settings of `ethtool`, and two queues.
+fn offloads(ns: &Ns, settings: &str) {
+    for link in veths(ns) {
+        ns.sh(&format!("ethtool -K {link} {settings} >/dev/null; ethtool -L {link} rx 2 tx 2"));
     }
+}
+
+/// Has the veths of a namespace receive as cards do: in batches, and each flow on one processor.
+/// By itself a veth takes that of the sender, who moves: packets would pass each other without any
+/// balancer.
+fn receives_as_cards(ns: &Ns) {
+    let (sys, links) = (tempfile::tempdir().unwrap(), veths(ns));
+    let processors = if nr_cpus().unwrap() > 1 { "3" } else { "1" };
+    ns.run(|| {
+        // Of this thread alone, and gone with it.
+        unshare(CloneFlags::CLONE_NEWNS).unwrap();
+        let none = None::<&str>;
+        mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).unwrap();
+        mount(Some("sysfs"), sys.path(), Some("sysfs"), MsFlags::empty(), none).unwrap();
+        for link in links {
+            for (file, value) in [
+                ("queues/rx-0/rps_cpus", processors),
+                ("queues/rx-1/rps_cpus", processors),
+                ("gro_flush_timeout", "200000"),
+                ("napi_defer_hard_irqs", "10"),
+            ] {
+                fs::write(sys.path().join("class/net").join(&link).join(file), value).unwrap();
+            }
+        }
+    });
+}
+
+/// Sends much through both nodes and back. Half of it crosses to the other node.
+fn bulk_side_by_side(cluster: &Cluster) {
+    std::thread::scope(|scope| {
+        for number in 0..16 {
+            let client = &cluster.client;
+            scope.spawn(move || client.run(|| bulk(node(1 + number % 2))));
+        }
+    });
+}
+
+fn counter(ns: &Ns, name: &str) -> u64 {
+    let row = ns.sh(&format!("nstat -asz {name} | grep {name}"));
+    row.split_whitespace().nth(1).unwrap().parse().unwrap()
+}
+
+/// Merged packets wait at the VXLAN device for a moment, where single ones could overtake them.
+#[test]
+fn merged_packets_and_single_ones_of_a_flow_stay_in_order() {
+    if !needs_root() {
+        return;
+    }
+    // The switch keeps its programs, so it copies each segment, and hosts merge them as cards do.
+    // Uncopied, single ones are still their sender's, and have another queue in the VXLAN device.
+    let cluster = Cluster::new(XdpMode::Off, TcMode::Auto);
+    let hosts = || cluster.hosts.iter().map(|host| &host.ns);
+    for ns in [&cluster.switch.ns, &cluster.client].into_iter().chain(hosts()) {
+        offloads(ns, "gro on");
+        receives_as_cards(ns);
+    }
+    // Two segments at most, so that single ones are often left over.
+    for ns in hosts() {
+        ns.sh("ip link set eth0 gro_max_size 4000");
+    }
+    // No more under way than a veth holds: what follows a lost segment is out of order, too.
+    for buffer in ["rmem", "wmem"] {
+        cluster.client.sh(&format!("echo 4096 16384 16384 > /proc/sys/net/ipv4/tcp_{buffer}"));
+    }
+    bulk_side_by_side(&cluster);
+    let detoured: u64 = hosts().map(|ns| counter(ns, "UdpInDatagrams")).sum();
+    assert!(detoured > 0, "nothing was merged");
+    let stacks = cluster.tasks.iter().map(|(_, ns)| ns).chain([&cluster.client]);
+    let late: u64 = stacks.map(|ns| counter(ns, "TcpExtTCPOFOQueue")).sum();
+    assert_eq!(late, 0, "segments out of order");
+    cluster.no_checksum_errors();
 }
 
 #[test]
@@ -30,24 +105,11 @@ fn merged_packets_arrive_whole_and_linux_7_3_takes_them_out_at_the_uplink() {
     let mut cluster = Cluster::new(XdpMode::Off, TcMode::Auto);
     cluster.switch.take_xdp();
     let hosts = cluster.hosts.iter().map(|host| &host.ns);
-    hosts.chain([&cluster.switch.ns, &cluster.client]).for_each(merges);
-    // Half of them cross to the other node, and their answers back.
-    std::thread::scope(|scope| {
-        for number in 0..16 {
-            let client = &cluster.client;
-            scope.spawn(move || client.run(|| bulk(node(1 + number % 2))));
-        }
-    });
-    // Merged packets that wait at the VXLAN device for a moment may be overtaken, by few.
-    let stacks = cluster.tasks.iter().map(|(_, ns)| ns).chain([&cluster.client]);
-    let late: usize = stacks
-        .map(|ns| {
-            let row = ns.sh("nstat -asz TcpExtTCPOFOQueue | grep Tcp");
-            row.split_whitespace().nth(1).unwrap().parse::<usize>().unwrap()
-        })
-        .sum();
-    println!("{late} segments out of order");
-    assert!(late < 16 * 2 * BULK / 1500 / 100, "{late} segments out of order");
+    for ns in hosts.chain([&cluster.switch.ns, &cluster.client]) {
+        // Packets stay as large as their stack makes them.
+        offloads(ns, "tx on tso on gso on gro on");
+    }
+    bulk_side_by_side(&cluster);
     let unwrapped: u64 =
         cluster.kill().iter().filter_map(|counters| Some(counters.get("tc_unwrapped")?.1)).sum();
     let strips = KernelVersion::current().unwrap() >= KernelVersion::new(7, 3, 0);

@@ -1,0 +1,55 @@
+//! What the [search for a client's port](crate::port_search) finds.
+
+use crate::{
+    abi::Flow,
+    flow::{has_ended, is_same},
+};
+
+/// A port, and what is remembered under it. In one word: the kernel's verifier takes numbers out of
+/// a function.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClientPort(pub u32);
+
+impl ClientPort {
+    /// Nothing is remembered under it.
+    const UNUSED: u32 = 1 << 16;
+    /// The flow that was looked for is.
+    const KNOWN: u32 = 1 << 17;
+    /// Whatever flow is, it has not ended.
+    const OPEN: u32 = 1 << 18;
+
+    /// * `there` - what is remembered under `port`.
+    #[inline(always)]
+    pub(crate) fn of(port: u16, there: Option<&Flow>, flow: &Flow) -> Self {
+        let marks = match there {
+            None => Self::UNUSED,
+            Some(there) => {
+                let known = if is_same(there, flow) { Self::KNOWN } else { 0 };
+                known | if has_ended(there) { 0 } else { Self::OPEN }
+            }
+        };
+        Self(marks | u32::from(port))
+    }
+
+    /// Network order.
+    #[inline(always)]
+    pub(crate) const fn port(self) -> u16 {
+        (self.0 & 0xffff) as u16
+    }
+
+    #[inline(always)]
+    pub(crate) const fn is_unused(self) -> bool {
+        self.0 & Self::UNUSED != 0
+    }
+
+    /// * `open_only` - a flow that has ended does not count.
+    #[inline(always)]
+    pub(crate) const fn is_known(self, open_only: bool) -> bool {
+        self.0 & Self::KNOWN != 0 && !(open_only && self.is_free())
+    }
+
+    #[inline(always)]
+    pub(crate) const fn is_free(self) -> bool {
+        self.0 & Self::OPEN == 0
+    }
+}
