@@ -6,22 +6,20 @@
 //!
 //! Source: compose-spec, 05-services.md, "`env_file` format"; `docker/cli`, pkg/kvfile.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::at::{At, Error};
-use crate::fill::{self, Lookup};
+use crate::fill::Variables;
 
-/// Reads `.env`.
+/// Adds the variables of `.env`.
 ///
 /// # Errors
 /// A line has no name, or quotes that do not end.
 pub(crate) fn read(
     file: &Arc<str>,
     text: &str,
-    environment: Lookup<'_>,
-) -> Result<BTreeMap<String, String>, Error> {
-    let mut variables: BTreeMap<String, String> = BTreeMap::new();
+    variables: &mut Variables<'_>,
+) -> Result<(), Error> {
     let (mut rest, mut number) = (text, 0);
     while !rest.is_empty() {
         number += 1;
@@ -38,8 +36,7 @@ pub(crate) fn read(
         if name.is_empty() || name.contains(char::is_whitespace) {
             return Err(at.error(format!("'{name}' is no name of a variable: write NAME=value")));
         }
-        let known = |name: &str| environment(name).or_else(|| variables.get(name).cloned());
-        let filled = |text: &str| fill::fill(text, &known, &|_| {}, 0);
+        let filled = |text: &str| variables.fill(text, &at);
         let value = match value.trim_start().chars().next().filter(|c| ['"', '\''].contains(c)) {
             Some(quote) => {
                 // It may have several lines.
@@ -54,9 +51,9 @@ pub(crate) fn read(
             }
             None => filled(value.split(" #").next().unwrap_or_default().trim()),
         };
-        variables.insert(name.to_owned(), value.map_err(|why| at.error(why))?);
+        variables.add(name, value?);
     }
-    Ok(variables)
+    Ok(())
 }
 
 /// Where the quotes end.
@@ -137,9 +134,10 @@ pub fn surprise(value: &str) -> Option<&'static str> {
 mod tests {
     use super::*;
 
-    fn dotenv(text: &str) -> Result<BTreeMap<String, String>, String> {
-        let environment = |name: &str| (name == "HOME").then(|| "/root".to_owned());
-        read(&Arc::from(".env"), text, &environment).map_err(|error| error.to_string())
+    fn dotenv(text: &str) -> Result<Variables<'static>, String> {
+        let mut variables = Variables::new(&|name| (name == "HOME").then(|| "/root".to_owned()));
+        read(&Arc::from(".env"), text, &mut variables).map_err(|error| error.to_string())?;
+        Ok(variables)
     }
 
     #[test]
@@ -158,14 +156,25 @@ mod tests {
             ("G", ""),
             ("I", "a#b"),
         ];
-        let expected = expected.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        assert_eq!(read, Ok(expected.into()));
+        let read = read.unwrap();
+        for (name, value) in expected {
+            assert_eq!(read.get(name).as_deref(), Some(value), "{name}");
+        }
+        assert_eq!(read.get("H"), None);
+        assert!(read.notes().is_empty());
+    }
+
+    #[test]
+    fn a_value_that_loses_its_end_to_a_dollar_sign_is_told() {
+        let read = dotenv("A=1\nPASSWORD=open$esame\n").unwrap();
+        let notes: Vec<String> = read.notes().iter().map(ToString::to_string).collect();
+        assert_eq!(notes, [".env:2: the variable esame is not set and stands for nothing"]);
     }
 
     #[test]
     fn a_wrong_line_is_told_with_its_number() {
         let refused = |text: &str, expected: &str| {
-            assert_eq!(dotenv(text).unwrap_err(), expected, "{text}");
+            assert_eq!(dotenv(text).err().as_deref(), Some(expected), "{text}");
         };
         refused("A=\"1\n2\"\nB C=1\n", ".env:3: 'B C' is no name of a variable: write NAME=value");
         refused("A=1\nB=\"1\n", ".env:2: the quotes of B do not end");

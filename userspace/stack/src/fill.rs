@@ -25,9 +25,13 @@ pub(crate) struct Variables<'a> {
 }
 
 impl<'a> Variables<'a> {
-    /// The environment counts more than the file.
-    pub(crate) fn new(environment: Lookup<'a>, file: BTreeMap<String, String>) -> Self {
-        Self { environment, file, unset: RefCell::default() }
+    pub(crate) fn new(environment: Lookup<'a>) -> Self {
+        Self { environment, file: BTreeMap::new(), unset: RefCell::default() }
+    }
+
+    /// Adds one of the file's. The environment counts more.
+    pub(crate) fn add(&mut self, name: &str, value: String) {
+        self.file.insert(name.to_owned(), value);
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<String> {
@@ -62,12 +66,7 @@ impl<'a> Variables<'a> {
 ///
 /// # Errors
 /// One sentence about what is wrong.
-pub(crate) fn fill(
-    text: &str,
-    get: Lookup<'_>,
-    unset: &dyn Fn(&str),
-    depth: usize,
-) -> Result<String, String> {
+fn fill(text: &str, get: Lookup<'_>, unset: &dyn Fn(&str), depth: usize) -> Result<String, String> {
     if depth > DEPTH_MAX {
         return Err(format!("variables are more than {DEPTH_MAX} deep in each other's defaults"));
     }

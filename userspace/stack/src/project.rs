@@ -153,25 +153,25 @@ fn is_wanted(service: &Node, profiles: &[String]) -> bool {
 impl<'a> Loader<'a> {
     fn new(outside: &'a Outside<'a>) -> Result<Self, Error> {
         let path = outside.folder.join(".env");
-        let file = match (outside.read)(&path, FILE_MAX) {
+        let mut variables = Variables::new(outside.variable);
+        match (outside.read)(&path, FILE_MAX) {
             Ok(bytes) => {
                 let name: Arc<str> = Arc::from(path.display().to_string());
                 if bytes.len() as u64 >= FILE_MAX {
                     return Err(At::new(&name, 0).error("the file is larger than 4 MiB"));
                 }
-                dotenv::read(&name, &at::decode(&name, &bytes)?, outside.variable)?
+                dotenv::read(&name, &at::decode(&name, &bytes)?, &mut variables)?;
             }
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::IsADirectory) => {
-                BTreeMap::new()
             }
             Err(error) => {
                 let name = Arc::from(path.display().to_string());
                 return Err(At::new(&name, 0).error(format!("cannot read the file: {error}")));
             }
-        };
+        }
         Ok(Self {
             outside,
-            variables: Variables::new(outside.variable, file),
+            variables,
             budget: Budget::default(),
             others: RefCell::default(),
             notes: RefCell::default(),
