@@ -126,7 +126,7 @@ impl StorageBackend for Watched {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.file.set_len(len)
+        self.reserve.outlast(|| self.file.set_len(len))
     }
 
     fn sync_data(&self) -> io::Result<()> {

@@ -48,6 +48,19 @@ impl Reserve {
         }
     }
 
+    /// Changes the file's length by `set_len`. A file that gets shorter loses its reserve, so it
+    /// takes that back at once, however little room there is: soon others would have it.
+    pub(super) fn outlast(&self, set_len: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let before = self.file.metadata()?;
+        set_len()?;
+        let (held, len) = (before.blocks() * BLOCK, self.file.metadata()?.len());
+        if len < before.len() && held > before.len() {
+            // Without it the log works all the same.
+            let _ = fallocate(&self.file, FallocateFlags::KEEP_SIZE, 0, held.min(len + BYTES));
+        }
+        Ok(())
+    }
+
     fn fill(&self) -> io::Result<()> {
         let file = self.file.metadata()?;
         let wanted = file.len() + BYTES;
@@ -59,5 +72,24 @@ impl Reserve {
             return Ok(());
         }
         Ok(fallocate(&self.file, FallocateFlags::KEEP_SIZE, 0, wanted)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_that_gets_shorter_keeps_its_reserve_and_gets_none_that_it_had_not() {
+        let file = tempfile::tempfile().unwrap();
+        let reserve = Reserve::of(file.try_clone().unwrap());
+        let shorten = |len| {
+            reserve.outlast(|| file.set_len(len)).unwrap();
+            file.metadata().unwrap().blocks() * BLOCK
+        };
+        file.set_len(2 << 20).unwrap();
+        assert_eq!(shorten(1 << 20), 0);
+        reserve.keep();
+        assert!(shorten(1 << 16) >= (1 << 16) + BYTES);
     }
 }
