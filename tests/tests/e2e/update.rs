@@ -158,9 +158,11 @@ fn crowd_through_all(letter: &str, former: Option<PathBuf>) {
     let left_out = if former.is_some() { 2_000 } else { 0 };
     cluster.lab.run_binary(former.unwrap_or_else(|| new.clone()));
     cluster.must(cluster.lab.form());
-    let create: [&[&str]; 4] = [
+    let create: [&[&str]; 5] = [
         &["service", "create", "--quiet", "--name", "web", "--replicas", &REPLICAS.to_string()],
         &["--publish", "8080:80", "--update-parallelism", "2", "--update-monitor", "1s"],
+        // With stand-ins, the drain could give a slot one owner more than it remembers.
+        &["--update-order", "start-first"],
         // A task that stops must hear from each of its clients once more.
         &["--stop-grace-period", "30s", &image, &binary, "responder"],
         &["--port", "80", "--linger", "25s"],
