@@ -2,8 +2,8 @@
 //!
 //! Only nodes of the cluster are believed, as [`sender`] tells them; of a packet that a node has
 //! sent on, also in what they say of its ingress node. A request carries all that is needed to
-//! deliver and to answer it, so this node may forget everything at any time. A reply leaves only
-//! with an address of this node as its source: nothing foreign comes from here.
+//! deliver and to answer it, so a forgotten flow comes back if its port is free. A reply leaves
+//! only with an address of this node as its source: nothing foreign comes from here.
 
 use crate::{
     Reason, Skb, Tables, Verdict,
