@@ -122,9 +122,14 @@ impl Switch {
              ethtool -K p{port} tx off >/dev/null",
             host.path()
         ));
+        // While its link-local address is checked for duplicates, an interface cannot ask for the
+        // neighbour of a packet that it only passes on. That packet would wait for a second.
+        let skip_check = |name: &str| format!("echo 0 >/proc/sys/net/ipv6/conf/{name}/accept_dad");
+        host.sh(&skip_check(eth));
         host.sh(&format!("ip link set {eth} up; ethtool -K {eth} tx off >/dev/null"));
         if !vlan.is_empty() {
             host.sh(&format!("ip link add link {eth} name {interface} type vlan id {vlan}"));
+            host.sh(&skip_check(interface));
         }
         let numbers: Vec<&str> = address.split('.').collect();
         host.sh(&format!(
