@@ -1,6 +1,6 @@
 //! How many objects a cluster can have: each has a number in the data plane's tables.
 //!
-//! The tables' sizes are in `ebpf/datapath/src/abi.rs`. Number 0 means "none" there, so each limit
+//! The tables' sizes are in `shoal_datapath::abi`. Number 0 means "none" there, so each limit
 //! is the highest number, and one less than the size.
 
 /// Nodes. Their numbers have 12 bits.

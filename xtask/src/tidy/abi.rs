@@ -5,13 +5,15 @@
 //! do not count.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
 
 use crate::made_from::{FNV_OFFSET, fnv};
 
 const SOURCE: &str = "ebpf/datapath/src/abi.rs";
+/// The module's other files.
+const PARTS: &str = "ebpf/datapath/src/abi";
 const LOCK: &str = "ebpf/datapath/abi.lock";
 
 /// The version of an ABI and the hash of its source.
@@ -23,14 +25,14 @@ struct Abi {
 
 /// Problems of the ABI of the workspace at `root`.
 pub(super) fn check(root: &Path) -> Result<Vec<String>> {
-    let now = of_source(&read(root, SOURCE)?)?;
+    let now = of_source(&read(root)?)?;
     let locked = fs::read_to_string(root.join(LOCK)).ok().and_then(|text| of_lock(&text));
     Ok(compare(locked, now).err().into_iter().collect())
 }
 
 /// Records the ABI of today, if its version says that it changed.
 pub(super) fn bless(root: &Path) -> Result<()> {
-    let now = of_source(&read(root, SOURCE)?)?;
+    let now = of_source(&read(root)?)?;
     let locked = fs::read_to_string(root.join(LOCK)).ok().and_then(|text| of_lock(&text));
     if let Some(locked) = locked
         && locked.version == now.version
@@ -55,8 +57,16 @@ fn compare(locked: Option<Abi>, now: Abi) -> Result<(), String> {
     }
 }
 
-fn read(root: &Path, path: &str) -> Result<String> {
-    fs::read_to_string(root.join(path)).with_context(|| format!("cannot read {path}"))
+/// The text of all the module's files.
+fn read(root: &Path) -> Result<String> {
+    let parts = fs::read_dir(root.join(PARTS)).with_context(|| format!("cannot read {PARTS}"))?;
+    let mut paths = parts.map(|part| Ok(part?.path())).collect::<Result<Vec<_>>>()?;
+    paths.sort_unstable();
+    paths.push(root.join(SOURCE));
+    let text = |path: &PathBuf| {
+        fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
+    };
+    paths.iter().map(text).collect()
 }
 
 fn of_source(text: &str) -> Result<Abi> {
@@ -66,8 +76,7 @@ fn of_source(text: &str) -> Result<Abi> {
         .and_then(|rest| rest.trim_end_matches(';').parse().ok())
         .with_context(|| format!("{SOURCE} has no ABI_VERSION"))?;
     // The version itself is left out, so that raising it alone changes nothing else.
-    let code = text.split("#[cfg(test)]").next().unwrap_or_default();
-    let lines = code
+    let lines = text
         .lines()
         .map(|line| line.split("//").next().unwrap_or_default().trim())
         .filter(|line| !line.is_empty() && !line.contains("ABI_VERSION"));

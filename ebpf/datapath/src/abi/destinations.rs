@@ -1,0 +1,125 @@
+//! Where packets go: backends, nodes, this node's tasks, and addresses of overlay networks.
+
+use super::sizes::NODES_MAX;
+use super::wire::{Address, Mac};
+
+/// `BACKENDS[number]`: where to send.
+#[repr(C)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Backend {
+    /// The task's address on its network: the IPv6 one if it has one, which ends in the IPv4 one.
+    pub address: Address,
+    /// The task's MAC: names the task at its node.
+    pub mac: Mac,
+    /// Number of the node that runs the task; 0 means that this entry is free.
+    pub node: u16,
+    /// Number of the ring that the task may be in: its service's, or on an overlay network that of
+    /// its service's address there; 0 where it has none.
+    pub service: u16,
+}
+
+/// `NODES[number]`: how to reach a node of the cluster.
+#[repr(C)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Node {
+    /// The node's data-path address on the underlay; all zero means that this entry is free.
+    pub address: Address,
+    /// MAC of the next hop towards it.
+    pub next_hop: Mac,
+    /// MAC of the uplink that leads there.
+    pub source: Mac,
+    /// Interface index of that uplink, in the daemon's namespace; 0 means that the next hop is
+    /// not known yet, so that XDP leaves the packet to TC.
+    pub ifindex: u32,
+    /// Largest IP packet that the path carries, in bytes.
+    pub mtu: u32,
+    /// [`ANY_WAY`], or zero.
+    pub flags: u32,
+}
+
+/// Flag of a node: its packets may come by any interface and from any MAC.
+pub const ANY_WAY: u32 = 1;
+
+/// The place of an address in `NODE_HINTS`, an array that spares most packets the hash of
+/// `NODE_NUMBERS`. Addresses may share a place, so a hint counts only where `NODES` bears it out.
+#[inline(always)]
+#[must_use]
+pub const fn node_hint(address: &Address) -> u32 {
+    u16::from_be_bytes([address[14], address[15]]) as u32 % NODES_MAX
+}
+
+/// `ENDPOINTS[mac]`: a task of this node. The key is the task's MAC and two zero bytes.
+#[repr(C)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Endpoint {
+    /// The task's address on its network.
+    pub address: Address,
+    /// Index of the host's side of the task's veth.
+    pub ifindex: u32,
+    /// MAC of the host's side, the task's gateway.
+    pub gateway: Mac,
+    /// The lower half of the task's backend number: see [`Endpoint::backend`].
+    pub backend_low: u16,
+    /// The network; 0 for the ingress network.
+    pub vni: u32,
+    /// The first 96 bits of the task's IPv6 address on the network; the other 32 are its IPv4
+    /// address. All zero where it has none.
+    pub prefix: [u8; 12],
+    /// [`OUTSIDE`], or zero.
+    pub flags: u16,
+    /// The upper half of the task's backend number. Apart from the other, where a former release
+    /// has zero: an upgrade takes the entries over as they are.
+    pub backend_high: u16,
+}
+
+impl Endpoint {
+    /// The task's backend number; 0 where it is not known; then no previous owner is asked.
+    #[inline(always)]
+    #[must_use]
+    pub const fn backend(&self) -> u32 {
+        (self.backend_high as u32) << 16 | self.backend_low as u32
+    }
+
+    /// The same task by another backend number.
+    #[must_use]
+    pub const fn with_backend(self, number: u32) -> Self {
+        Self { backend_low: (number & 0xffff) as u16, backend_high: (number >> 16) as u16, ..self }
+    }
+}
+
+/// Flag of an endpoint: the task may begin flows to the outside.
+pub const OUTSIDE: u16 = 1;
+
+/// Key of `PEERS`.
+#[repr(C, align(8))]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct PeerKey {
+    /// An address of the network.
+    pub address: Address,
+    /// The network.
+    pub vni: u32,
+    /// Zero.
+    pub pad: u32,
+}
+
+/// `PEERS[network, address]`: what an address of an overlay network stands for.
+#[repr(C)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Peer {
+    /// The task's backend number; 0 for a virtual address.
+    pub backend: u32,
+    /// Number of a virtual address's ring; 0 for a task's own.
+    pub ring: u16,
+    /// Zero.
+    pub pad: u16,
+}
+
+/// Key of `ENDPOINTS`.
+#[repr(C, align(8))]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct EndpointKey {
+    /// The task's MAC.
+    pub mac: Mac,
+    /// Zero.
+    pub pad: [u8; 2],
+}

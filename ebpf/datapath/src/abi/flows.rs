@@ -1,0 +1,129 @@
+//! What is remembered of flows to tasks, of packets in parts, and of flows to the outside.
+
+use super::wire::{Address, Mac};
+
+/// The flow has not ended at this end.
+pub const OPEN: u8 = 0;
+/// This end has sent all that it has to send: TCP's FIN.
+pub const FINISHED: u8 = 1;
+/// Nothing more comes from this end: it has broken the flow off by TCP's RST, or it is the client's
+/// and has acknowledged the task's.
+pub const CLOSED: u8 = 2;
+
+/// Mark beside one of these, at the client's end: its first packet is all that came. Such a flow is
+/// in `FLOWS_UNCONFIRMED`, and comes to `FLOWS` with its second packet.
+pub const UNCONFIRMED: u8 = 0x80;
+/// Mark there, too: the client asked to connect more than once, so its answer may have got lost on
+/// the straight way. It goes back through the ingress node from then on.
+pub const ASKED_AGAIN: u8 = 0x40;
+
+/// Key of `FLOWS` and `FLOWS_UNCONFIRMED`: a flow as the task sees it. Aligned, so that programs
+/// write it in words.
+#[repr(C, align(8))]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct FlowKey {
+    /// The client's address.
+    pub client: Address,
+    /// The task's address.
+    pub task: Address,
+    /// The port that the task takes for the client's, network order.
+    pub client_port: u16,
+    /// The task's port, network order.
+    pub task_port: u16,
+    /// The network's VNI, 0 for the ingress network, and in the low eight bits the IP protocol
+    /// number, 6 or 17.
+    pub protocol: u32,
+}
+
+/// Value of `FLOWS` and `FLOWS_UNCONFIRMED`: what the client addressed, and the way back to it.
+#[repr(C, align(8))]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Flow {
+    /// The frontend's address: source of the reply.
+    pub frontend: Address,
+    /// The frontend's port, network order.
+    pub frontend_port: u16,
+    /// Number of the ingress node; our own number means that the reply leaves here. 0 on an overlay
+    /// network, where the client's own address says the way.
+    pub node: u16,
+    /// The client's own port, network order. The key's is another one where the client uses its
+    /// port for two frontends at a time.
+    pub client_port: u16,
+    /// [`OPEN`], [`FINISHED`] or [`CLOSED`] by the client, with [`UNCONFIRMED`] and
+    /// [`ASKED_AGAIN`]. A byte of its own, because both ends may be written at once.
+    pub client_end: u8,
+    /// The same by the task, and above that the lowest six bits of the number by which the client
+    /// acknowledges the end.
+    pub task_end: u8,
+}
+
+/// Key of `FRAGMENTS`, whose value is both ports as the word that they are in the packet: only the
+/// first part of a packet has them.
+#[repr(C, align(8))]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct FragmentKey {
+    /// Source address.
+    pub source: Address,
+    /// Destination address.
+    pub destination: Address,
+    /// As [`FlowKey::protocol`].
+    pub protocol: u32,
+    /// The packet's identification.
+    pub id: u32,
+}
+
+/// Key of `SNAT` and `SNAT_UNANSWERED`: a flow as the outside sees it. Aligned, so that
+/// programs write it in words.
+#[repr(C, align(8))]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct SnatKey {
+    /// Whom the task addressed.
+    pub remote: Address,
+    /// At which port, network order; 0 for an echo request.
+    pub remote_port: u16,
+    /// The flow's source port at the node, or the echo request's identifier, network order.
+    pub port: u16,
+    /// IP protocol number: 1, 6 or 17.
+    pub protocol: u32,
+}
+
+/// Value of `SNAT` and `SNAT_UNANSWERED`: whose flow it is, and how it stands.
+#[repr(C, align(8))]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SnatEntry {
+    /// Its source address; of a flow to an address of the node itself, that one.
+    pub address: Address,
+    /// The task's MAC and its own port or identifier, as [`SnatEntry::owner`] joins them.
+    pub owner: u64,
+    /// When the task sent its last packet, in seconds of the node's clock.
+    pub seen: u32,
+    /// [`OPEN`], [`FINISHED`] or [`CLOSED`] by the outside. A byte of its own, because both ends
+    /// may be written at once.
+    pub remote_end: u8,
+    /// 1 once the outside has answered.
+    pub answered: u8,
+    /// Zero.
+    pub pad: u8,
+    /// As the outside's, by the task. The last, so that what a new flow has zero lies together.
+    pub task_end: u8,
+}
+
+impl SnatEntry {
+    /// Joins a task's MAC and port, so that programs write and compare them in one word.
+    ///
+    /// * `port` - network order.
+    #[inline(always)]
+    #[must_use]
+    pub const fn owner(task: Mac, port: u16) -> u64 {
+        let ([a, b, c, d, e, f], [g, h]) = (task, port.to_ne_bytes());
+        u64::from_ne_bytes([a, b, c, d, e, f, g, h])
+    }
+
+    /// The two again.
+    #[inline(always)]
+    #[must_use]
+    pub const fn task(&self) -> (Mac, u16) {
+        let [a, b, c, d, e, f, g, h] = self.owner.to_ne_bytes();
+        ([a, b, c, d, e, f], u16::from_ne_bytes([g, h]))
+    }
+}

@@ -1,0 +1,93 @@
+//! The names by which the daemon finds maps and programs.
+
+/// Names of the maps in the object, which are their file names where they are pinned, too.
+///
+/// Three have the names under which every release has pinned them, so that an upgrade finds them.
+pub mod maps {
+    /// Published ports.
+    pub const FRONTENDS: &str = "FRONTENDS";
+    /// The node's own addresses; the value is zero, or [`SERVES`](crate::abi::SERVES) and bits of
+    /// [`LEFT_TO_HOST`](crate::abi::LEFT_TO_HOST).
+    pub const ADDRESSES: &str = "ADDRESSES";
+    /// Source addresses of tasks' flows to the outside, by interface index.
+    pub const UPLINKS: &str = "UPLINKS";
+    /// Clients of restricted services, by network; the value is 1.
+    pub const ALLOWED: &str = "ALLOWED";
+    /// Rings by service.
+    pub const RINGS: &str = "RINGS";
+    /// Big services' rings, by service.
+    pub const BIG_RINGS: &str = "BIG_RINGS";
+    /// Backends by number.
+    pub const BACKENDS: &str = "BACKENDS";
+    /// Nodes by number.
+    pub const NODES: &str = "NODES";
+    /// Node numbers by data-path address.
+    pub const NODE_NUMBERS: &str = "NODE_NUMBERS";
+    /// Node numbers by [`node_hint`](crate::abi::node_hint) of their addresses, or 0.
+    pub const NODE_HINTS: &str = "NODE_HINTS";
+    /// By outer source port, the millisecond until which a flow's packets take the VXLAN device,
+    /// or 0.
+    pub const DETOURS: &str = "DETOURS";
+    /// Local tasks by MAC.
+    pub const ENDPOINTS: &str = "ENDPOINTS";
+    /// What the addresses of overlay networks stand for.
+    pub const PEERS: &str = "PEERS";
+    /// Remembered flows.
+    pub const FLOWS: &str = "FLOWS";
+    /// Flows of which only the first packet came.
+    pub const FLOWS_UNCONFIRMED: &str = "BEGINNINGS";
+    /// Ports of packets in several parts.
+    pub const FRAGMENTS: &str = "FRAGMENTS";
+    /// Tasks' flows to the outside.
+    pub const SNAT: &str = "OUTSIDE_FLOWS";
+    /// Those that nobody has answered yet.
+    pub const SNAT_UNANSWERED: &str = "OUTSIDE_BEGINNINGS";
+    /// The node's configuration.
+    pub const CONFIG: &str = "CONFIG";
+    /// Counters by reason.
+    pub const COUNTERS: &str = "COUNTERS";
+    /// Counters by service, at the ingress node.
+    pub const SERVICES: &str = "SERVICES";
+    /// All of them.
+    pub const ALL: [&str; 21] = [
+        FRONTENDS,
+        ADDRESSES,
+        UPLINKS,
+        ALLOWED,
+        RINGS,
+        BIG_RINGS,
+        BACKENDS,
+        NODES,
+        NODE_NUMBERS,
+        NODE_HINTS,
+        DETOURS,
+        ENDPOINTS,
+        PEERS,
+        FLOWS,
+        FLOWS_UNCONFIRMED,
+        FRAGMENTS,
+        SNAT,
+        SNAT_UNANSWERED,
+        CONFIG,
+        COUNTERS,
+        SERVICES,
+    ];
+}
+
+/// Names of the programs in the object.
+pub mod programs {
+    /// XDP at the uplink.
+    pub const INGRESS_XDP: &str = "ingress_xdp";
+    /// TC ingress at the uplink.
+    pub const INGRESS_TC: &str = "ingress_tc";
+    /// TC ingress at the VXLAN device.
+    pub const MESH_TC: &str = "mesh_tc";
+    /// TC ingress at the host's side of a task's veth on the ingress network.
+    pub const TASK_TC: &str = "task_tc";
+    /// The same on an overlay network.
+    pub const OVERLAY_TC: &str = "overlay_tc";
+    /// TC ingress at the loopback.
+    pub const HOST_TC: &str = "host_tc";
+    /// TC ingress at the loopback of a task that has a name server.
+    pub const NAMES_TC: &str = "names_tc";
+}

@@ -1,0 +1,91 @@
+//! What the programs know of their own node, and what they count there.
+
+use super::frontends::LEFT_TO_HOST;
+use super::wire::Address;
+
+/// `CONFIG[0]`: what one node's programs must know about themselves.
+#[repr(C)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Config {
+    /// [`ABI_VERSION`](super::ABI_VERSION) of the daemon that made the maps.
+    pub abi: u32,
+    /// Interface index of the uplink; with [`SEVERAL_UPLINKS`], of the one for all that no route
+    /// leads elsewhere.
+    pub uplink: u32,
+    /// Interface index of the VXLAN device.
+    pub vxlan: u32,
+    /// UDP port of the underlay's VXLAN, host order.
+    pub vxlan_port: u16,
+    /// This node's own number.
+    pub node: u16,
+    /// This node's data-path address: the outer source.
+    pub address: Address,
+    /// [`DIRECT_RETURN`], [`SEVERAL_UPLINKS`], [`RETURN_BY_XDP`] and [`DIRECT_BY_UPLINK`], or zero;
+    /// and see [`Config::address_flags`].
+    pub flags: u32,
+}
+
+impl Config {
+    /// Among the flags: the data-path address serves, and its bits of [`LEFT_TO_HOST`] are there.
+    const ADDRESS_SERVES: u32 = 16;
+
+    /// What `ADDRESSES` says of the data-path address, if it serves. Most clients ask there, and
+    /// this copy spares their packets a hash.
+    #[inline(always)]
+    #[must_use]
+    pub const fn address_flags(&self) -> Option<u32> {
+        match self.flags & Self::ADDRESS_SERVES {
+            0 => None,
+            _ => Some(self.flags & LEFT_TO_HOST | SERVES),
+        }
+    }
+
+    /// Makes that copy.
+    pub const fn set_address_flags(&mut self, flags: u32) {
+        self.flags &= !(Self::ADDRESS_SERVES | LEFT_TO_HOST);
+        if flags & SERVES != 0 {
+            self.flags |= Self::ADDRESS_SERVES | flags & LEFT_TO_HOST;
+        }
+    }
+}
+
+/// Flag of a node's configuration: replies leave straight to their clients, though the address that
+/// they come from is another node's.
+pub const DIRECT_RETURN: u32 = 1;
+/// Flag of a node's configuration: the kernel's routes say by which interface a packet leaves for a
+/// client or the outside. It answers as a router would at the VXLAN device, so forwarding must be
+/// on there.
+pub const SEVERAL_UPLINKS: u32 = 2;
+/// Flag of a node's configuration: XDP runs in the driver, where no packets are merged yet, and may
+/// take replies out of the tunnel.
+pub const RETURN_BY_XDP: u32 = 4;
+/// Flag of a node's configuration: [`DIRECT_RETURN`] holds only at the uplinks that have that flag,
+/// too.
+pub const DIRECT_BY_UPLINK: u32 = 8;
+
+/// One counter; per CPU in the kernel.
+#[repr(C)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counter {
+    /// Packets, each segment of a GSO packet as one.
+    pub packets: u64,
+    /// Bytes from the inner Ethernet header on.
+    pub bytes: u64,
+}
+
+/// Flag of one of the node's own addresses: clients reach frontends there.
+pub const SERVES: u32 = 1;
+
+/// `UPLINKS[interface index]`: the source addresses of tasks' flows that leave by that interface.
+/// All zero stands for none of that family. A flow goes on from the new address when one changes,
+/// which ends its connection.
+#[repr(C)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Uplink {
+    /// The IPv4 one.
+    pub address: Address,
+    /// The IPv6 one.
+    pub address6: Address,
+    /// [`DIRECT_RETURN`] where replies may leave by it straight to their clients, or zero.
+    pub flags: u32,
+}

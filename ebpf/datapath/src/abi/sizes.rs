@@ -1,0 +1,55 @@
+//! How much the maps hold.
+
+/// Slots of a ring. A prime, and over 200 times the places of the services that have such a one:
+/// with fewer, more slots than must change their owner with each place that comes or goes. With the
+/// header that the kernel puts before it, a ring is just under 32 KiB, which is what the kernel
+/// takes for it.
+pub const RING_SIZE: usize = 4_021;
+/// Parts that each slot of a big service's ring is divided in.
+pub const PARTS: usize = 4;
+/// Slots of a big service's ring: over 100 times the places of most, so that shares differ by less
+/// than 1 % (Eisenbud et al., "Maglev", NSDI 2016, section 5.3).
+pub const BIG_RING_SIZE: usize = RING_SIZE * PARTS;
+/// Earlier owners that a slot remembers: as many as an inner source MAC has room for. A third
+/// change of owner while connections of the first live on would break those.
+pub const PREVIOUS_OWNERS: usize = 2;
+
+/// Frontends by protocol and port: `Protocol::index() << 16 | port`.
+pub const FRONTENDS_MAX: u32 = 2 << 16;
+/// Services by number; number 0 means "none".
+pub const SERVICES_MAX: u32 = 1 << 16;
+/// Bits of a backend's number: three of them fit in a slot's word, two in an inner source MAC.
+pub const BACKEND_BITS: u32 = 19;
+/// Backends by number; number 0 means "none".
+pub const BACKENDS_MAX: u32 = 1 << BACKEND_BITS;
+/// Nodes by number; number 0 means "none".
+pub const NODES_MAX: u32 = 4_096;
+/// Local tasks: far over what one host runs, small enough to preallocate.
+pub const ENDPOINTS_MAX: u32 = 4_096;
+/// The node's own addresses.
+pub const ADDRESSES_MAX: u32 = 1_024;
+/// Interfaces by which a node reaches clients and the outside.
+pub const UPLINKS_MAX: u32 = 64;
+/// Networks that services allow, 256 for each: the kernel takes memory only for those that are
+/// there.
+pub const ALLOWED_MAX: u32 = SERVICES_MAX << 8;
+/// Addresses of overlay networks: every backend's, and a virtual one for each ring.
+pub const PEERS_MAX: u32 = BACKENDS_MAX + SERVICES_MAX;
+/// Counters by [`Reason`](crate::Reason), with room for more of them.
+pub const COUNTERS_MAX: u32 = 128;
+/// Datagrams in several parts that are on their way at a time.
+pub const FRAGMENTS_MAX: u32 = 8_192;
+/// Entries of `DETOURS`, which flows share.
+pub const DETOURS_MAX: u32 = 4_096;
+/// For how many milliseconds single packets follow a merged one to the VXLAN device: more than a
+/// tick of any kernel's coarse clock.
+pub const DETOUR_MS: u32 = 16;
+/// Flows of which one packet came. A flood of such pushes out nobody but its like.
+pub const UNCONFIRMED_MAX: u32 = 65_536;
+/// Default size of the flow table at the backend node; the daemon may choose another.
+pub const FLOWS_MAX: u32 = 524_288;
+
+/// Flows to the outside that were answered.
+pub const SNAT_MAX: u32 = 65_536;
+/// Those that were not. A task that begins many pushes out nobody but their like.
+pub const SNAT_UNANSWERED_MAX: u32 = 65_536;

@@ -1,0 +1,47 @@
+//! What packets carry: addresses, ports, VNIs and the inner source MAC.
+
+/// An IPv6 address in network order, or an IPv4 one as `::ffff:a.b.c.d`.
+pub type Address = [u8; 16];
+/// An Ethernet address.
+pub type Mac = [u8; 6];
+
+/// First source port of tasks' flows to the outside; 65535 is the last. Linux gives its own clients
+/// 32768 to 60999, so that a host's connection and a task's do not meet.
+pub const SNAT_PORT_MIN: u16 = 61_000;
+
+/// Where a task asks for names, at port 53: `127.0.0.11`, as in Docker.
+pub const NAME_SERVER: [u8; 4] = [127, 0, 0, 11];
+/// The port of that address on which the task's name server listens, so that the task may have port
+/// 53 of all its addresses for itself. No protocol is assigned to it.
+pub const NAME_SERVER_PORT: u16 = 10;
+
+/// First VNI of an overlay network.
+pub const VNI_OVERLAY_MIN: u32 = 4_096;
+/// Last VNI of an overlay network.
+pub const VNI_OVERLAY_MAX: u32 = 0xef_ffff;
+/// VNI of packets on their way from the ingress node to the backend node.
+pub const VNI_INGRESS: u32 = 0xF0_0001;
+/// VNI of replies on their way back through the ingress node.
+pub const VNI_RETURN: u32 = 0xF0_0002;
+/// First of the VNIs of packets that a node sends on, because its task does not know their flow, to
+/// the node of a previous owner. The low 16 bits are the number of the ingress node, which the
+/// outer source is no more.
+pub const VNI_DAISY_CHAIN: u32 = 0xF1_0000;
+
+/// Bytes that the mesh puts before a packet: Ethernet, IPv4, UDP and VXLAN.
+pub const OVERHEAD: u32 = 14 + 20 + 8 + 8;
+/// First byte of the inner source MAC of a packet on its way to a task: of local use, to one
+/// station. Linux 6.10 and later drop VXLAN packets whose inner source is no valid unicast address.
+///
+/// The other five are: marks ([`OPEN_ONLY`], [`DAISY_CHAINED`]), with the upper three bits of two
+/// backends' numbers above them, the first one's lower; then the numbers' lower 16 bits, most
+/// significant byte first. There the packet's flow may be known if it is not where the packet goes.
+/// 0 stands for none, and after one without a number comes none with one.
+pub const PREVIOUS_OWNERS_MAC: u8 = 0x02;
+/// Mark: only a flow that has not ended may take the packet, because an ended one is known already.
+pub const OPEN_ONLY: u8 = 1;
+/// Mark: a node has sent the packet on to a previous owner. On overlay networks, whose VNI cannot
+/// say it.
+pub const DAISY_CHAINED: u8 = 2;
+/// Inner source MAC of a packet that has no previous owners.
+pub const NO_PREVIOUS_OWNERS: Mac = [PREVIOUS_OWNERS_MAC, 0, 0, 0, 0, 0];
