@@ -6,9 +6,9 @@ use std::path::PathBuf;
 
 use clap::ValueEnum;
 
-use super::{
-    Advertise, ConfigError, ImagePull, IpOrInterface, LogFormat, Replies, Runtime, Size, Span, Xdp,
-};
+use super::size::Size;
+use super::span::Span;
+use super::{Advertise, ConfigError, ImagePull, IpOrInterface, LogFormat, Replies, Runtime, Xdp};
 
 /// The `SHOAL_*` variables, by a function so that tests can have their own.
 pub struct Environment<'a>(pub &'a dyn Fn(&str) -> Option<OsString>);

@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 
 use shoal_api::text;
 
-use super::{ConfigError, DEFAULT_FILE, Environment, File};
+use super::sources::File;
+use super::{ConfigError, DEFAULT_FILE, Environment};
 
 /// Reads the file that was named, or the default one where it exists.
 pub(super) fn read(named: Option<&Path>, env: &Environment<'_>) -> Result<File, ConfigError> {
