@@ -1,4 +1,5 @@
-//! Decides which nodes are up: a node is down when it was silent for three heartbeat periods.
+//! Decides which nodes are up: a node is down when it was silent for three heartbeat periods. The
+//! leader's own node has [longer](OWN_PATIENCE).
 //!
 //! Heartbeats are many and deadlines are few, so a heartbeat only notes its time. The queue of
 //! deadlines is corrected when it is read: however often a node sends heartbeats, it is put back
