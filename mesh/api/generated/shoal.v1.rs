@@ -4428,6 +4428,10 @@ pub struct RouteBackend {
     /// network or the task's node has no IPv6.
     #[prost(string, tag = "12")]
     pub address6: ::prost::alloc::string::String,
+    /// A starting task that an update of a global service has made: its place stays in the ring, though
+    /// the task before it may be gone.
+    #[prost(bool, tag = "13")]
+    pub keeps_place: bool,
 }
 /// Names by which tasks on the same network find a task.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4533,7 +4537,7 @@ pub enum BackendState {
     /// Keeps its connections, but gets no new ones.
     Draining = 1,
     /// The task is about to start. It gets no connections and has no names yet, but tasks that it
-    /// connects to must be able to answer. Not used on the ingress network.
+    /// connects to must be able to answer. On the ingress network only with `keeps_place`.
     Starting = 2,
 }
 impl BackendState {

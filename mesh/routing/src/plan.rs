@@ -286,17 +286,15 @@ impl State {
             // A service with an invalid number gets no frontends, and `plan_frontends` reports it.
             let service = u16::try_from(backend.service).unwrap_or_default();
             backends.insert(*number, Backend { address, mac, node, service });
-            if backend.state() == BackendState::Starting {
-                continue;
+            let state = backend.state();
+            if state != BackendState::Starting || backend.keeps_place {
+                let member =
+                    Member { number: *number, place: place(backend.place, *number), state };
+                members.entry(backend.service).or_default().push(member);
             }
-            let active = backend.state() == BackendState::Active;
-            let place = place(backend.place, *number);
-            members.entry(backend.service).or_default().push(Member {
-                number: *number,
-                place,
-                active,
-            });
         }
+        // A ring needs a task that runs.
+        members.retain(|_, ring| ring.iter().any(|it| it.state != BackendState::Starting));
         (backends, members)
     }
 
@@ -462,9 +460,7 @@ impl State {
         // Limits the work if an assignment contains a wrong number.
         let places = places.min(BACKENDS_MAX.into());
         let mut members = members.to_vec();
-        if members.iter().all(|member| !member.active) {
-            members.iter_mut().for_each(|member| member.active = true);
-        }
+        ring::activate_last_resort(&mut members);
         // Backend numbers are reused. A number that belongs to another task now did not own any
         // slots before.
         let numbers = members.iter().map(|member| member.number);

@@ -1,9 +1,9 @@
 //! A service's ring: which backend gets which clients, and the previous owners of each slot.
 //!
 //! All nodes compute the same owners from the same backends, so a client keeps its backend even if
-//! its packets arrive at another node. [`shares`] assigns the slots of replicated services, whose
-//! places are numbered from 1 on. [`maglev`] assigns those of other services, whose places have
-//! arbitrary numbers.
+//! its packets arrive at another node; only a few [stand-ins](stand_ins) depend on a slot's past.
+//! [`shares`] assigns the slots of replicated services, whose places are numbered from 1 on.
+//! [`maglev`] assigns those of other services, whose places have arbitrary numbers.
 //!
 //! Slots belong to places, not to backends: a task and its replacement have the same place, so the
 //! replacement gets exactly the old task's slots. A slot also names up to two previous owners that
@@ -18,10 +18,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use shoal_datapath::abi::{BACKENDS_MAX, PARTS, PREVIOUS_OWNERS, RING_SIZE, Slot};
+use shoal_api::BackendState::{self, Active, Draining};
+use shoal_datapath::abi::{PARTS, PREVIOUS_OWNERS, RING_SIZE, Slot};
 
+mod age;
+mod hash;
 mod maglev;
 mod shares;
+mod stand_ins;
+
+pub use age::is_later;
+pub use hash::mix;
+use stand_ins::StandIns;
 
 /// Maximum number of places in a small ring. Up to here, the shares of the places differ by less
 /// than 0.5 %. Most services never have more replicas, so few cross the limit.
@@ -34,8 +42,9 @@ pub struct Member {
     pub number: u32,
     /// What the backend shares with the one that it replaces, and with its own replacement.
     pub place: u64,
-    /// Whether the backend takes new connections. A draining one is only a previous owner.
-    pub active: bool,
+    /// An active backend takes new connections, and a draining one is only a previous owner. One
+    /// that starts has no slots yet: it keeps its place from leaving the ring.
+    pub state: BackendState,
 }
 
 /// Computes a ring. It has [`RING_SIZE`] slots for up to [`SMALL_PLACES`] places, and [`PARTS`]
@@ -48,7 +57,7 @@ pub struct Member {
 /// * `members` - the service's backends, in any order. Each number occurs once.
 /// * `seed` - differs between services, but not between nodes.
 ///
-/// The owners depend only on members, places and seed. If all places have an active backend, each
+/// If all places have an active backend, the owners depend only on members, places and seed: each
 /// owns `floor(M/N)` or `ceil(M/N)` slots. A place without one, for example while its task is
 /// replaced, keeps its slots: [stand-ins](StandIns) serve them, and no other slot moves. If there
 /// is no active backend, all slots are zero.
@@ -57,16 +66,16 @@ pub struct Member {
 /// place.
 #[must_use]
 pub fn next(before: Option<&[Slot]>, members: &[Member], places: u64, seed: u64) -> Vec<Slot> {
-    let active = holders(members, |member| member.active);
+    let active = holders(members, Active);
     if active.is_empty() {
         return vec![Slot::default(); RING_SIZE];
     }
-    let draining = holders(members, |member| !member.active);
-    let known: BTreeSet<u32> = members.iter().map(|member| member.number).collect();
+    let draining = holders(members, Draining);
+    let running = members.iter().filter(|member| matches!(member.state, Active | Draining));
+    let known: BTreeSet<u32> = running.map(|member| member.number).collect();
     let (places, ring) = match places {
         0 => {
-            let held = active.keys().chain(draining.keys()).copied().collect();
-            let places = with_vacant(held);
+            let places = with_vacant(members.iter().map(|member| member.place).collect());
             let parts = if places.len() > SMALL_PLACES { PARTS } else { 1 };
             let ring = maglev::owners(&places, parts, seed);
             (places, ring)
@@ -78,29 +87,56 @@ pub fn next(before: Option<&[Slot]>, members: &[Member], places: u64, seed: u64)
             (places, ring)
         }
     };
-    let stand_ins = StandIns::of(&active, places.len());
+    let stand_ins = StandIns::of(&places, &active, seed);
     let before = before.unwrap_or_default();
     let slot = |index: usize| {
         let place = places[ring[index]];
-        let holder = active.get(&place).copied();
-        let backend = holder.unwrap_or_else(|| stand_ins.serving(index, seed));
-        let mut previous_owners = [0; PREVIOUS_OWNERS];
-        let mut add = |number: u32| {
-            let is_new = number != backend && !previous_owners.contains(&number);
-            if is_new
-                && known.contains(&number)
-                && let Some(free) = previous_owners.iter_mut().find(|number| **number == 0)
-            {
-                *free = number;
-            }
-        };
+        let predecessor = draining.get(&place).copied();
         let before = &before[same_hashes(index, ring.len(), before.len())];
-        before.iter().for_each(|slot| add(slot.backend()));
-        before.iter().flat_map(|slot| slot.previous_owners()).for_each(&mut add);
-        draining.get(&place).copied().into_iter().for_each(add);
-        Slot::new(backend, previous_owners)
+        let owners = before.iter().map(|slot| slot.backend());
+        let former = owners.chain(before.iter().flat_map(|slot| slot.previous_owners()));
+        let former = former.filter(|number| known.contains(number));
+        let backend = active.get(&place).copied().unwrap_or_else(|| {
+            // The predecessor will have gone when its replacement needs the room.
+            let others = former.clone().filter(|number| Some(*number) != predecessor);
+            stand_ins.serving(index, ring[index], others)
+        });
+        let former = former.filter(|number| *number != backend);
+        Slot::new(backend, previous_owners(former, predecessor))
     };
     (0..ring.len()).map(slot).collect()
+}
+
+/// Makes the draining backends active where no other is: they are better than none.
+pub fn activate_last_resort(members: &mut [Member]) {
+    if members.iter().all(|member| member.state != Active) {
+        members.iter_mut().filter(|it| it.state == Draining).for_each(|it| it.state = Active);
+    }
+}
+
+/// The former owners that a slot remembers.
+///
+/// * `former` - newest first; one may occur several times.
+/// * `predecessor` - the draining backend of the slot's place. If it is among the former owners, it
+///   is not forgotten: it has had the slot for its whole life, and stand-ins for moments.
+fn previous_owners(
+    former: impl Iterator<Item = u32>,
+    predecessor: Option<u32>,
+) -> [u32; PREVIOUS_OWNERS] {
+    let mut kept = [0; PREVIOUS_OWNERS];
+    let room_for = |kept: &[u32], number| kept.iter().position(|it| [0, number].contains(it));
+    for number in former {
+        let last = (Some(number) == predecessor).then_some(PREVIOUS_OWNERS - 1);
+        if let Some(at) = room_for(&kept, number).or(last) {
+            kept[at] = number;
+        }
+    }
+    if let Some(number) = predecessor
+        && let Some(at) = room_for(&kept, number)
+    {
+        kept[at] = number;
+    }
+    kept
 }
 
 /// For a slot of a ring with `size` slots, the slots that serve the same hashes in a ring with
@@ -119,37 +155,9 @@ fn with_vacant(held: BTreeSet<u64>) -> Vec<u64> {
     }
 }
 
-/// The backends that serve the slots of vacant places: the oldest third.
-///
-/// A slot remembers two previous owners. If all backends could be stand-ins, every new task of an
-/// update would become the stand-in of some vacant slots. After a few updates, a slot would have
-/// had more owners than it remembers, while the first one still has connections. The oldest
-/// backends are the next to be replaced, and a new task does not change which ones they are.
-struct StandIns(Vec<u32>);
-
-impl StandIns {
-    /// * `places` - number of places, with the vacant ones.
-    fn of(active: &BTreeMap<u64, u32>, places: usize) -> Self {
-        let mut numbers: Vec<u32> = active.values().copied().collect();
-        let older = |one, other| if is_later(one, other) { other } else { one };
-        let oldest = numbers.iter().copied().reduce(older).unwrap_or_default();
-        numbers.sort_unstable_by_key(|number| turns_after(*number, oldest));
-        numbers.truncate((places / 3).max(1));
-        Self(numbers)
-    }
-
-    /// The stand-in of one slot, by rendezvous hashing. Source: Thaler, Ravishankar, "Using
-    /// Name-Based Mappings to Increase Hit Rates", IEEE/ACM Transactions on Networking 6(1), 1998.
-    fn serving(&self, slot: usize, seed: u64) -> u32 {
-        let own = mix(seed ^ slot as u64);
-        let first = self.0.iter().max_by_key(|number| mix(own ^ u64::from(**number)));
-        first.copied().unwrap_or_default()
-    }
-}
-
-/// The backend of each place, among the members that count. If a place has two, the newer one.
-fn holders(members: &[Member], counts: impl Fn(&Member) -> bool) -> BTreeMap<u64, u32> {
-    let mut members: Vec<Member> = members.iter().copied().filter(counts).collect();
+/// The backend of each place, among the members in this state. If a place has two, the newer one.
+fn holders(members: &[Member], state: BackendState) -> BTreeMap<u64, u32> {
+    let mut members: Vec<Member> = members.iter().copied().filter(|it| it.state == state).collect();
     // The result must not depend on the caller's order, even if each of three numbers is later than
     // another.
     members.sort_unstable();
@@ -161,40 +169,6 @@ fn holders(members: &[Member], counts: impl Fn(&Member) -> bool) -> BTreeMap<u64
         }
     }
     holders
-}
-
-/// Whether a backend number was allocated after another. Numbers are allocated in turn and start
-/// again at the end, so the later one is less than half of all numbers ahead.
-#[must_use]
-pub fn is_later(number: u32, than: u32) -> bool {
-    (1..row(number, than) / 2).contains(&turns_after(number, than))
-}
-
-/// How many numbers are allocated from one to the other.
-fn turns_after(number: u32, than: u32) -> u32 {
-    number.wrapping_sub(than) & (row(number, than) - 1)
-}
-
-/// How many numbers there are before they start again. Most clusters, and all of older releases,
-/// use only the first 65,535.
-fn row(one: u32, other: u32) -> u32 {
-    if one.max(other) < 1 << 16 { 1 << 16 } else { BACKENDS_MAX }
-}
-
-/// Hashes a value: a difference in one bit changes all 64 bits.
-///
-/// Each of three rounds folds the high half into the low one and multiplies by an odd number. This
-/// is a bijection, so different places never have the same hash. The factors are the first 64 bits
-/// of the fractions of the golden ratio, of √2 and of √3, made odd.
-#[must_use]
-pub fn mix(value: u64) -> u64 {
-    let mut value = value ^ (value >> 32);
-    value = value.wrapping_add(0x9e37_79b9_7f4a_7c15).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    value ^= value >> 29;
-    value = value.wrapping_mul(0x6a09_e667_f3bc_c909);
-    value ^= value >> 31;
-    value = value.wrapping_mul(0xbb67_ae85_84ca_a73b);
-    value ^ (value >> 32)
 }
 
 #[cfg(test)]

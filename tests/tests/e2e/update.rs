@@ -146,55 +146,78 @@ fn drain(cluster: &Cluster, host: &str) {
     });
 }
 
+/// Six responders that hear from each client of a crowd once more before they stop, and are updated
+/// two at a time. Gives the ids of their tasks.
+fn patient_service(
+    cluster: &Cluster,
+    (image, binary): &(String, String),
+    mode: &[&str],
+) -> BTreeSet<String> {
+    let create: [&[&str]; 5] = [
+        &["service", "create", "--quiet", "--name", "web", "--publish", "8080:80"],
+        mode,
+        &["--update-parallelism", "2", "--update-monitor", "1s", "--stop-grace-period", "30s"],
+        &[image, binary],
+        &["responder", "--port", "80", "--linger", "25s"],
+    ];
+    cluster.shoal(&create.concat());
+    all_new(cluster, &BTreeSet::new())
+}
+
+/// Waits until all but so many clients have had another answer. None may have failed.
+fn answered_but(cluster: &Cluster, crowd: &Crowd, left_out: usize) {
+    let before = crowd.answers();
+    cluster.wait("all clients to be answered", 60, || {
+        let unanswered = crowd.unanswered_since(&before);
+        ensure!(unanswered <= left_out, "{unanswered} are not");
+        Ok(())
+    });
+    cluster.must(crowd.none_failed());
+}
+
 /// Keeps 10,000 connections open while daemons are killed, tasks updated and a host drained.
 ///
 /// * `former` - the daemon that runs until it is killed, where that is another.
 fn crowd_through_all(letter: &str, former: Option<PathBuf>) {
     const CLIENTS: u32 = 10_000;
     let mut cluster = Cluster::hosts(letter, 3);
-    let (image, binary) = cluster.must(cluster.lab.image());
+    let image = cluster.must(cluster.lab.image());
     let new = cluster.lab.binary().to_owned();
     // Former releases leave some without an answer, whose alternate port is taken.
     let left_out = if former.is_some() { 2_000 } else { 0 };
     cluster.lab.run_binary(former.unwrap_or_else(|| new.clone()));
     cluster.must(cluster.lab.form());
-    let create: [&[&str]; 5] = [
-        &["service", "create", "--quiet", "--name", "web", "--replicas", &REPLICAS.to_string()],
-        &["--publish", "8080:80", "--update-parallelism", "2", "--update-monitor", "1s"],
-        // With stand-ins, the drain could give a slot one owner more than it remembers.
-        &["--update-order", "start-first"],
-        // A task that stops must hear from each of its clients once more.
-        &["--stop-grace-period", "30s", &image, &binary, "responder"],
-        &["--port", "80", "--linger", "25s"],
-    ];
-    cluster.shoal(&create.concat());
-    let first = all_new(&cluster, &BTreeSet::new());
+    let first = patient_service(&cluster, &image, &["--replicas", &REPLICAS.to_string()]);
     cluster.lab.run_binary(new);
 
     let crowd = cluster.must(Crowd::start(&cluster.lab, PORT, CLIENTS));
-    let answered_but = |left_out| {
-        let before = crowd.answers();
-        cluster.wait("all clients to be answered", 60, || {
-            let unanswered = crowd.unanswered_since(&before);
-            ensure!(unanswered <= left_out, "{unanswered} are not");
-            Ok(())
-        });
-        cluster.must(crowd.none_failed());
-    };
-    answered_but(left_out);
+    answered_but(&cluster, &crowd, left_out);
     restart_daemons(&cluster);
-    answered_but(0);
+    answered_but(&cluster, &crowd, 0);
     cluster.shoal(&["service", "update", "--quiet", "--env-add", "VERSION=2", "web"]);
     all_new(&cluster, &first);
     cluster.must(crowd.none_failed());
     drain(&cluster, "n3");
-    answered_but(0);
+    answered_but(&cluster, &crowd, 0);
 }
 
 #[test]
 fn none_of_10_000_connections_fails_through_killed_daemons_an_update_and_a_drain() {
     needs_root!();
     crowd_through_all("tk", None);
+}
+
+#[test]
+fn no_connection_fails_in_an_update_of_a_global_service() {
+    needs_root!();
+    let cluster = Cluster::up_with("tg", 3, REPLICAS - 3);
+    let image = cluster.must(cluster.lab.image());
+    let first = patient_service(&cluster, &image, &["--mode", "global"]);
+    let crowd = cluster.must(Crowd::start(&cluster.lab, PORT, 3_000));
+    answered_but(&cluster, &crowd, 0);
+    cluster.shoal(&["service", "update", "--quiet", "--env-add", "VERSION=2", "web"]);
+    all_new(&cluster, &first);
+    answered_but(&cluster, &crowd, 0);
 }
 
 #[test]

@@ -360,7 +360,8 @@ impl Routes {
 }
 
 /// The routes to a task; none if it must not get packets. On overlay networks a task has them
-/// before it starts, so that its first requests are answered.
+/// before it starts, so that its first requests are answered. A task that keeps its place in the
+/// ring has them on the ingress network, too.
 fn backends(store: &Store, task: &Task) -> Vec<(u32, RouteBackend)> {
     let state = match task.state() {
         _ if task.attachments.is_empty() => return Vec::new(),
@@ -379,11 +380,14 @@ fn backends(store: &Store, task: &Task) -> Vec<(u32, RouteBackend)> {
     };
     let is_global = service.is_some_and(|service| service.mode().is_global());
     let place = if is_global { digest64(&task.node_id) } else { task.slot };
+    let starts = state == BackendState::Starting;
+    // The places of other services are numbered, so nodes know which are vacant.
+    let keeps_place = starts && is_global && task.by_update;
     let route = |attachment: &Attachment| {
         let overlay = attachment.vni != 0;
         // A service that publishes nothing any more is reached on its overlay networks only.
         let publishes = service.is_some_and(|service| !service.ports.is_empty());
-        let unpublished = !publishes || state == BackendState::Starting;
+        let unpublished = !publishes || (starts && !keeps_place);
         if attachment.backend == 0 || (!overlay && unpublished) {
             return None;
         }
@@ -395,7 +399,7 @@ fn backends(store: &Store, task: &Task) -> Vec<(u32, RouteBackend)> {
             Some(service) if !overlay => service.number,
             _ => virtual_ip().map_or(0, |it| it.number),
         };
-        let host_ports = task.ports.iter().filter(|port| port.is_host() && !overlay);
+        let host_ports = task.ports.iter().filter(|port| port.is_host() && !overlay && !starts);
         let route = RouteBackend {
             number: attachment.backend,
             task_id: task.id.clone(),
@@ -406,6 +410,7 @@ fn backends(store: &Store, task: &Task) -> Vec<(u32, RouteBackend)> {
             mac: attachment.mac.clone(),
             state: state.into(),
             place,
+            keeps_place,
             host_ports: host_ports.copied().collect(),
             vni: attachment.vni,
             names: overlay.then(|| names(store, service, task, node, attachment)),

@@ -392,6 +392,20 @@ fn a_route_says_the_place_and_the_ports_of_its_own_node() {
 }
 
 #[test]
+fn a_global_services_place_is_kept_while_an_update_replaces_its_task() {
+    let mut bed = Bed::new(1);
+    let mut wish = spec("web", 0, &[(8080, 80)]);
+    wish.set_mode(shoal_api::ServiceMode::Global);
+    bed.create(wish).unwrap();
+    let told = |bed: &mut Bed| -> Vec<_> { sent_to(bed, "n1").iter().flat_map(backends).collect() };
+    assert_eq!(told(&mut bed), [], "a new place comes with its first task that runs");
+    bed.run_all("web");
+    assert_eq!(told(&mut bed), [BackendState::Active]);
+    bed.update("web", |spec| spec.task.as_mut().unwrap().force_update += 1).unwrap();
+    assert_eq!(told(&mut bed), [BackendState::Draining, BackendState::Starting]);
+}
+
+#[test]
 fn a_report_that_does_not_fit_waits_and_is_answered_when_all_of_it_is_staged() {
     let mut bed = Bed::new(1);
     bed.create(spec("web", 1_800, &[])).unwrap();

@@ -376,6 +376,27 @@ fn previous_owners(plan: &Plan, owner: u32) -> Vec<[u32; 2]> {
 }
 
 #[test]
+fn a_starting_task_that_keeps_its_place_moves_no_slot_of_another() {
+    let on_node = |number: u32, node: u64, state| {
+        let Item::Backend(item) = backend(number, 5, 1, state) else { unreachable!() };
+        let keeps_place = state == BackendState::Starting;
+        (false, Item::Backend(RouteBackend { place: node << 40, keeps_place, ..item }))
+    };
+    let gone = |number| (true, backend(number, 5, 1, BackendState::Active));
+    let mut state = web();
+    then(&mut state, (1..=8).map(|it| on_node(it, it.into(), BackendState::Active)).collect());
+    let before = state.plan("n1");
+    then(&mut state, vec![gone(8), on_node(9, 8, BackendState::Starting)]);
+    let during = state.plan("n1");
+    assert_eq!(owners(&during, 5), [1, 2, 3, 4, 5, 6, 7]);
+    for (before, during) in before.rings[&5].iter().zip(during.rings[&5].iter()) {
+        assert!(before.backend() == 8 || before == during, "{before:?} is {during:?} now");
+    }
+    then(&mut state, (1..=7).map(gone).collect());
+    assert!(state.plan("n1").frontends.is_empty(), "nobody is there to answer");
+}
+
+#[test]
 fn a_replacement_owns_what_its_predecessor_did_and_names_it_until_it_is_gone() {
     let mut state = web();
     let before = state.plan("n1");

@@ -5,7 +5,7 @@
 
 use shoal_datapath::abi::RING_SIZE;
 
-use super::mix;
+use super::hash::mix;
 
 /// The paper's population step: places take turns, and each claims the next free slot of its own
 /// permutation of all slots, until none is free. `owners()[slot]` is an index into `places`.

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
-use shoal_datapath::abi::BIG_RING_SIZE;
+use shoal_api::BackendState::Starting;
+use shoal_datapath::abi::{BACKENDS_MAX, BIG_RING_SIZE};
 
 use super::*;
 
 fn member(number: u32, place: u64, active: bool) -> Member {
-    Member { number, place, active }
+    Member { number, place, state: if active { Active } else { Draining } }
 }
 
 /// Each in a place of its own.
@@ -154,11 +155,8 @@ impl Connections {
 
     /// The next ring: every flow of whoever is still there must find its way.
     fn step(&mut self, members: &[Member]) {
-        // As the plan does: those that drain serve on where there are no others.
         let mut members = members.to_vec();
-        if members.iter().all(|member| !member.active) {
-            members.iter_mut().for_each(|member| member.active = true);
-        }
+        activate_last_resort(&mut members);
         let ring = next(self.ring.as_deref(), &members, self.places, self.seed);
         for (slot, held) in parts(&ring).zip(&mut self.held) {
             held.retain(|number| members.iter().any(|member| member.number == *number));
@@ -185,11 +183,11 @@ fn update(size: u32, start_first: bool, connections: &mut Connections) {
             connections.step(&members.iter().enumerate().filter_map(stay).collect::<Vec<_>>());
         };
         if start_first {
-            old.iter().for_each(|index| members[*index].active = false);
+            old.iter().for_each(|index| members[*index].state = Draining);
             let both: Vec<Member> = members.iter().copied().chain(new.clone()).collect();
             with(&both, &[]);
         } else {
-            old.iter().for_each(|index| members[*index].active = false);
+            old.iter().for_each(|index| members[*index].state = Draining);
             with(&members, &[]);
             with(&members, &old);
         }
@@ -234,7 +232,7 @@ fn many_updates_with_drains_between_lose_no_connection() {
                     let drained = (usize::try_from(seed).unwrap() + round) % 6;
                     leaving.extend(Some(drained).filter(|it| !pair.contains(it)));
                 }
-                leaving.iter().for_each(|index| members[*index].active = false);
+                leaving.iter().for_each(|index| members[*index].state = Draining);
                 connections.step(&members);
                 let stays = |index: &usize| !leaving.contains(index);
                 let left = (0..6).filter(stays).map(|index| members[index]);
@@ -242,7 +240,7 @@ fn many_updates_with_drains_between_lose_no_connection() {
                 for index in leaving {
                     number += 1;
                     members[index] = member(number, members[index].place, true);
-                    let here = members.iter().copied().filter(|member| member.active);
+                    let here = members.iter().copied().filter(|member| member.state == Active);
                     connections.step(&here.collect::<Vec<_>>());
                 }
             }
@@ -251,6 +249,119 @@ fn many_updates_with_drains_between_lose_no_connection() {
         slots += BIG_RING_SIZE;
     }
     assert_eq!(lost, 0, "of {slots} slots");
+}
+
+/// Replaces the tasks of these places stop-first, so many at a time, and shows the members after
+/// each change. The seed decides which task is the next to stop or start.
+fn replace_in_any_order(
+    members: &mut Vec<Member>,
+    places: impl IntoIterator<Item = u64>,
+    (at_once, mut seed): (usize, u64),
+    mut show: impl FnMut(&[Member]),
+) {
+    let (mut places, mut away) = (places.into_iter(), Vec::new());
+    let mut number = members.iter().map(|member| member.number).max().unwrap();
+    loop {
+        for place in places.by_ref().take(at_once - away.len()) {
+            members.iter_mut().find(|member| member.place == place).unwrap().state = Draining;
+            number += 1;
+            members.push(Member { number, place, state: Starting });
+            away.push(place);
+        }
+        show(members);
+        if away.is_empty() {
+            return;
+        }
+        seed = mix(seed);
+        let turn = usize::try_from(seed % away.len() as u64).unwrap();
+        let oldest = members.iter().position(|member| member.place == away[turn]).unwrap();
+        if members[oldest].state == Draining {
+            members.remove(oldest);
+        } else {
+            members[oldest].state = Active;
+            away.remove(turn);
+        }
+        show(members);
+    }
+}
+
+/// Tasks take different times to stop and to start, so each may stand in for a moment.
+#[test]
+fn updates_and_drains_of_two_tasks_at_a_time_lose_no_connection_in_any_order() {
+    for (size, seed) in [3, 4, 5, 6, 6, 6, 6, 7, 9, 12].into_iter().zip(0..) {
+        let mut connections = Connections::new(size.into(), seed);
+        let mut members = active(1..=size);
+        connections.step(&members);
+        for (round, every) in (0..).zip([1, 3, 1, 2]) {
+            let places = (1..=size.into()).rev().step_by(every).collect::<BTreeSet<u64>>();
+            let pace = (2, seed << 8 | round);
+            replace_in_any_order(&mut members, places, pace, |now| connections.step(now));
+        }
+        assert_eq!(connections.lost, 0, "{size} replicas, seed {seed}");
+    }
+}
+
+/// A drain takes all tasks of a node at once.
+#[test]
+fn a_drain_of_half_the_tasks_loses_no_connection() {
+    for seed in 0..6 {
+        let mut connections = Connections::new(12, seed);
+        let mut members = active(1..=12);
+        connections.step(&members);
+        replace_in_any_order(&mut members, 1..=6, (6, seed), |now| connections.step(now));
+        assert_eq!(connections.lost, 0, "seed {seed}");
+    }
+}
+
+/// The slots of the last places have had two owners already.
+#[test]
+fn a_service_that_has_grown_and_is_then_drained_loses_no_connection() {
+    for (size, drained) in [(9, &[9][..]), (6, &[3, 6])] {
+        let mut connections = Connections::new(0, size.into());
+        for size in 3..=size {
+            connections.places = size.into();
+            connections.step(&active(1..=size));
+        }
+        let (mut members, places) = (active(1..=size), drained.iter().copied());
+        replace_in_any_order(&mut members, places, (2, 1), |now| connections.step(now));
+        assert_eq!(connections.lost, 0, "{size} replicas");
+    }
+}
+
+/// Without the task that starts, a place would leave the ring and come back, and slots would move
+/// to and fro.
+#[test]
+fn updates_of_a_global_service_lose_no_connection_in_any_order() {
+    for (size, seed) in [3, 4, 6, 6, 12, 17].into_iter().zip(1..) {
+        let place = |node: u32| mix(seed << 8 | u64::from(node));
+        let mut members: Vec<Member> = (1..=size).map(|it| member(it, place(it), true)).collect();
+        let mut connections = Connections::new(0, seed);
+        connections.step(&members);
+        for at_once in [2, 1] {
+            let (places, pace) = ((1..=size).map(place), (at_once, seed));
+            replace_in_any_order(&mut members, places, pace, |now| connections.step(now));
+        }
+        assert_eq!(connections.lost, 0, "{size} nodes, seed {seed}");
+    }
+}
+
+/// With more at a time, a slot may forget a stand-in.
+#[test]
+fn a_slot_never_forgets_the_draining_task_of_its_own_place() {
+    for (size, at_once) in [(6, 3), (9, 4), (12, 8)] {
+        let seed = size.into();
+        let mut members = active(1..=size);
+        let own = next(None, &members, size.into(), seed);
+        let mut ring = own.clone();
+        replace_in_any_order(&mut members, 1..=size.into(), (at_once, seed), |now| {
+            ring = next(Some(&ring), now, size.into(), seed);
+            for (slot, own) in ring.iter().zip(owners(&own)) {
+                let drains =
+                    now.iter().any(|member| member.number == own && member.state == Draining);
+                assert!(!drains || slot.previous_owners().contains(&own), "{own} in {slot:?}");
+            }
+        });
+    }
 }
 
 #[test]
@@ -296,7 +407,7 @@ fn a_service_that_is_scaled_and_then_updated_loses_no_connection() {
         let mut number = 9;
         for start_first in [true, false] {
             for pair in [&[0, 1][..], &[2, 3], &[4, 5], &[6]] {
-                pair.iter().for_each(|index| members[*index].active = false);
+                pair.iter().for_each(|index| members[*index].state = Draining);
                 let new: Vec<Member> = pair
                     .iter()
                     .map(|index| {
@@ -308,7 +419,7 @@ fn a_service_that_is_scaled_and_then_updated_loses_no_connection() {
                     connections.step(&[&members[..], &new].concat());
                 } else {
                     connections.step(&members);
-                    let stay = members.iter().copied().filter(|member| member.active);
+                    let stay = members.iter().copied().filter(|member| member.state == Active);
                     connections.step(&stay.collect::<Vec<_>>());
                 }
                 pair.iter().zip(new).for_each(|(index, new)| members[*index] = new);
@@ -392,15 +503,26 @@ proptest! {
 
     /// Two nodes of which one was away must send a client to the same backend.
     #[test]
-    fn the_past_never_changes_an_owner(
+    fn the_past_changes_only_stand_ins_of_full_slots(
         history in histories(), places in prop::collection::vec(0..30_u64, 8), seed in any::<u64>(),
     ) {
-        let mut ring = None;
+        let mut ring: Option<Vec<Slot>> = None;
         for (members, places) in history.iter().zip(places) {
             let now = next(ring.as_deref(), members, places, seed);
-            prop_assert_eq!(owners(&now), owners(&next(None, members, places, seed)));
+            let fresh = owners(&next(None, members, places, seed));
+            let before = ring.unwrap_or_default();
+            for (index, owner) in owners(&now).into_iter().enumerate() {
+                if owner != fresh[index] {
+                    let slots = before[same_hashes(index, now.len(), before.len())].iter();
+                    let all = |slot: &Slot| slot.previous_owners().into_iter().chain([slot.backend()]);
+                    let former: BTreeSet<u32> = slots.flat_map(all).filter(|it| *it != 0).collect();
+                    prop_assert!(former.contains(&owner) && former.len() >= PREVIOUS_OWNERS);
+                }
+            }
             ring = Some(now);
         }
+        let all = active(1..=5);
+        prop_assert_eq!(owners(&next(ring.as_deref(), &all, 5, seed)), owners(&next(None, &all, 5, seed)));
     }
 
     #[test]
@@ -413,7 +535,7 @@ proptest! {
         let gone = old[index].number;
         let new = (1..).find(|number| !numbers.contains(number)).expect("few are taken");
         let mut members = old.clone();
-        members[index].active = false;
+        members[index].state = Draining;
         members.push(member(new, old[index].place, true));
         // The number says who is later; here it is any.
         let late = if is_later(new, gone) { new } else { gone };
@@ -425,7 +547,7 @@ proptest! {
             };
             prop_assert_eq!(*slot, expected);
         }
-        members[index].active = true;
+        members[index].state = Active;
         for (slot, before) in next(Some(&before), &members, 0, seed).iter().zip(&before) {
             let owner = if before.backend() == gone { late } else { before.backend() };
             prop_assert_eq!(slot.backend(), owner);
@@ -452,6 +574,11 @@ proptest! {
                 expected.extend(before.previous_owners());
                 expected.retain(|number| *number != 0 && *number != backend && known(*number));
                 if backend != 0 {
+                    // The third may take the place of the second, if it drains.
+                    if let [_, _, third] = expected[..] && third == second {
+                        prop_assert!(members.iter().any(|it| it.number == third && it.state == Draining));
+                        expected.remove(1);
+                    }
                     expected.truncate(PREVIOUS_OWNERS);
                     prop_assert!([first, second].starts_with(&expected));
                 }
@@ -470,9 +597,9 @@ proptest! {
             .zip(&drain)
             .map(|(number, draining)| member(*number, u64::from(*number), !draining))
             .collect();
-        prop_assume!(members.iter().any(|member| member.active));
+        prop_assume!(members.iter().any(|member| member.state == Active));
         let before = fresh(&active(numbers.iter().copied()), seed);
-        let drains = |number: u32| members.iter().any(|m| m.number == number && !m.active);
+        let drains = |number: u32| members.iter().any(|m| m.number == number && m.state == Draining);
         for (slot, old) in fresh(&members, seed).iter().zip(&before) {
             if drains(old.backend()) {
                 prop_assert!(!drains(slot.backend()) && slot.backend() != 0);
@@ -483,8 +610,7 @@ proptest! {
         }
     }
 
-    /// A third of the others, those that have been there for longest, take about even parts of
-    /// them.
+    /// Several of the others take parts of them.
     #[test]
     fn a_vacant_place_keeps_its_slots(size in 2..40_u32, which in any::<u32>(), seed in any::<u64>()) {
         let vacant = which % size + 1;
@@ -495,16 +621,13 @@ proptest! {
             prop_assert!(old.backend() == vacant || old.backend() == new.backend());
         }
         let fair = after.len() as f64 / f64::from(size);
-        let third = f64::from((size / 3).max(1));
-        let shares = shares(&after);
-        let helping = shares.values().filter(|share| **share as f64 > fair + 1.0);
-        prop_assert!(helping.count() as f64 <= third);
-        // The slots choose among them as if by chance: six standard deviations, or one test in
-        // thousands would fail where the parts are small.
-        let part = fair / third;
-        for share in shares.values().filter(|share| **share as f64 > fair + 1.0) {
+        // The oldest stands in for all three rows of candidates that it is in. The slots choose
+        // their rows as if by chance: six standard deviations, or one test in thousands would fail
+        // where the parts are small.
+        let part = 3.0 * fair / f64::from(size / 2);
+        for share in shares(&after).values() {
             let more = *share as f64 - fair;
-            prop_assert!((more - part).abs() < 6.0 * part.sqrt() + 1.0, "{} beside {}", more, part);
+            prop_assert!(more < part + 6.0 * part.sqrt() + 1.0, "{} beside {}", more, part);
         }
     }
 

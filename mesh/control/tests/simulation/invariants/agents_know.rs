@@ -106,14 +106,15 @@ fn backends(store: &Store) -> BTreeMap<u32, RouteBackend> {
             true => BackendState::Active,
             false => BackendState::Draining,
         };
+        let keeps_place = starts && task.by_update && oracle::is_global(service);
         for attachment in &task.attachments {
             let ingress = attachment.vni == 0;
             // A service without ports gets no packets on the ingress network.
-            if ingress && (service.ports.is_empty() || starts) {
+            if ingress && (service.ports.is_empty() || (starts && !keeps_place)) {
                 continue;
             }
             let own = service.virtual_ips.iter().find(|it| it.network_id == attachment.network_id);
-            let host_ports = task.ports.iter().filter(|port| port.is_host() && ingress);
+            let host_ports = task.ports.iter().filter(|port| port.is_host() && ingress && !starts);
             let names = BackendNames {
                 service: vec![service.name().to_owned()],
                 task: shoal_api::template::task_name(task),
@@ -131,6 +132,7 @@ fn backends(store: &Store) -> BTreeMap<u32, RouteBackend> {
                 mac: attachment.mac.clone(),
                 state: state.into(),
                 place: if oracle::is_global(service) { digest(&task.node_id) } else { task.slot },
+                keeps_place,
                 host_ports: host_ports.copied().collect(),
                 vni: attachment.vni,
                 names: Some(names).filter(|_| !ingress),
