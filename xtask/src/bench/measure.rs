@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::ValueEnum;
-use shoal_tests::lab::{CLIENT, Lab, http, net, wrk};
+use serde_json::Value;
+use shoal_tests::lab::{CLIENT, Lab, http, net, wait_for, wrk};
 
 use super::ways::Target;
 
@@ -176,14 +177,24 @@ pub fn bulk(from: &Path, target: SocketAddr, seconds: u32, more: &[&str]) -> Res
     iperf.args(["--json", "--client", &target.ip().to_string()]);
     iperf.args(["--port", &target.port().to_string(), "--time", &seconds.to_string()]);
     iperf.args(more);
-    let output = net::inside(from, || iperf.output())?.context("cannot run iperf3")?;
-    let text = String::from_utf8_lossy(&output.stdout);
-    parse_iperf(&text)
+    // After a test, the server refuses or resets clients for a moment.
+    let report = wait_for("iperf3 to begin", Duration::from_secs(10), || {
+        let output = net::inside(from, || iperf.output())?.context("cannot run iperf3")?;
+        report_of_begun_test(&output.stdout)
+    })?;
+    received(&report)
+}
+
+/// What `iperf3` printed, if it got as far as to open a stream.
+fn report_of_begun_test(printed: &[u8]) -> Result<Value> {
+    let report: Value = serde_json::from_slice(printed).context("iperf3 printed no JSON")?;
+    let has_begun = report["start"]["connected"].get(0).is_some();
+    ensure!(has_begun, "iperf3: {}", report["error"].as_str().unwrap_or("no stream"));
+    Ok(report)
 }
 
 /// Megabits a second as the receiver counted them.
-fn parse_iperf(text: &str) -> Result<f64> {
-    let report: serde_json::Value = serde_json::from_str(text).context("iperf3 printed no JSON")?;
+fn received(report: &Value) -> Result<f64> {
     if let Some(error) = report["error"].as_str() {
         bail!("iperf3: {error}");
     }
@@ -206,9 +217,18 @@ mod tests {
 
     #[test]
     fn the_rate_of_iperf_is_the_receivers() {
-        let text = r#"{"end":{"sum_received":{"bits_per_second":2e9}}}"#;
-        assert_eq!(parse_iperf(text).unwrap(), 2000.0);
-        assert!(parse_iperf(r#"{"error":"unable to connect"}"#).is_err());
+        let report = serde_json::json!({"end": {"sum_received": {"bits_per_second": 2e9}}});
+        assert_eq!(received(&report).unwrap(), 2000.0);
+    }
+
+    #[test]
+    fn only_a_test_that_never_began_is_tried_again() {
+        let busy = br#"{"start":{"connected":[]},"error":"the server is busy"}"#;
+        let error = report_of_begun_test(busy).unwrap_err();
+        assert_eq!(error.to_string(), "iperf3: the server is busy");
+        let broken = br#"{"start":{"connected":[{"socket":5}]},"error":"reset"}"#;
+        let error = received(&report_of_begun_test(broken).unwrap()).unwrap_err();
+        assert_eq!(error.to_string(), "iperf3: reset");
     }
 
     #[test]
