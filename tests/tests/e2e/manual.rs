@@ -5,7 +5,8 @@
 //! is "```text" there.
 
 use std::fs;
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 
 use shoal_tests::cluster::Cluster;
 use shoal_tests::{needs_root, root};
@@ -115,6 +116,11 @@ fn commands_of_swarm_work_as_their_page_says() {
 
 #[test]
 fn security_is_as_its_page_says() {
+    // The page runs `shoal` as nobody, from where it was built.
+    let is_closed = |folder: &&Path| fs::metadata(folder).is_ok_and(|it| it.mode() & 0o001 == 0);
+    if let Some(folder) = root().ancestors().find(is_closed) {
+        return eprintln!("SKIPPED: other users cannot enter {}", folder.display());
+    }
     follow("my", "security.md");
 }
 
