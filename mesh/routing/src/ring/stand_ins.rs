@@ -26,6 +26,7 @@ pub(super) struct StandIns {
     holders: Vec<Option<u32>>,
     /// The oldest third of all, for slots whose candidates are all vacant.
     reserve: Vec<u32>,
+    /// All who may stand in.
     active: BTreeSet<u32>,
     seed: u64,
 }
