@@ -2,6 +2,9 @@
 //!
 //! This crate draws no random numbers, so the caller passes them in.
 
+use chacha20::ChaCha20Rng;
+use chacha20::rand_core::{Rng as _, SeedableRng as _};
+
 /// Characters of an id.
 pub const ID_LENGTH: usize = 25;
 
@@ -18,16 +21,24 @@ pub fn from_bits(mut bits: u128) -> String {
     id.iter().copied().map(char::from).collect()
 }
 
-/// A source of ids with a seed. The same seed gives the same ids in the same order (`SplitMix64`,
-/// Steele et al., OOPSLA 2014).
-#[derive(Clone, Debug)]
-pub struct IdSource(u64);
+/// A keyed generator of ids: the `ChaCha20` keystream (RFC 8439). Every node sees ids, and without
+/// the key they tell nothing about the others.
+#[derive(Debug)]
+pub struct IdSource(ChaCha20Rng);
 
 impl IdSource {
-    /// A source with this seed.
+    /// A generator with a secret, random key.
     #[must_use]
-    pub fn new(seed: u64) -> Self {
-        Self(seed)
+    pub fn keyed(key: [u8; 32]) -> Self {
+        Self(ChaCha20Rng::from_seed(key))
+    }
+
+    /// A generator whose key is a seed, for simulations that must repeat. Its ids can be guessed.
+    #[must_use]
+    pub fn seeded(seed: u64) -> Self {
+        let mut key = [0; 32];
+        key[..8].copy_from_slice(&seed.to_le_bytes());
+        Self::keyed(key)
     }
 
     /// The next id.
@@ -37,11 +48,7 @@ impl IdSource {
 
     /// The next 64 bits.
     pub fn next_u64(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        z ^ (z >> 31)
+        self.0.next_u64()
     }
 }
 
@@ -60,11 +67,28 @@ mod tests {
     #[test]
     fn a_seed_gives_the_same_ids_again_and_no_id_twice() {
         let ids = |seed| {
-            let mut source = IdSource::new(seed);
+            let mut source = IdSource::seeded(seed);
             (0..1_000).map(|_| source.next_id()).collect::<std::collections::BTreeSet<_>>()
         };
         assert_eq!(ids(7), ids(7));
         assert_eq!(ids(7).len(), 1_000);
         assert_ne!(ids(7), ids(8));
+    }
+
+    /// RFC 8439, appendix A.1, test vector 1.
+    #[test]
+    fn ids_are_the_keystream_of_chacha20() {
+        let first = IdSource::keyed([0; 32]).next_u64().to_le_bytes();
+        assert_eq!(first, [0x76, 0xb8, 0xe0, 0xad, 0xa0, 0xf1, 0x3d, 0x90]);
+    }
+
+    #[test]
+    fn every_byte_of_the_key_counts() {
+        let first = |key| IdSource::keyed(key).next_id();
+        for byte in 0..32 {
+            let mut key = [0; 32];
+            key[byte] = 1;
+            assert_ne!(first(key), first([0; 32]), "byte {byte}");
+        }
     }
 }

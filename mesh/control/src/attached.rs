@@ -14,6 +14,7 @@ use crate::allocator::may_change_networks;
 use crate::answer::WriteAnswer;
 use crate::draft::Draft;
 use crate::networks::check_beside;
+use crate::node_input;
 use crate::refusal::Refusal;
 
 /// Stages the task of a container that begins, or other networks for one that runs.
@@ -23,7 +24,7 @@ pub(crate) fn attach(
     write: AttachWrite,
 ) -> Result<WriteAnswer, Refusal> {
     let request = write.request.unwrap_or_default();
-    let spec = request.spec.ok_or(Refusal::Empty)?;
+    let spec = node_input::attached_spec(&*request.spec.ok_or(Refusal::Empty)?);
     validate::attached_container(&request.name, &spec)?;
     let missing = |what, id: &str| Refusal::NotFound { what, id: id.to_owned() };
     let node = draft.node(&write.node_id).ok_or_else(|| missing("node", &write.node_id))?;
@@ -54,7 +55,7 @@ pub(crate) fn attach(
         // The allocator adds what is missing.
         draft.edit_task(&request.task_id, |task| {
             task.attachments.retain(|attachment| networks.contains(&attachment.network_id));
-            task.spec = Some(spec);
+            task.spec = Some(spec.into());
         });
         return Ok(WriteAnswer::Task(request.task_id));
     }
@@ -67,7 +68,7 @@ pub(crate) fn attach(
     };
     draft.put(Task {
         id: id.clone(),
-        spec: Some(spec),
+        spec: Some(spec.into()),
         service_name: request.name,
         node_id: write.node_id,
         status: Some(status),

@@ -165,18 +165,18 @@ pub struct Control {
 impl Control {
     /// The control of a new leader. Its first step looks at everything.
     ///
-    /// * `seed` - from which it makes ids; each leader needs another one.
+    /// * `ids` - each leader needs one with another key.
     /// * `last_seen` - when each node was last heard of, where that is known. A node counts as down
     ///   three missed heartbeats after that, or after `now`.
     #[must_use]
     pub fn new(
         store: &Store,
-        seed: u64,
+        ids: IdSource,
         now: Timestamp,
         last_seen: &BTreeMap<String, Timestamp>,
     ) -> Self {
         Self {
-            ids: IdSource::new(seed),
+            ids,
             roles: Roles::new(Dispatcher::new(store, now, last_seen)),
             reachable: None,
             known: store.index(),

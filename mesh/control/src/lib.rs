@@ -41,6 +41,7 @@ mod id;
 mod instances;
 mod membership;
 mod networks;
+mod node_input;
 mod node_liveness;
 mod node_registration;
 mod orchestrator;

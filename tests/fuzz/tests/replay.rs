@@ -71,7 +71,7 @@ fn changed(name: &str) {
         .into_iter()
         .find(|target| target.name == name)
         .expect("tests name targets that there are");
-    let mut random = IdSource::new(1);
+    let mut random = IdSource::seeded(1);
     let seeds = (target.seeds)();
     let end = Instant::now() + TIME;
     let mut pool = seeds.clone();

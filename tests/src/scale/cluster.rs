@@ -66,11 +66,11 @@ impl Cluster {
     /// A cluster whose nodes are all ready and have their sessions.
     pub(super) fn new(nodes: usize) -> Result<Self> {
         let now = Timestamp(1_700_000_000_000_000_000);
-        let mut ids = IdSource::new(11);
+        let mut ids = IdSource::seeded(11);
         let node_ids: Vec<String> = (0..nodes).map(|_| ids.next_id()).collect();
         let (agents, opened) = Agents::of(&node_ids, now);
         let store = Store::default();
-        let control = Control::new(&store, 1, now, &BTreeMap::new());
+        let control = Control::new(&store, IdSource::seeded(1), now, &BTreeMap::new());
         let mut cluster = Self {
             leader: store,
             follower: Follower::start(),
@@ -89,7 +89,7 @@ impl Cluster {
             let changes = some.iter().map(|id| node(id).put()).collect();
             cluster.apply(&Batch { changes, now_ns: now.nanos() })?;
         }
-        cluster.control = Control::new(&cluster.leader, 2, now, &BTreeMap::new());
+        cluster.control = Control::new(&cluster.leader, IdSource::seeded(2), now, &BTreeMap::new());
         cluster.inputs.extend(opened);
         cluster.until("sessions open", |cluster| {
             let ready = cluster.leader.nodes().filter(|node| node.state() == NodeState::Ready);
@@ -250,7 +250,7 @@ impl Cluster {
 
 /// How long the scheduler alone takes for so many pending tasks: its steps, and applying them.
 pub(super) fn schedule(nodes: usize, tasks: usize) -> Result<Duration> {
-    let mut ids = IdSource::new(12);
+    let mut ids = IdSource::seeded(12);
     let spec = service(tasks);
     let mut made = Service {
         id: ids.next_id(),

@@ -11,7 +11,7 @@ pub(super) struct Dice(Mutex<IdSource>);
 
 impl Dice {
     pub(super) fn new(seed: u64) -> Self {
-        Self(Mutex::new(IdSource::new(seed)))
+        Self(Mutex::new(IdSource::seeded(seed)))
     }
 
     pub(super) fn next(&self) -> u64 {

@@ -12,6 +12,7 @@ use openraft::metrics::RaftMetrics;
 use openraft::raft::ReadPolicy;
 use openraft::{AsyncRuntime, Instant as _, ServerState};
 use openraft_rt_sim::{SimInstant, SimRuntime};
+use shoal_api::id::IdSource;
 use shoal_api::time::Timestamp;
 use shoal_api::{Batch, WriteResult};
 use shoal_control::{Control, Founding, Input, Refusal, Store};
@@ -130,7 +131,7 @@ impl Leader {
         let clock = ClusterClock::start(&running.host.clock, &store);
         let now = clock.now(&running.host.clock);
         let last_seen = last_seen(running, &store, now);
-        let control = Control::new(&store, world.dice.next(), now, &last_seen);
+        let control = Control::new(&store, IdSource::seeded(world.dice.next()), now, &last_seen);
         let mut leader = Self {
             world: world.clone(),
             running: running.clone(),

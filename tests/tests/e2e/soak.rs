@@ -170,7 +170,7 @@ fn soak(cluster: &Cluster, seed: u64, mut disturb: impl FnMut(&mut IdSource) -> 
     let users = std::thread::scope(|scope| {
         let users: Vec<_> = (0..3)
             .map(|number| {
-                let chance = IdSource::new(seed ^ (number << 32));
+                let chance = IdSource::seeded(seed ^ (number << 32));
                 let known = Known::new();
                 let given_up = BTreeSet::new();
                 let (acknowledged, failed) = (0, 0);
@@ -180,7 +180,7 @@ fn soak(cluster: &Cluster, seed: u64, mut disturb: impl FnMut(&mut IdSource) -> 
                 scope.spawn(move || user.run(stop))
             })
             .collect();
-        let mut chance = IdSource::new(seed);
+        let mut chance = IdSource::seeded(seed);
         let begun = Instant::now();
         let mut kills = 0;
         while begun.elapsed() < Duration::from_secs(seconds()) {

@@ -116,6 +116,10 @@ impl Files {
 
 /// The files that a task refers to, each once.
 fn needed(task: &Task) -> Vec<File> {
+    // Its spec came from a node, and a leader of an older release stored it unfiltered.
+    if task.attached_container().is_some() {
+        return Vec::new();
+    }
     let container = task.spec.as_ref().and_then(|spec| spec.container.as_ref());
     let files = container.into_iter().flat_map(ContainerSpec::files);
     let mut files: Vec<File> = files.map(|(kind, it)| (kind, Id::of(&it.id))).collect();

@@ -20,7 +20,7 @@ pub fn schedule_alone(store: &mut Store, now: Timestamp) -> Result<u64, Conflict
     let mut scheduler = Scheduler::default();
     scheduler.reset(store);
     // The scheduler creates no objects, so it needs no ids.
-    let mut ids = IdSource::new(0);
+    let mut ids = IdSource::seeded(0);
     let mut context = StepContext::new(&mut ids);
     let mut batches = 0;
     loop {

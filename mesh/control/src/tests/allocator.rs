@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 use shoal_api::TaskState;
+use shoal_api::id::IdSource;
 use shoal_api::time::Timestamp;
 
 use super::{Bed, beat, restart_after, spec};
@@ -48,7 +49,7 @@ fn an_address_is_not_given_again_at_once_also_by_a_new_leader() {
     }
     bed.pass(Duration::from_secs(1));
     assert_eq!(bed.store.tasks().count(), 0);
-    bed.control = Control::new(&bed.store, 8, bed.now, &Default::default());
+    bed.control = Control::new(&bed.store, IdSource::seeded(8), bed.now, &Default::default());
     bed.create(spec("b", 1, &[(0, 80)])).unwrap();
     assert_eq!(addresses(&bed, "b"), ["10.0.0.4/24"]);
 }
@@ -213,7 +214,7 @@ proptest! {
                 (3, Some(task)) => bed.report(task, TaskState::Failed),
                 (4, _) => bed.pass(Duration::from_secs(3)),
                 (5, _) => {
-                    bed.control = Control::new(&bed.store, at as u64, bed.now, &Default::default());
+                    bed.control = Control::new(&bed.store, IdSource::seeded(at as u64), bed.now, &Default::default());
                     bed.open("n1");
                     bed.open("n2");
                 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use shoal_api::id::IdSource;
 use shoal_api::{
     CaSpec, Cluster, ClusterSpec, ExternalCa, NodeRole, RootRotation, SigningCa, TaskState,
     UpdateClusterRequest, UpdateClusterWrite, token, write, write_result,
@@ -243,7 +244,8 @@ fn a_new_leader_ends_what_the_one_before_began() {
     let beat = Input::Heartbeat { session_id, caller, held_index: 0, issuer_digest };
     assert!(bed.control.step(&bed.store, vec![beat], bed.now).batch.is_some());
     bed.control.lost();
-    bed.control = crate::Control::new(&bed.store, 9, bed.now, &Default::default());
+    bed.control =
+        crate::Control::new(&bed.store, IdSource::seeded(9), bed.now, &Default::default());
     bed.open("n1");
     hold(&mut bed, "n1", NEXT);
     assert_eq!(bed.cluster().root_ca.unwrap().digest, NEXT);

@@ -83,7 +83,7 @@ impl Spent {
 fn tasks_come_run_and_go_and_all_of_them_are_counted() {
     let wanted = std::env::var("SHOAL_COST_TASKS").ok().and_then(|text| text.parse().ok());
     let count = wanted.unwrap_or(2 * AT_ONCE);
-    let mut ids = IdSource::new(7);
+    let mut ids = IdSource::seeded(7);
     let nodes: Vec<_> = (0..NODES).map(|_| ids.next_id()).collect();
     let all = tasks(&mut ids, count);
     let names: Vec<_> = all.iter().map(|task| task.id.clone()).collect();

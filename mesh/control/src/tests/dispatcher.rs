@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use shoal_api::id::IdSource;
 use shoal_api::{
     Assignments, AssignmentsType, BackendState, NodeState, Placement, SessionRequest, Task,
     TaskState, TaskStatus, TaskStatusUpdate, assignment_change::Item,
@@ -97,7 +98,7 @@ fn a_new_leader_counts_from_the_last_sign_of_life() {
     let mut bed = Bed::new(2);
     let two_seconds_ago = bed.now - Duration::from_secs(2);
     let last_seen = [("n2".to_owned(), two_seconds_ago)].into();
-    bed.control = Control::new(&bed.store, 9, bed.now, &last_seen);
+    bed.control = Control::new(&bed.store, IdSource::seeded(9), bed.now, &last_seen);
     bed.now = bed.now + Duration::from_secs(1);
     bed.step(Vec::new());
     assert_eq!((state(&bed, "n1"), state(&bed, "n2")), (NodeState::Ready, NodeState::Down));
@@ -526,7 +527,7 @@ fn every_node_knows_how_many_places_a_service_has_though_some_are_vacant() {
     let last = bed.live("web").remove(2);
     bed.report(&last, TaskState::Failed);
     assert_eq!(places(&bed), 3);
-    bed.control = Control::new(&bed.store, 8, bed.now, &Default::default());
+    bed.control = Control::new(&bed.store, IdSource::seeded(8), bed.now, &Default::default());
     bed.open("n1");
     assert_eq!(places(&bed), 3, "a new leader knows it, too");
     bed.update("web", |spec| spec.replicas = 2).unwrap();

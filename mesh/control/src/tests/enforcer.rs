@@ -41,7 +41,7 @@ impl Guard {
                 edit(&mut draft);
             }
             let news = draft.touched_since(0).to_vec();
-            let mut ids = IdSource::new(0);
+            let mut ids = IdSource::seeded(0);
             let mut context = StepContext::new(&mut ids);
             self.enforcer.step(&mut draft, &news.into_iter().collect(), &mut context);
             let (batch, _) = draft.finish();

@@ -16,6 +16,7 @@ mod long_life;
 mod making_room;
 mod membership;
 mod networks;
+mod node_input;
 mod ports;
 mod reaper;
 mod replicated;
@@ -36,6 +37,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use prost::Message;
+use shoal_api::id::IdSource;
 use shoal_api::time::Timestamp;
 use shoal_api::{
     Assignments, Cluster, ContainerSpec, CreateServiceRequest, EndpointSpec, JoinRequest,
@@ -154,7 +156,7 @@ impl Bed {
     pub(crate) fn with_subnet(nodes: u32, subnet: &str) -> Self {
         let now = Timestamp(1_000_000_000_000);
         let store = Store::default();
-        let control = Control::new(&store, 7, now, &BTreeMap::new());
+        let control = Control::new(&store, IdSource::seeded(7), now, &BTreeMap::new());
         let mut bed = Self { store, control, now, sent: Vec::new(), largest: (0, 0), ticket: 0 };
         let founding = Box::new(founding(subnet));
         bed.step(vec![Input::Bootstrap { id: 0, founding }]);

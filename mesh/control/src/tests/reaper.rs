@@ -18,7 +18,7 @@ fn left_over(bed: &Bed) -> usize {
     let mut reaper = Reaper::default();
     reaper.reset(&bed.store);
     let mut draft = Draft::new(&bed.store, bed.now);
-    let mut ids = IdSource::new(0);
+    let mut ids = IdSource::seeded(0);
     let mut context = StepContext::new(&mut ids);
     context.held_by_all = bed.store.index();
     reaper.step(&mut draft, &BTreeSet::new(), &mut context);

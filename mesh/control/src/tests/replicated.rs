@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use shoal_api::id::IdSource;
 use shoal_api::{
     NodeAvailability, RestartCondition, RestartPolicy, Task, TaskState, TaskStatus,
     TaskStatusUpdate,
@@ -17,7 +18,8 @@ pub(super) fn slots(tasks: &[Task]) -> Vec<u64> {
 
 /// Another leader takes over, and the nodes open sessions with it.
 pub(super) fn change_leader(bed: &mut Bed) {
-    bed.control = Control::new(&bed.store, bed.store.index(), bed.now, &BTreeMap::new());
+    bed.control =
+        Control::new(&bed.store, IdSource::seeded(bed.store.index()), bed.now, &BTreeMap::new());
     let nodes: Vec<_> = bed.store.nodes().map(|node| node.id.clone()).collect();
     for node in nodes {
         bed.open(&node);

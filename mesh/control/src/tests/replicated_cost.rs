@@ -122,7 +122,7 @@ fn slots_cost_what_changes_and_all_of_them_are_filled() {
     store.take_in(1, batch.unwrap()).unwrap();
     let mut role = Replicated::default();
     role.reset(&store);
-    let (ids, news) = (IdSource::new(7), BTreeSet::new());
+    let (ids, news) = (IdSource::seeded(7), BTreeSet::new());
     let mut rig = Rig { store, role, ids, now: 1, news, spent_ns: 0, steps: 0 };
 
     let mut web = spec("web", count as u64, &[]);

@@ -48,7 +48,7 @@ impl Rig {
         let mut draft = Draft::new(&self.store, self.now);
         edit(&mut draft);
         let mut seen = 0;
-        let mut ids = IdSource::new(0);
+        let mut ids = IdSource::seeded(0);
         let mut context = StepContext::new(&mut ids);
         loop {
             let news: BTreeSet<Touched> = draft.touched_since(seen).iter().copied().collect();

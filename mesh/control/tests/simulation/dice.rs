@@ -13,7 +13,7 @@ pub struct Dice {
 
 impl Dice {
     pub fn new(seed: u64) -> Self {
-        Self { source: IdSource::new(seed), healed: false }
+        Self { source: IdSource::seeded(seed), healed: false }
     }
 
     pub fn one_in(&mut self, n: u64) -> bool {

@@ -51,7 +51,7 @@ impl World {
     pub fn new(seed: u64) -> Self {
         let now = Timestamp(1_000_000_000_000);
         let store = Store::default();
-        let control = Control::new(&store, seed, now, &BTreeMap::new());
+        let control = Control::new(&store, IdSource::seeded(seed), now, &BTreeMap::new());
         let mut world = Self {
             store: store.clone(),
             control,
@@ -61,7 +61,7 @@ impl World {
             seen: Seen::default(),
             memory: Memory::default(),
             dice: Dice::new(seed),
-            ids: IdSource::new(!seed),
+            ids: IdSource::seeded(!seed),
             follower: store,
             quiet: 0,
             idle: 0,
@@ -346,7 +346,7 @@ impl World {
             last_seen.insert("n1".to_owned(), self.now - Duration::from_millis(500));
         }
         let seed = self.ids.next_u64();
-        self.control = Control::new(&self.store, seed, self.now, &last_seen);
+        self.control = Control::new(&self.store, IdSource::seeded(seed), self.now, &last_seen);
         for agent in &mut self.agents {
             agent.disconnect(self.now, &mut self.dice);
             if let Some(copy) = &mut agent.copy {

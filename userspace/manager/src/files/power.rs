@@ -49,7 +49,7 @@ impl PowerDisk {
     /// * `cut_after` - steps that it takes before the power is cut; none means never.
     pub fn new(seed: u64, cut_after: Option<u32>) -> Self {
         Self(Arc::new(Mutex::new(State {
-            chance: IdSource::new(seed),
+            chance: IdSource::seeded(seed),
             left: cut_after,
             contents: Vec::new(),
             flushed: BTreeMap::new(),

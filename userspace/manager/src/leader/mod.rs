@@ -17,6 +17,7 @@ use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
 use openraft::raft::ReadPolicy;
 use prost::Message;
+use shoal_api::id::IdSource;
 use shoal_api::{
     Batch, HeartbeatRequest, Managers, SessionMessage, SessionStart, Standing, Write, WriteResult,
     session_message, write,
@@ -91,7 +92,8 @@ impl Leader {
         let store = view.store();
         let clock = Clock::start(&store, &leadership.clocks);
         let last_seen = leadership.last_seen(&store, &clock);
-        let control = Control::new(&store, rand::random(), clock.now(), &last_seen);
+        let control =
+            Control::new(&store, IdSource::keyed(rand::random()), clock.now(), &last_seen);
         let mut leader = Self {
             raft: leadership.raft.clone(),
             term,

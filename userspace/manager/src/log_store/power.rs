@@ -49,7 +49,7 @@ enum Pending {
 impl PowerDisk {
     fn new(seed: u64) -> Self {
         Self(Arc::new(Mutex::new(State {
-            chance: IdSource::new(seed),
+            chance: IdSource::seeded(seed),
             flushed: Vec::new(),
             written: Vec::new(),
             pending: Vec::new(),
@@ -235,7 +235,7 @@ impl Model {
 
 /// A log on a disk under a seed, through several power cuts. Gives cuts and harmed writes.
 fn run(seed: u64, vault: &Vault, owner: &Identity) -> (u64, u64) {
-    let mut chance = IdSource::new(seed ^ 0x5EED);
+    let mut chance = IdSource::seeded(seed ^ 0x5EED);
     let disk = PowerDisk::new(seed);
     let beginning = Beginning { owner: owner.clone(), purged: None, vote: None };
     let database = disk.open().unwrap();
@@ -331,7 +331,7 @@ impl Place for FailingPlace {
 
 /// Whether a log whose flushes fail now and then has all that was acknowledged after a power cut.
 fn keeps(seed: u64, looks: bool, vault: &Vault, owner: &Identity) -> bool {
-    let mut chance = IdSource::new(seed ^ 0xF1_05_4E_D0);
+    let mut chance = IdSource::seeded(seed ^ 0xF1_05_4E_D0);
     let disk = Arc::new(Mutex::new(PowerDisk::new(seed)));
     let beginning = Beginning { owner: owner.clone(), purged: None, vote: None };
     let database = disk.lock().open().unwrap();
@@ -375,7 +375,7 @@ fn keeps(seed: u64, looks: bool, vault: &Vault, owner: &Identity) -> bool {
 /// Whether a power cut leaves all that a manager found in its log, which the one before it left
 /// with a flush that had failed: it has told others that it has these entries.
 fn keeps_what_it_found(seed: u64, looks: bool, vault: &Vault, owner: &Identity) -> bool {
-    let mut chance = IdSource::new(seed ^ 0x0001_E470_9E4E);
+    let mut chance = IdSource::seeded(seed ^ 0x0001_E470_9E4E);
     let disk = Arc::new(Mutex::new(PowerDisk::new(seed)));
     let beginning = Beginning { owner: owner.clone(), purged: None, vote: None };
     let database = disk.lock().open().unwrap();
