@@ -8,6 +8,7 @@ mod cluster;
 pub mod constraint;
 pub mod defaults;
 pub mod duration;
+pub mod escape;
 pub mod events;
 mod everybody;
 mod files;
