@@ -15,6 +15,7 @@ use shoal_api::{
 };
 use shoal_stack::{IMAGE_LABEL, Stack};
 
+use super::carry_over::carry_over;
 use super::load::{self, Files};
 use super::plan::{FileStep, Plan, ServiceStep};
 use super::present::Present;
@@ -194,7 +195,14 @@ async fn deploy(client: &Client, step: ServiceStep) -> Result<Service> {
         return Ok(present);
     }
     say(&format!("Updating service {name} (id: {})\n", present.id));
-    let spec = |_: &Service| Ok(Change::Spec(Box::new(step.spec.clone())));
+    let spec = |current: &Service| {
+        let mut spec = step.spec.clone();
+        // The plan may be minutes old, and somebody may have restricted a port since.
+        if let Some(current) = &current.spec {
+            carry_over(current, &mut spec);
+        }
+        Ok(Change::Spec(Box::new(spec)))
+    };
     service::change(client, &present.id, spec).await
 }
 

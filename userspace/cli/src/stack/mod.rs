@@ -5,6 +5,7 @@
 //! cluster has (`plan`), and brought there (`deploy`). A stack is nothing of its own: its objects
 //! bear its name in a label, as Docker's do.
 
+mod carry_over;
 mod deploy;
 mod differences;
 mod list;

@@ -10,6 +10,7 @@ use anyhow::{Result, bail};
 use shoal_api::{FileKind, FileSpec, NetworkSpec, Service, ServiceSpec};
 use shoal_stack::{FILE_LABEL, File, Origin, Stack};
 
+use super::carry_over::carry_over;
 use super::differences::differences;
 use super::present::{Present, Stored, is_of};
 use crate::human::natural;
@@ -237,17 +238,6 @@ impl Plan {
     }
 }
 
-/// What the cluster knows and no file says: how often an update was forced, and the login for the
-/// image's registry, which the managers fill in.
-fn carry_over(old: &ServiceSpec, new: &mut ServiceSpec) {
-    let (Some(old), Some(new)) = (&old.task, &mut new.task) else { return };
-    new.force_update = old.force_update;
-    let login = old.login().cloned();
-    if let Some(container) = new.container.as_mut().filter(|it| it.pull_options.is_none()) {
-        container.pull_options = login;
-    }
-}
-
 #[cfg(test)]
 #[path = "plan_tests.rs"]
-mod tests;
+pub(super) mod tests;

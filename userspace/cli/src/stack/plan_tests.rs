@@ -21,7 +21,7 @@ secrets:
     content: one
 ";
 
-fn stack(text: &str) -> Stack {
+pub fn stack(text: &str) -> Stack {
     let outside = Outside {
         folder: Path::new("/srv"),
         profiles: &[],
@@ -93,6 +93,15 @@ fn only_what_differs_is_updated() {
     let other = FILE.replace("db:1", "db:2").replace("    depends_on: [db]\n", "    hostname: x\n");
     let expected = ["service s_db update: image, labels", "service s_web update: other settings"];
     assert_eq!(changes(&other, &present), expected);
+}
+
+#[test]
+fn an_unchanged_file_leaves_a_restricted_port_alone() {
+    let file = "services:\n  web: {image: a, ports: ['8080:80']}\n";
+    let mut present = deployed(file, Present::default());
+    let endpoint = present.services[0].spec.as_mut().unwrap().endpoint.as_mut().unwrap();
+    endpoint.allow_from = vec!["10.0.0.0/8".to_owned()];
+    assert_eq!(changes(file, &present), ["unchanged services: 1"]);
 }
 
 #[test]

@@ -1,0 +1,41 @@
+//! Keeps the fields of a service's spec that a stack file cannot state.
+//!
+//! A deployment replaces the whole spec, so it would reset what `service update` has set there: a
+//! restricted port would be open to everybody. The test below spells out every field of a spec, so
+//! a new one does not compile until the file states it or it is kept here.
+
+use shoal_api::{EndpointSpec, ResourceRequirements, ServiceSpec, TaskSpec};
+
+/// Copies those fields from the stored spec to the one that the files describe.
+pub fn carry_over(old: &ServiceSpec, new: &mut ServiceSpec) {
+    new.max_concurrent = new.max_concurrent.or(old.max_concurrent);
+    // Also without ports: one that is published later must not be open to everybody.
+    let EndpointSpec { affinity, allow_from, ports: _, mode: _ } =
+        old.endpoint.clone().unwrap_or_default();
+    let endpoint = EndpointSpec { affinity, allow_from, ..new.endpoint.take().unwrap_or_default() };
+    new.endpoint = (endpoint != EndpointSpec::default()).then_some(endpoint);
+    if let (Some(old), Some(new)) = (&old.task, &mut new.task) {
+        task(old, new);
+    }
+}
+
+fn task(old: &TaskSpec, new: &mut TaskSpec) {
+    new.force_update = old.force_update;
+    // The managers fill in the registry login, unless the deployment brings its own.
+    if let Some(container) = new.container.as_mut().filter(|it| it.pull_options.is_none()) {
+        container.pull_options = old.login().cloned();
+    }
+    let ResourceRequirements { swap_bytes, memory_swappiness, limits: _, reservations: _ } =
+        old.resources.clone().unwrap_or_default();
+    if new.resources.is_some() || memory_swappiness.is_some() {
+        let resources = new.resources.get_or_insert_default();
+        resources.memory_swappiness = memory_swappiness;
+        // Swap comes on top of a memory limit, and the managers refuse it without one.
+        let is_limited = resources.limits.is_some_and(|limits| limits.memory_bytes != 0);
+        resources.swap_bytes = swap_bytes.filter(|_| is_limited);
+    }
+}
+
+#[cfg(test)]
+#[path = "carry_over_tests.rs"]
+mod tests;
