@@ -39,6 +39,7 @@ pub(crate) fn read(
         return Err(deploy.at.error(format!("{}: {why}", deploy.what())));
     }
     spec.replicas = if mode.is_global() { 0 } else { replicas.unwrap_or(1) };
+    spec.max_concurrent = deploy.number("x-max-concurrent")?;
     spec.labels = deploy.pairs("labels")?;
     spec.update = deploy.part("update_config")?.map(update).transpose()?;
     spec.rollback = deploy.part("rollback_config")?.map(update).transpose()?;

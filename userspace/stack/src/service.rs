@@ -20,6 +20,8 @@ use crate::{ports, units, volumes};
 
 /// The network of services that name none.
 pub(crate) const DEFAULT: &str = "default";
+/// The key that keeps such a service off it, and so on no network. Compose has none for that.
+const DEFAULT_KEY: &str = "x-default-network";
 
 /// Keys that mean nothing for tasks on many nodes, and what does it instead.
 const IGNORED: &[(&str, &str)] = &[
@@ -109,6 +111,7 @@ pub(crate) fn networks(service: &Node) -> Vec<(&str, &At)> {
         Some(Value::Map(map)) if !map.is_empty() => {
             map.iter().map(|(key, node)| (key.as_str(), &node.at)).collect()
         }
+        _ if service.text_of(DEFAULT_KEY).map(units::truth) == Some(Ok(false)) => Vec::new(),
         _ => vec![(DEFAULT, &service.at)],
     }
 }
@@ -392,6 +395,7 @@ fn attachments(
     notes: &mut Vec<Note>,
 ) -> Result<Vec<NetworkAttachmentConfig>, Error> {
     let described = fields.take("networks");
+    fields.truth(DEFAULT_KEY)?;
     let mut attachments = Vec::new();
     for (network, _) in networks(node) {
         let none = Node::null(&node.at);
