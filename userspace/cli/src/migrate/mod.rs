@@ -1,18 +1,36 @@
 //! `shoal migrate`: what a Docker Swarm runs, as stack files and the commands that make it anew.
 //!
-//! It only reads, by the API of a manager's Docker Engine, and writes into a folder. `swarm` asks,
-//! `script` writes the commands, `stack` and `service` the stack files.
+//! It only reads, by the API of a manager's Docker Engine, and writes into a directory. All text
+//! of the old cluster is untrusted: it leaves only through `shoal_api::escape`.
+//!
+//! 1. `swarm` asks the engine.
+//! 2. `names` sorts the services into stacks, and `objects` describes networks, secrets and configs.
+//! 3. `stack` makes a file of each stack, with `service`, `container`, `deploy` and `sections`.
+//! 4. `script` makes the commands.
+//!
+//! Objects are read through `fields`, so each field is either carried over or named in `notes`.
 
+mod container;
+mod deploy;
+mod fields;
+mod names;
+mod notes;
+mod objects;
 mod script;
+mod sections;
 mod service;
 mod stack;
 mod swarm;
+#[cfg(test)]
+mod tests;
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 
+use self::notes::Notes;
+use self::swarm::Swarm;
 use crate::say;
 
 /// Flags and arguments of `shoal migrate`.
@@ -37,13 +55,11 @@ pub async fn run(args: Args) -> Result<()> {
     let shown = args.folder.display();
     ensure!(!args.folder.exists(), "{shown} is there already: name another folder");
     let swarm = swarm::read(&args.docker_socket).await?;
-    let (stacks, notes) = stack::files(&swarm)?;
-    let mut files = script::files(&swarm);
-    files.extend(stacks);
+    let (files, notes) = describe(&swarm)?;
     for (name, bytes) in &files {
         write(&args.folder.join(name), bytes)?;
     }
-    for note in notes {
+    for note in notes.lines() {
         eprintln!("{note}");
     }
     let services = swarm.services.len();
@@ -52,6 +68,22 @@ pub async fn run(args: Args) -> Result<()> {
         script::NAME
     ));
     Ok(())
+}
+
+fn describe(swarm: &Swarm) -> Result<(Vec<File>, Notes)> {
+    let (mut files, mut notes) = (Vec::new(), Notes::default());
+    let stacks = names::stacks(swarm, &mut notes);
+    let objects = objects::objects(swarm, &mut files, &mut notes);
+    for object in objects.iter().filter(|it| it.owner.is_none()) {
+        if let Some(why) = stack::refusal(object) {
+            notes.add(script::NAME, format!("{why}: change its line before you run the script"));
+        }
+    }
+    let stacks = stacks.iter().map(|it| stack::file(swarm, it, &objects, &mut notes));
+    let stacks = stacks.collect::<Result<Vec<_>>>()?;
+    files.push((script::NAME.to_owned(), script::script(swarm, &objects, &stacks, &notes).into()));
+    files.extend(stacks.into_iter().map(|it| (it.path, it.yaml.into())));
+    Ok((files, notes))
 }
 
 fn write(path: &Path, bytes: &[u8]) -> Result<()> {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Empty};
 use hyper::Request;
@@ -11,6 +11,7 @@ use hyper::client::conn::http1::handshake;
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use shoal_api::Predefined;
+use shoal_api::escape::{file_name, terminal};
 use shoal_stack::NAMESPACE_LABEL;
 use tokio::net::UnixStream;
 
@@ -21,7 +22,7 @@ pub struct Swarm {
     pub services: Vec<Value>,
     /// Those that run.
     pub tasks: Vec<Value>,
-    /// But for the one of published ports, which every cluster has.
+    /// Those of the cluster, and those of hosts that services are on.
     pub networks: Vec<Value>,
     /// Without their data, which stays in the Swarm.
     pub secrets: Vec<Value>,
@@ -35,14 +36,15 @@ pub struct Swarm {
 pub async fn read(socket: &Path) -> Result<Swarm> {
     let running = "/tasks?filters=%7B%22desired-state%22%3A%5B%22running%22%5D%7D";
     let mut networks = list(socket, "/networks").await?;
-    networks.retain(|it| it["Scope"] == "swarm" && it["Ingress"] != true);
+    networks.retain(|it| it["Scope"] == "swarm");
     let services = list(socket, "/services").await?;
     let known: BTreeSet<&str> = networks.iter().map(|network| text(&network["Id"])).collect();
-    let unknown: BTreeSet<&str> = services.iter().flat_map(targets).collect();
+    let unknown: BTreeSet<&str> =
+        services.iter().flat_map(attachments).map(|it| text(&it["Target"])).collect();
     let unknown: Vec<&str> = unknown.difference(&known).copied().collect();
     // The host's own network has an id for the Swarm that no list shows.
     let mut predefined = Vec::new();
-    for id in unknown {
+    for id in unknown.into_iter().filter_map(file_name) {
         predefined.push(ask(socket, &format!("/networks/{id}")).await?);
     }
     networks.extend(predefined);
@@ -59,7 +61,7 @@ pub async fn read(socket: &Path) -> Result<Swarm> {
 async fn list(socket: &Path, path: &str) -> Result<Vec<Value>> {
     match ask(socket, path).await? {
         Value::Array(items) => Ok(items),
-        _ => Ok(Vec::new()),
+        _ => bail!("the response to {path} is no list: is {} a Docker Engine?", socket.display()),
     }
 }
 
@@ -76,28 +78,21 @@ async fn ask(socket: &Path, path: &str) -> Result<Value> {
     let answer: Value = serde_json::from_slice(&body)
         .with_context(|| format!("{shown} answers {path} with something else than JSON"))?;
     // With words for who manages nothing, which name what to do.
-    ensure!(status.is_success(), "{}", text(&answer["message"]));
+    ensure!(status.is_success(), "{}", terminal(text(&answer["message"])));
     Ok(answer)
 }
 
-/// Ids of the networks that a service is on.
-fn targets(service: &Value) -> impl Iterator<Item = &str> {
-    items(&service["Spec"]["TaskTemplate"]["Networks"]).iter().map(|it| text(&it["Target"]))
-}
-
-impl Swarm {
-    /// Whether a network must be there before the stacks are: it belongs to none, or services of
-    /// others are on it, too.
-    pub fn is_shared(&self, network: &Value) -> bool {
-        let (id, own) = (text(&network["Id"]), stack_of(network));
-        let mut users = self.services.iter().filter(|service| targets(service).any(|it| it == id));
-        own.is_empty() || users.any(|service| stack_of(service) != own)
+/// The networks that a service is on. Clients before API 1.25 put them beside the task template.
+pub fn attachments(service: &Value) -> &[Value] {
+    match items(&service["Spec"]["TaskTemplate"]["Networks"]) {
+        [] => items(&service["Spec"]["Networks"]),
+        networks => networks,
     }
 }
 
-/// Whether each node has the network by itself.
+/// Whether each host has the network by itself.
 pub fn is_predefined(network: &Value) -> bool {
-    Predefined::of(text(&network["Name"])).is_some()
+    Predefined::of(name_of(network)).is_some() || name_of(network) == "bridge"
 }
 
 /// A text; empty where there is none.
@@ -110,14 +105,17 @@ pub fn items(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
 
-/// The stack that an object belongs to; empty for none.
-pub fn stack_of(object: &Value) -> &str {
-    let labels =
-        if object["Spec"].is_null() { &object["Labels"] } else { &object["Spec"]["Labels"] };
-    text(&labels[NAMESPACE_LABEL])
+/// An object's name.
+pub fn name_of(object: &Value) -> &str {
+    text(&spec(object)["Name"])
 }
 
-/// What an object of a stack is called in the stack's own file.
-pub fn short<'n>(stack: &str, name: &'n str) -> &'n str {
-    name.strip_prefix(stack).and_then(|name| name.strip_prefix('_')).unwrap_or(name)
+/// The stack that an object belongs to; empty for none.
+pub fn stack_of(object: &Value) -> &str {
+    text(&spec(object)["Labels"][NAMESPACE_LABEL])
+}
+
+/// A network has its settings at the top.
+fn spec(object: &Value) -> &Value {
+    object.get("Spec").unwrap_or(object)
 }

@@ -1,0 +1,132 @@
+//! A service's `ContainerSpec` as keys of a Compose file.
+
+use serde_json::{Map, Value, json};
+
+use super::fields::{Fields, compact, duration};
+use super::sections::{Sections, labels};
+use super::swarm::text;
+
+/// * `service` - its name in the Swarm.
+pub fn container(mut it: Fields<'_>, service: &str, sections: &mut Sections<'_>) -> Value {
+    it.skip("Isolation", "default");
+    it.skip("Privileges.NoNewPrivileges", false);
+    let ulimits = it.each("Ulimits", |mut it| {
+        Some((it.text("Name"), json!({ "soft": it.take("Soft"), "hard": it.take("Hard") })))
+    });
+    compact(json!({
+        "image": it.take("Image"),
+        "entrypoint": it.take("Command"),
+        "command": it.take("Args"),
+        "environment": it.take("Env"),
+        "labels": it.convert("Labels", labels),
+        "hostname": it.take("Hostname"),
+        "working_dir": it.take("Dir"),
+        "user": it.take("User"),
+        "group_add": it.take("Groups"),
+        "init": it.take("Init"),
+        "tty": it.take("TTY"),
+        "read_only": it.take("ReadOnly"),
+        "stop_signal": it.take("StopSignal"),
+        "stop_grace_period": it.convert("StopGracePeriod", duration),
+        "healthcheck": healthcheck(it.part("Healthcheck")),
+        "extra_hosts": it.convert("Hosts", hosts),
+        "dns": it.take("DNSConfig.Nameservers"),
+        "dns_search": it.take("DNSConfig.Search"),
+        "dns_opt": it.take("DNSConfig.Options"),
+        "sysctls": it.take("Sysctls"),
+        "cap_add": it.take("CapabilityAdd"),
+        "cap_drop": it.take("CapabilityDrop"),
+        "ulimits": Map::from_iter(ulimits),
+        "oom_score_adj": it.unless("OomScoreAdj", 0),
+        "volumes": it.each("Mounts", |it| mount(it, service, sections)),
+        "secrets": it.each("Secrets", |it| file(it, "Secret", sections)),
+        "configs": it.each("Configs", |it| file(it, "Config", sections)),
+    }))
+}
+
+fn healthcheck(mut it: Fields<'_>) -> Value {
+    compact(json!({
+        "test": it.take("Test"),
+        "interval": it.convert("Interval", duration),
+        "timeout": it.convert("Timeout", duration),
+        "retries": it.take("Retries"),
+        "start_period": it.convert("StartPeriod", duration),
+        "start_interval": it.convert("StartInterval", duration),
+    }))
+}
+
+/// Lines of /etc/hosts as `NAMES:ADDRESS`.
+fn hosts(lines: &Value) -> Option<Vec<String>> {
+    let host = |line: &Value| {
+        let (address, names) = line.as_str()?.split_once([' ', '\t'])?;
+        Some(format!("{names}:{address}"))
+    };
+    lines.as_array()?.iter().map(host).collect()
+}
+
+fn octal(mode: &Value) -> Option<String> {
+    Some(format!("0{:o}", mode.as_u64()?))
+}
+
+/// A type that Shoal lacks is kept, so that the service is refused and does not start without its
+/// data.
+fn mount(mut it: Fields<'_>, service: &str, sections: &mut Sections<'_>) -> Option<Value> {
+    // A Compose file would take a leading placeholder for a relative path.
+    if it.peek("Type") == "bind" && !text(it.peek("Source")).starts_with('/') {
+        return None;
+    }
+    let (kind, mut source) = (it.text("Type"), with_service_name(&it.text("Source"), service));
+    if kind == "volume" && !source.is_empty() {
+        let volume = compact(json!({
+            "name": source,
+            "labels": it.take("VolumeOptions.Labels"),
+            "driver": it.take("VolumeOptions.DriverConfig.Name"),
+            "driver_opts": it.take("VolumeOptions.DriverConfig.Options"),
+        }));
+        source = sections.add("volume", volume);
+    }
+    it.skip("Consistency", "default");
+    it.skip("VolumeOptions.DriverConfig", json!({}));
+    let recursive = |is_not: &Value| Some(if is_not.as_bool()? { "disabled" } else { "enabled" });
+    Some(compact(json!({
+        "type": kind,
+        "source": source,
+        "target": it.take("Target"),
+        "read_only": it.take("ReadOnly"),
+        "bind": compact(json!({
+            "propagation": it.take("BindOptions.Propagation"),
+            "recursive": it.convert("BindOptions.NonRecursive", recursive),
+        })),
+        "volume": compact(json!({
+            "nocopy": it.take("VolumeOptions.NoCopy"),
+            "subpath": it.take("VolumeOptions.Subpath"),
+        })),
+        "tmpfs": compact(json!({
+            "size": it.take("TmpfsOptions.SizeBytes"),
+            "mode": it.convert("TmpfsOptions.Mode", octal),
+        })),
+    })))
+}
+
+/// Fills in `{{.Service.Name}}`, so that a service with a new name still finds its data.
+fn with_service_name(source: &str, service: &str) -> String {
+    let fill = |piece: &str| match piece.strip_suffix("}}").and_then(|it| it.split_once("{{")) {
+        Some((before, inner)) if inner.trim() == ".Service.Name" => format!("{before}{service}"),
+        _ => piece.to_owned(),
+    };
+    source.split_inclusive("}}").map(fill).collect()
+}
+
+/// A reference to a `Secret` or a `Config`. One for the runtime has no file, and is left.
+fn file(mut it: Fields<'_>, kind: &str, sections: &mut Sections<'_>) -> Option<Value> {
+    it.peek("File").as_object()?;
+    it.state(&[&format!("{kind}ID")]);
+    it.skip("File.Mode", 0o444);
+    Some(compact(json!({
+        "source": sections.refer(&kind.to_lowercase(), &it.text(&format!("{kind}Name"))),
+        "target": it.take("File.Name"),
+        "mode": it.convert("File.Mode", octal),
+        "uid": it.unless("File.UID", "0"),
+        "gid": it.unless("File.GID", "0"),
+    })))
+}

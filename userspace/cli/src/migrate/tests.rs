@@ -1,0 +1,156 @@
+//! `migrate` against a mock engine. A real shell runs the script, and the Compose reader judges the
+//! stack files.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::{Value, json};
+use shoal_api::escape::is_control;
+use shoal_api::{ContainerSpec, ServiceSpec};
+use shoal_stack::{NAMESPACE_LABEL, Outside, Project, Stack, Text};
+use tempfile::TempDir;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::UnixListener;
+
+use super::{Args, run};
+
+mod fidelity;
+mod layout;
+mod text;
+
+/// Records its arguments, and what it sees of the variable `EMPTY`. It knows no node.
+const SHOAL: &str = "#!/bin/sh
+printf '%s\\000' \"$@\" ${EMPTY:+\"EMPTY=$EMPTY\"} '' >> \"$CALLS\"
+[ \"$1\" != node ]
+";
+
+/// A temporary directory, with the output of `migrate` in `out`.
+struct Moved(TempDir);
+
+impl Moved {
+    /// * `swarm` - the engine's lists, by the first component of their paths.
+    fn of(swarm: Value) -> Self {
+        let moved = Self(tempfile::tempdir().unwrap());
+        moved.migrate(swarm).unwrap();
+        moved
+    }
+
+    fn migrate(&self, swarm: Value) -> anyhow::Result<()> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let sockets = tempfile::tempdir()?;
+        let docker_socket = sockets.path().join("docker.sock");
+        runtime.block_on(async {
+            tokio::spawn(serve(UnixListener::bind(&docker_socket)?, swarm));
+            run(Args { docker_socket, folder: self.out() }).await
+        })
+    }
+
+    fn out(&self) -> PathBuf {
+        self.0.path().join("out")
+    }
+
+    fn script(&self) -> String {
+        fs::read_to_string(self.out().join("commands.sh")).unwrap()
+    }
+
+    fn notes(&self) -> Vec<String> {
+        let script = self.script();
+        script.lines().filter_map(|line| line.strip_prefix("# - ")).map(str::to_owned).collect()
+    }
+
+    /// Runs the script, and returns the arguments of each call of `shoal`.
+    fn calls(&self) -> Vec<Vec<String>> {
+        let bin = tempfile::tempdir().unwrap();
+        // Not written by this process: another thread's child could inherit the descriptor, and
+        // then the file cannot be executed.
+        let prepare = "printf %s \"$1\" > \"$2/shoal\"; chmod +x \"$2/shoal\"; exec sh \"$3\"";
+        let mut shell = Command::new("sh");
+        shell.args(["-c", prepare, "sh", SHOAL]).arg(bin.path());
+        shell.arg(self.out().join("commands.sh")).env("EMPTY", "of root");
+        shell.env("PATH", format!("{}:/usr/bin:/bin", bin.path().display()));
+        let output = shell.env("CALLS", bin.path().join("calls")).output().unwrap();
+        assert!(output.status.success(), "{output:?}\n{}", self.script());
+        assert_eq!(String::from_utf8_lossy(&output.stdout), "");
+        assert_printable(&String::from_utf8_lossy(&output.stderr));
+        let calls = fs::read_to_string(bin.path().join("calls")).unwrap();
+        let words = |call: &str| call.split('\0').map(str::to_owned).collect();
+        calls.split_terminator("\0\0").map(words).collect()
+    }
+
+    /// The stacks that the script deploys.
+    fn stacks(&self) -> Vec<Stack> {
+        let out = self.out();
+        let outside = Outside {
+            folder: &out,
+            profiles: &[],
+            variable: &|_| None,
+            read: &|path, _| fs::read(path),
+        };
+        let stack = |call: &Vec<String>| {
+            let file = call.iter().find_map(|word| word.strip_prefix("--compose-file=")).unwrap();
+            let text = Text { name: file.to_owned(), bytes: fs::read(out.join(file)).unwrap() };
+            let name = file.trim_end_matches(".yml");
+            assert!(call.iter().any(|word| word == name), "{call:?}");
+            shoal_stack::check_name(name).unwrap();
+            Project::read(&[text], &outside).unwrap().stack(name, &outside).unwrap()
+        };
+        self.calls().iter().filter(|call| call[0] == "stack").map(stack).collect()
+    }
+
+    /// Their services, by name.
+    fn services(&self) -> BTreeMap<String, ServiceSpec> {
+        let services = self.stacks().into_iter().flat_map(|stack| stack.services);
+        services.map(|service| (service.spec.name.clone(), service.spec)).collect()
+    }
+}
+
+async fn serve(listener: UnixListener, swarm: Value) {
+    while let Ok((stream, _)) = listener.accept().await {
+        let mut stream = BufReader::new(stream);
+        let mut head = String::new();
+        while !head.ends_with("\r\n\r\n") && stream.read_line(&mut head).await.unwrap() > 0 {}
+        let list = head.split(['/', '?', ' ']).nth(2).unwrap();
+        let body = swarm.get(list).map_or_else(|| "[]".to_owned(), Value::to_string);
+        let status = if swarm[list].is_object() { "503 Unavailable" } else { "200 OK" };
+        let response = format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+        stream.write_all(response.as_bytes()).await.unwrap();
+    }
+}
+
+/// A service of a stack, or of none if that is empty. `task` adds to its task template.
+fn service(stack: &str, name: &str, mut task: Value) -> Value {
+    if task["ContainerSpec"]["Image"].is_null() {
+        task["ContainerSpec"]["Image"] = "web:1".into();
+    }
+    json!({ "ID": "id", "Spec": { "Name": name, "Labels": labels(stack), "TaskTemplate": task } })
+}
+
+fn labels(stack: &str) -> Value {
+    if stack.is_empty() { json!({}) } else { json!({ NAMESPACE_LABEL: stack }) }
+}
+
+/// Its name is its id, too.
+fn network(stack: &str, name: &str) -> Value {
+    json!({
+        "Id": name, "Name": name, "Scope": "swarm", "Driver": "overlay", "Labels": labels(stack),
+    })
+}
+
+fn container(spec: &ServiceSpec) -> &ContainerSpec {
+    spec.task.as_ref().unwrap().container.as_ref().unwrap()
+}
+
+fn assert_printable(text: &str) {
+    assert!(!text.contains(|c| c != '\n' && is_control(c)), "{text:?}");
+}
+
+/// Paths of all that is below a directory.
+fn tree(directory: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory).into_iter().flatten();
+    entries
+        .map(|entry| entry.unwrap().path())
+        .flat_map(|it| [tree(&it), vec![it]].concat())
+        .collect()
+}
