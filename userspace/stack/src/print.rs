@@ -2,10 +2,9 @@
 
 use std::fmt::Write as _;
 
-use crate::node::{Node, Value};
+use shoal_api::escape::yaml_scalar;
 
-/// What YAML, or Docker's reader of it, would take for something else than a text.
-const WORDS: [&str; 10] = ["true", "false", "yes", "no", "on", "off", "y", "n", "null", "~"];
+use crate::node::{Node, Value};
 
 /// The tree, with a newline at the end.
 pub(crate) fn yaml(node: &Node) -> String {
@@ -19,7 +18,7 @@ fn write(out: &mut String, node: &Node, indent: usize) {
     match &node.value {
         Value::Map(map) if !map.is_empty() => {
             for (key, node) in map {
-                let _ = write!(out, "{start}{}:", quoted(key));
+                let _ = write!(out, "{start}{}:", yaml_scalar(key));
                 below(out, node, indent + 2);
             }
         }
@@ -57,46 +56,47 @@ fn below(out: &mut String, node: &Node, indent: usize) {
 fn flat(node: &Node) -> String {
     match &node.value {
         Value::Null => "null".to_owned(),
-        Value::Text(text) => quoted(text),
+        Value::Text(text) => yaml_scalar(text).into_owned(),
         Value::List(_) => "[]".to_owned(),
         Value::Map(_) => "{}".to_owned(),
     }
-}
-
-/// A text as it is, or in quotes where it could be read as something else.
-fn quoted(text: &str) -> String {
-    let number = text.bytes().all(|byte| byte.is_ascii_digit())
-        && (text == "0" || !text.starts_with('0'))
-        && text.len() < 16;
-    let inner = |c: char| c.is_ascii_alphanumeric() || "_./@+-".contains(c);
-    let word = text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '/' || c == '_')
-        && text.chars().all(inner)
-        && !WORDS.contains(&text.to_ascii_lowercase().as_str());
-    if !text.is_empty() && (number || word) {
-        return text.to_owned();
-    }
-    let mut out = String::from('"');
-    for c in text.chars() {
-        match c {
-            '"' | '\\' => out.extend(['\\', c]),
-            '\n' => out.push_str("\\n"),
-            '\t' => out.push_str("\\t"),
-            c if c.is_control() || ('\u{2028}'..='\u{2029}').contains(&c) || c == '\u{feff}' => {
-                let _ = write!(out, "\\u{:04x}", u32::from(c));
-            }
-            c => out.push(c),
-        }
-    }
-    out.push('"');
-    out
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
     use super::*;
     use crate::budget::Budget;
+
+    /// Mostly what means something in YAML.
+    const TEXT: &str = concat!(
+        r#"([a0-9 '"\\:,#&*!|>%@`?~<=.\[\]{}\n\r\t\x00\x1b\x7f\u{85}\u{a0}\u{2028}\u{feff}-]"#,
+        r"|null|NULL|true|<<|---|(?s:.)){0,8}|[a-zA-Z0-9_./@+-]{1,5}"
+    );
+
+    proptest! {
+        #![proptest_config(ProptestConfig {
+            cases: 2_000,
+            rng_seed: RngSeed::Fixed(1),
+            failure_persistence: None,
+            ..ProptestConfig::default()
+        })]
+
+        #[test]
+        fn any_text_is_read_back_as_a_key_a_value_and_an_item(text in TEXT) {
+            let scalar = yaml_scalar(&text);
+            let file = format!("block:\n  {scalar}: {scalar}\nflow: {{{scalar}: [{scalar}]}}\n");
+            let root = crate::yaml::read(&Arc::from("f"), file.as_bytes(), &Budget::default())?;
+            let below = |name| root.get(name).and_then(|map| map.get(&text)).map(|it| &it.value);
+            prop_assert_eq!(below("block"), Some(&Value::Text(text.clone())));
+            let Some(Value::List(items)) = below("flow") else { panic!("no list in {file}") };
+            prop_assert_eq!(Vec::from_iter(items.iter().map(Node::as_text)), [Some(&*text)]);
+        }
+    }
 
     #[test]
     fn what_is_written_is_read_as_the_same() {
