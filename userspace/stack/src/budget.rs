@@ -1,7 +1,8 @@
 //! How large the user's files may become, all together.
 //!
-//! A few lines of aliases, variables or `extends` can stand for more than any memory holds. So
-//! whoever copies takes from one budget first, and refuses when it is spent.
+//! A few lines of aliases, variables, port ranges or `extends` can stand for more than any memory
+//! holds. So whoever copies takes from a budget, and refuses when it is spent. Reading the files
+//! has one budget, and making specs of them another.
 
 use std::cell::Cell;
 
@@ -28,8 +29,9 @@ impl Budget {
     pub(crate) fn take(&self, bytes: usize, at: &At) -> Result<(), Error> {
         let left = self.0.get().checked_sub(bytes).ok_or_else(|| {
             at.error(format!(
-                "with its aliases, variables and `extends` filled in, the stack takes more than \
-                 {MEBIBYTES} MiB: it repeats itself too often"
+                "with its aliases, variables, port ranges, files and `extends` filled in, the stack \
+                 takes more than {MEBIBYTES} MiB: it repeats itself too often; shorten it, or split \
+                 it into several stacks"
             ))
         })?;
         self.0.set(left);

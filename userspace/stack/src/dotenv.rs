@@ -9,16 +9,18 @@
 use std::sync::Arc;
 
 use crate::at::{At, Error};
+use crate::budget::Budget;
 use crate::fill::Variables;
 
 /// Adds the variables of `.env`.
 ///
 /// # Errors
-/// A line has no name, or quotes that do not end.
+/// A line has no name or quotes that do not end, or the values exceed the budget.
 pub(crate) fn read(
     file: &Arc<str>,
     text: &str,
     variables: &mut Variables<'_>,
+    budget: &Budget,
 ) -> Result<(), Error> {
     let (mut rest, mut number) = (text, 0);
     while !rest.is_empty() {
@@ -50,8 +52,9 @@ pub(crate) fn read(
                 if quote == '"' { filled(&unescaped(&value)) } else { Ok(value) }
             }
             None => filled(value.split(" #").next().unwrap_or_default().trim()),
-        };
-        variables.add(name, value?);
+        }?;
+        budget.take(value.len(), &at)?;
+        variables.add(name, value);
     }
     Ok(())
 }
@@ -136,7 +139,8 @@ mod tests {
 
     fn dotenv(text: &str) -> Result<Variables<'static>, String> {
         let mut variables = Variables::new(&|name| (name == "HOME").then(|| "/root".to_owned()));
-        read(&Arc::from(".env"), text, &mut variables).map_err(|error| error.to_string())?;
+        read(&Arc::from(".env"), text, &mut variables, &Budget::default())
+            .map_err(|error| error.to_string())?;
         Ok(variables)
     }
 

@@ -12,10 +12,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::at::{self, At, Error, Note};
+use crate::budget::Budget;
 use crate::dotenv;
 use crate::fields::Fields;
 use crate::fill::Variables;
-use crate::node::{Map, Node, Value};
+use crate::node::{Map, NODE_BYTES, Node, Value};
 use crate::outside::Outside;
 use crate::{ports, units, volumes};
 
@@ -30,6 +31,23 @@ pub(crate) struct Origin<'a> {
     pub outside: &'a Outside<'a>,
     /// What is worth a word in files of variables; once, however many services name them.
     pub notes: &'a RefCell<BTreeSet<Note>>,
+    pub budget: &'a Budget,
+}
+
+impl Origin<'_> {
+    /// A path from the root of the files.
+    fn path(&self, path: &str, at: &At) -> Result<String, Error> {
+        let path = volumes::source(path, self.folder, self.variables.get("HOME"));
+        self.budget.take(path.len(), at)?;
+        Ok(path)
+    }
+
+    /// The value of a variable that is passed on by its name.
+    fn variable(&self, name: &str, at: &At) -> Result<Option<String>, Error> {
+        let value = self.variables.get(name);
+        self.budget.take(value.as_ref().map_or(0, String::len), at)?;
+        Ok(value)
+    }
 }
 
 /// What a key of a service becomes.
@@ -75,15 +93,15 @@ pub(crate) fn service(name: &str, node: &mut Node, origin: &Origin<'_>) -> Resul
     let Value::Map(map) = &mut node.value else { return Ok(()) };
     for (key, form) in &SERVICE {
         if let Some(node) = map.get_mut(*key) {
-            apply(form, node, &format!("{what}: {key}"))?;
+            apply(form, node, &format!("{what}: {key}"), origin.budget)?;
         }
     }
     environment(map, &what, origin)?;
-    hosts(map, &what)?;
+    hosts(map, &what, origin.budget)?;
     if let Some(Node { value: Value::Map(deploy), .. }) = map.get_mut("deploy")
         && let Some(labels) = deploy.get_mut("labels")
     {
-        apply(&Form::Pairs, labels, &format!("{what}: deploy: labels"))?;
+        apply(&Form::Pairs, labels, &format!("{what}: deploy: labels"), origin.budget)?;
     }
     if let Some(Node { value: Value::Map(check), .. }) = map.get_mut("healthcheck")
         && let Some(test) = check.get_mut("test")
@@ -92,15 +110,13 @@ pub(crate) fn service(name: &str, node: &mut Node, origin: &Origin<'_>) -> Resul
         let words = ["CMD-SHELL", command].map(|word| Node::text(&test.at, word));
         test.value = Value::List(words.into());
     }
-    each(map, "ports", |node, text| {
-        ports::long(node, text).map_err(|why| node.at.error(format!("{what}: ports: {why}")))
-    })?;
+    each(map, "ports", |node, text| ports::long(node, text, &what, origin.budget))?;
     each(map, "volumes", |node, text| {
         let long = volumes::long(node, text);
         Ok(vec![long.map_err(|why| node.at.error(format!("{what}: volumes: {why}")))?])
     })?;
     if let Some(Node { value: Value::List(mounts), .. }) = map.get_mut("volumes") {
-        mounts.iter_mut().for_each(|mount| bind(mount, origin));
+        mounts.iter_mut().try_for_each(|mount| bind(mount, origin))?;
     }
     Ok(())
 }
@@ -114,16 +130,16 @@ pub(crate) fn object(what: &str, node: &mut Node, origin: &Origin<'_>) -> Result
     let Value::Map(map) = &mut node.value else { return Ok(()) };
     for key in ["labels", "driver_opts"] {
         if let Some(node) = map.get_mut(key) {
-            apply(&Form::Pairs, node, &format!("{what}: {key}"))?;
+            apply(&Form::Pairs, node, &format!("{what}: {key}"), origin.budget)?;
         }
     }
-    if let Some(Node { value: Value::Text(path), .. }) = map.get_mut("file") {
-        *path = volumes::source(path, origin.folder, origin.variables.get("HOME"));
+    if let Some(Node { value: Value::Text(path), at }) = map.get_mut("file") {
+        *path = origin.path(path, at)?;
     }
     Ok(())
 }
 
-fn apply(form: &Form, node: &mut Node, what: &str) -> Result<(), Error> {
+fn apply(form: &Form, node: &mut Node, what: &str, budget: &Budget) -> Result<(), Error> {
     let at = node.at.clone();
     match (form, &mut node.value) {
         (Form::Pairs, Value::List(items)) => {
@@ -157,6 +173,7 @@ fn apply(form: &Form, node: &mut Node, what: &str) -> Result<(), Error> {
         }
         (Form::Words, Value::Text(text)) => {
             let words = units::command(text).map_err(|why| at.error(format!("{what}: {why}")))?;
+            budget.take(words.len() * NODE_BYTES, &at)?;
             let words = words.into_iter().map(|word| Node::text(&at, word));
             node.value = Value::List(words.collect());
         }
@@ -189,14 +206,15 @@ fn each(
 }
 
 /// A bind begins at the root of the nodes' files.
-fn bind(mount: &mut Node, origin: &Origin<'_>) {
+fn bind(mount: &mut Node, origin: &Origin<'_>) -> Result<(), Error> {
     if mount.text_of("type") != Some("bind") {
-        return;
+        return Ok(());
     }
-    let Value::Map(map) = &mut mount.value else { return };
-    if let Some(Node { value: Value::Text(path), .. }) = map.get_mut("source") {
-        *path = volumes::source(path, origin.folder, origin.variables.get("HOME"));
+    let Value::Map(map) = &mut mount.value else { return Ok(()) };
+    if let Some(Node { value: Value::Text(path), at }) = map.get_mut("source") {
+        *path = origin.path(path, at)?;
     }
+    Ok(())
 }
 
 /// Joins the variables of files with those of the service, which count more. One without a value,
@@ -229,7 +247,7 @@ fn environment(map: &mut Map, what: &str, origin: &Origin<'_>) -> Result<(), Err
     }
     for (name, node) in &mut all {
         if (node.value == Value::Null || node.as_text() == Some(""))
-            && let Some(value) = origin.variables.get(name)
+            && let Some(value) = origin.variable(name, &node.at)?
         {
             node.value = Value::Text(value);
         }
@@ -257,7 +275,7 @@ fn env_file(node: &Node, what: &str, origin: &Origin<'_>, to: &mut Map) -> Resul
             (path.ok_or_else(|| node.at.error(format!("{what}: 'path' is missing")))?, required)
         }
     };
-    let path = volumes::source(path, origin.folder, origin.variables.get("HOME"));
+    let path = origin.path(path, &node.at)?;
     let bytes = match (origin.outside.read)(Path::new(&path), ENV_FILE_MAX) {
         Ok(bytes) => bytes,
         Err(error) if !required && error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
@@ -268,15 +286,18 @@ fn env_file(node: &Node, what: &str, origin: &Origin<'_>, to: &mut Map) -> Resul
         return Err(At::new(&file, 0)
             .error("the file is larger than 1 MiB, and no process has so many variables"));
     }
+    origin.budget.take(bytes.len(), &node.at)?;
     let text = at::decode(&file, &bytes)?;
     for (name, value, at) in dotenv::lines(&file, &text)? {
+        origin.budget.take(NODE_BYTES, &at)?;
         if let Some(kept) = value.as_deref().and_then(dotenv::surprise) {
             // Without the value, which may be a password.
             let note = format!("the value of {name} includes {kept}, as it does in Docker");
             origin.notes.borrow_mut().insert(at.note(note));
         }
         // A name alone stands for the variable of the user's environment, if there is one.
-        if let Some(value) = value.or_else(|| origin.variables.get(&name)) {
+        let value = if value.is_some() { value } else { origin.variable(&name, &at)? };
+        if let Some(value) = value {
             to.insert(name, Node::text(&at, value));
         }
     }
@@ -284,7 +305,7 @@ fn env_file(node: &Node, what: &str, origin: &Origin<'_>, to: &mut Map) -> Resul
 }
 
 /// `NAME:IP`, whether they came as keys or as a list, with `=` or with `:`.
-fn hosts(map: &mut Map, what: &str) -> Result<(), Error> {
+fn hosts(map: &mut Map, what: &str, budget: &Budget) -> Result<(), Error> {
     let Some(node) = map.get_mut("extra_hosts") else { return Ok(()) };
     let mut hosts = Vec::new();
     match &node.value {
@@ -295,6 +316,7 @@ fn hosts(map: &mut Map, what: &str) -> Result<(), Error> {
                     _ => std::slice::from_ref(addresses),
                 };
                 for address in addresses {
+                    budget.take(name.len(), &address.at)?;
                     let text = address.as_text().unwrap_or_default();
                     hosts.push(Node::text(&address.at, format!("{name}:{text}")));
                 }

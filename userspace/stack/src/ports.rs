@@ -7,28 +7,27 @@ use std::ops::RangeInclusive;
 use shoal_api::{PortConfig, Protocol, PublishMode};
 
 use crate::at::{Error, Note};
+use crate::budget::Budget;
 use crate::fields::Fields;
-use crate::node::Node;
+use crate::node::{NODE_BYTES, Node};
+
+/// What one port of a range takes from the budget: all ports of both protocols still fit.
+const PORT_BYTES: usize = 3 * NODE_BYTES;
 
 /// The short form as long ones, one for each port of a range.
 ///
 /// # Errors
-/// One sentence about what is wrong.
-pub(crate) fn long(node: &Node, text: &str) -> Result<Vec<Node>, String> {
+/// It means nothing, or the budget has no room for so many.
+pub(crate) fn long(
+    node: &Node,
+    text: &str,
+    what: &str,
+    budget: &Budget,
+) -> Result<Vec<Node>, Error> {
     let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
-    let (published, target) = match ports.rsplit_once(':') {
-        Some((published, target)) => (published, target),
-        None => ("", ports),
-    };
-    let published = match published.rsplit_once(':') {
-        Some((address, published)) => {
-            every(address)?;
-            published
-        }
-        None => published,
-    };
-    let targets = range(target)?;
-    let long = |published: Option<u16>, target: u16| {
+    let pairs = pairs(ports).map_err(|why| node.at.error(format!("{what}: ports: {why}")))?;
+    budget.take(pairs.len().saturating_mul(PORT_BYTES + protocol.len()), &node.at)?;
+    let long = |(published, target): (Option<u16>, u16)| {
         let published = published.map(|port| port.to_string()).unwrap_or_default();
         let entries = [
             ("target", target.to_string()),
@@ -37,17 +36,31 @@ pub(crate) fn long(node: &Node, text: &str) -> Result<Vec<Node>, String> {
         ];
         Node::map(&node.at, entries)
     };
+    Ok(pairs.into_iter().map(long).collect())
+}
+
+/// The published and the target port of each port of `8000-8001:80-81`.
+fn pairs(text: &str) -> Result<Vec<(Option<u16>, u16)>, String> {
+    let (published, target) = text.rsplit_once(':').unwrap_or(("", text));
+    let published = match published.rsplit_once(':') {
+        Some((address, published)) => {
+            every(address)?;
+            published
+        }
+        None => published,
+    };
+    let targets = range(target)?;
     if published.is_empty() {
-        return Ok(targets.map(|target| long(None, target)).collect());
+        return Ok(targets.map(|target| (None, target)).collect());
     }
     let published = range(published)?;
     if targets.len() == 1 {
-        return Ok(published.map(|published| long(Some(published), *targets.start())).collect());
+        return Ok(published.map(|published| (Some(published), *targets.start())).collect());
     }
     if published.len() != targets.len() {
         return Err(format!("'{text}' has ranges of different lengths"));
     }
-    Ok(published.zip(targets).map(|(published, target)| long(Some(published), target)).collect())
+    Ok(published.map(Some).zip(targets).collect())
 }
 
 /// Refuses to publish everywhere what was meant for one address.
@@ -116,7 +129,8 @@ mod tests {
 
     fn check(text: &str, expected: Result<&[(u32, u32, Protocol)], &str>) {
         let node = Node::text(&At::new(&Arc::from("f"), 1), text);
-        let ports = long(&node, text).map(|nodes| {
+        let nodes = long(&node, text, "s", &Budget::default()).map_err(|error| error.what);
+        let ports = nodes.map(|nodes| {
             let ports = nodes.iter().map(|node| port(node, "s", &mut Vec::new()).unwrap());
             ports.map(|it| (it.published_port, it.target_port, it.protocol())).collect::<Vec<_>>()
         });

@@ -154,13 +154,14 @@ impl<'a> Loader<'a> {
     fn new(outside: &'a Outside<'a>) -> Result<Self, Error> {
         let path = outside.folder.join(".env");
         let mut variables = Variables::new(outside.variable);
+        let budget = Budget::default();
         match (outside.read)(&path, FILE_MAX) {
             Ok(bytes) => {
                 let name: Arc<str> = Arc::from(path.display().to_string());
                 if bytes.len() as u64 >= FILE_MAX {
                     return Err(At::new(&name, 0).error("the file is larger than 4 MiB"));
                 }
-                dotenv::read(&name, &at::decode(&name, &bytes)?, &mut variables)?;
+                dotenv::read(&name, &at::decode(&name, &bytes)?, &mut variables, &budget)?;
             }
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::IsADirectory) => {
             }
@@ -172,7 +173,7 @@ impl<'a> Loader<'a> {
         Ok(Self {
             outside,
             variables,
-            budget: Budget::default(),
+            budget,
             others: RefCell::default(),
             notes: RefCell::default(),
         })
@@ -241,6 +242,7 @@ impl<'a> Loader<'a> {
             variables: &self.variables,
             outside: self.outside,
             notes: &self.notes,
+            budget: &self.budget,
         }
     }
 

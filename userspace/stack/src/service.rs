@@ -12,6 +12,7 @@ use shoal_api::{
 };
 
 use crate::at::{At, Error, Note};
+use crate::budget::Budget;
 use crate::deploy;
 use crate::fields::Fields;
 use crate::names::{IMAGE_LABEL, NAMESPACE_LABEL, scoped};
@@ -103,6 +104,8 @@ pub(crate) struct Scope<'a> {
     pub secrets: BTreeMap<String, String>,
     pub configs: BTreeMap<String, String>,
     pub volumes: &'a Map,
+    /// Each reference copies what it refers to.
+    pub budget: &'a Budget,
 }
 
 /// The networks that a service is on, and where it says so.
@@ -137,8 +140,8 @@ pub(crate) fn read(
     image.clone_into(&mut container.image);
     container.labels.insert(NAMESPACE_LABEL.to_owned(), scope.stack.to_owned());
     container.mounts = mounts(&mut fields, &what, scope, notes)?;
-    container.secrets = files(&mut fields, "secrets", &scope.secrets)?;
-    container.configs = files(&mut fields, "configs", &scope.configs)?;
+    container.secrets = files(&mut fields, "secrets", &scope.secrets, scope.budget)?;
+    container.configs = files(&mut fields, "configs", &scope.configs, scope.budget)?;
     let mut task = TaskSpec {
         container: Some(container),
         log_driver: logging(&mut fields)?,
@@ -347,6 +350,8 @@ fn mounts(
 ) -> Result<Vec<Mount>, Error> {
     let mut mounts = Vec::new();
     for node in fields.list("volumes")? {
+        let volume = node.text_of("source").and_then(|source| scope.volumes.get(source));
+        scope.budget.take(volume.map_or(0, Node::bytes), &node.at)?;
         mounts.push(volumes::mount(node, what, scope.stack, scope.volumes, notes)?);
     }
     for node in fields.list("tmpfs")? {
@@ -361,6 +366,7 @@ fn files(
     fields: &mut Fields<'_>,
     key: &'static str,
     names: &BTreeMap<String, String>,
+    budget: &Budget,
 ) -> Result<Vec<FileReference>, Error> {
     let mut references = Vec::new();
     for node in fields.list(key)? {
@@ -372,6 +378,7 @@ fn files(
             );
             return Err(fields.fault(key, node, why));
         };
+        budget.take(2 * name.len(), &node.at)?;
         references.push(FileReference {
             // Until it is known.
             id: name.clone(),

@@ -6,6 +6,7 @@ use std::path::Path;
 use shoal_api::FileKind;
 
 use crate::at::{Error, Note};
+use crate::budget::Budget;
 use crate::node::{Map, Node, Value};
 use crate::objects::{self, File, Network};
 use crate::outside::Outside;
@@ -50,9 +51,13 @@ impl Project {
     pub fn stack(&self, name: &str, outside: &Outside<'_>) -> Result<Stack, Error> {
         let mut notes = self.notes.clone();
         let networks = self.networks(name)?;
+        let budget = Budget::default();
         let files = |kind, section| {
-            let files = self.section(section).iter();
-            let files = files.map(|(key, node)| objects::file(kind, name, key, node, outside));
+            let files = self.section(section).iter().map(|(key, node)| {
+                let file = objects::file(kind, name, key, node, outside)?;
+                budget.take(file.spec.data.len(), &node.at)?;
+                Ok(file)
+            });
             files.collect::<Result<Vec<File>, Error>>()
         };
         let (secrets, configs) =
@@ -70,6 +75,7 @@ impl Project {
             secrets: names("secrets", &secrets),
             configs: names("configs", &configs),
             volumes: self.section("volumes"),
+            budget: &budget,
         };
         let mut services = Vec::new();
         for key in self.order(&mut notes)? {

@@ -20,6 +20,8 @@ const MEBIBYTES_MAX: usize = 4;
 /// Parts inside each other. Compose files have some ten; functions that call themselves for each
 /// would run out of stack with some thousand.
 const DEPTH_MAX: usize = 64;
+/// Bytes of a key. Every note about a service repeats its key.
+const KEY_MAX: usize = 1_024;
 
 /// Makes a tree of a file.
 ///
@@ -155,6 +157,9 @@ impl<'t> Reader<'t> {
                     ));
                 }
             };
+            if key.len() > KEY_MAX {
+                return Err(at.error(format!("a key has more than {KEY_MAX} bytes: shorten it")));
+            }
             let (event, value_at) = self.next()?;
             let node = self.node(event, value_at, depth + 1)?;
             if is_merge {
