@@ -3,8 +3,8 @@
 //! The kernel's VXLAN device would write the same ([`Skb::set_tunnel`]), and send the packet
 //! through its stack a second time for it. To it goes what is rare: a packet whose next hop is not
 //! known, one too big for the path, which it sends in parts, parts themselves, and errors; and of
-//! what arrives, merged packets that may go on to another host, all merged ones on kernels before
-//! 7.3, what [follows](crate::detour) those, IPv6 before 6.3, and whatever came another way than
+//! what arrives, GSO packets that may go on to another host, all GSO packets without [`DECAP_GSO`],
+//! what [follows](crate::detour) those, IPv6 before Linux 6.3, and whatever came another way than
 //! packets to its sender go.
 //!
 //! The outer packet may be cut on the way, as the device's may: a path that is narrower than both
@@ -13,7 +13,7 @@
 
 use crate::{
     Skb, Tables, Tunnel, Verdict,
-    abi::{Config, NO_PREVIOUS_OWNERS, Node, OVERHEAD, VNI_RETURN},
+    abi::{Config, DECAP_GSO, NO_PREVIOUS_OWNERS, Node, OVERHEAD, VNI_RETURN},
     bytes::{MacWords, mac_words, put, put_mac, take, take_mac},
     checksum,
     detour::Detour,
@@ -175,7 +175,9 @@ pub(crate) fn decapsulate<P: Skb, T: Tables>(packet: &mut P, tables: &T) -> bool
     if !is_merged && detour.lasts(tables) {
         return false;
     }
-    let is_out = take_headers_off(packet, is_merged);
+    // Early releases of Linux 7.3 decapsulate a GSO packet, and crash if a task bridges it.
+    let is_safe = !is_merged || tables.config().is_some_and(|it| it.flags & DECAP_GSO != 0);
+    let is_out = is_safe && take_headers_off(packet, is_merged);
     if is_merged && !is_out {
         detour.begin(tables);
     }
@@ -194,9 +196,8 @@ fn take_headers_off<P: Skb>(packet: &mut P, is_merged: bool) -> bool {
     };
     let tunnel = Tunnel { vni: vni(head), remote: mapped(take(head, 26)) };
     let (macs, ethertype) = ([take_mac(head, 50), take_mac(head, 56)], inner_type(head));
-    // A merged packet may only go to a task of this node. Without its outer headers the kernel does
-    // not know where its TCP header is, and Linux 7.3 crashes when such a packet leaves by a
-    // device.
+    // A GSO packet may only go to a task of this node. Whether a kernel has the fix is told by its
+    // version alone, so the programs themselves never send such a packet out of a device.
     let ends_here = tunnel.vni != VNI_RETURN && macs[1] == mac_words(&NO_PREVIOUS_OWNERS);
     (ends_here || !is_merged)
         && packet.pop_outer(&tunnel, ethertype)

@@ -69,7 +69,7 @@ const PACKET_HOST: u32 = 0;
 ///
 /// In tests it holds these of every packet, in and out; what is redirected how, and where to, which
 /// on the way in is where the routes lead; whether the frame is another host's or tagged, for
-/// which VLAN, and which node it was vouched for.
+/// which VLAN, which node it was vouched for, and whether the kernel refused to decapsulate it.
 mod note {
     pub const VNI: usize = 0;
     pub const REMOTE: usize = 1;
@@ -81,6 +81,7 @@ mod note {
     pub const FRAME: usize = 4;
     pub const OTHER_HOST: u32 = 1;
     pub const TAGGED: u32 = 2;
+    pub const DECAP_REFUSED: u32 = 4;
     pub const VOUCHED: u32 = 4;
     pub const VLAN: u32 = 16;
 }
@@ -383,6 +384,9 @@ impl shoal_datapath::Skb for Skb {
         // SAFETY: as above.
         let rc = unsafe { bpf_skb_adjust_room(self.skb(), less, BPF_ADJ_ROOM_MAC, flags) };
         if rc != 0 {
+            if TEST.load() == 1 {
+                self.note(note::FRAME, self.noted(note::FRAME) | note::DECAP_REFUSED);
+            }
             return false;
         }
         self.note(note::KIND, note::INSIDE);

@@ -45,6 +45,7 @@ pub fn run(case: &Case) -> Outcome {
         packet: packet.bytes,
         tunnel: tunnel.map(|t| (t.vni, Ipv4Addr::from(unmapped(&t.remote)))),
         vouched: packet.context.vouched,
+        decap_refused: packet.decap_refused,
         reasons: tables.reasons.into_inner(),
         services: tables.services.into_inner(),
         flows: tables.flows.into_inner().into_iter().map(|(key, flow)| (key, *flow)).collect(),
@@ -66,13 +67,15 @@ struct Buffer {
     hook: Hook,
     context: Context,
     claimed: bool,
+    decap_refused: bool,
     leaves: Option<Tunnel>,
 }
 
 impl Buffer {
     fn new(case: &Case) -> Self {
         let Case { hook, context, .. } = *case;
-        Self { bytes: case.packet.clone(), hook, context, claimed: false, leaves: None }
+        let bytes = case.packet.clone();
+        Self { bytes, hook, context, claimed: false, decap_refused: false, leaves: None }
     }
 
     /// Replaces words under a checksum the way that the kernel does: on the inverted sum, with
@@ -201,6 +204,7 @@ impl Skb for Buffer {
     fn pop_outer(&mut self, tunnel: &Tunnel, _ethertype: u16) -> bool {
         // As above.
         if self.context.segments > 0 {
+            self.decap_refused = true;
             return false;
         }
         self.bytes.drain(14..14 + OVERHEAD as usize);

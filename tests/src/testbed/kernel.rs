@@ -344,13 +344,14 @@ impl Loaded {
             ensure!(flow.answered == 0 || snat.contains_key(&key), "{flow:?} is still apart");
             snat.entry(key).or_insert(flow);
         }
-        let Run { verdict, packet, tunnel, vouched } = run;
+        let Run { verdict, packet, tunnel, vouched, decap_refused } = run;
         let detours = self.take_detours(case)?;
         Ok(Outcome {
             verdict,
             packet,
             tunnel,
             vouched,
+            decap_refused,
             reasons,
             services,
             flows,
@@ -432,6 +433,7 @@ pub fn here(mut case: Case) -> Case {
         expected.verdict = Verdict::PASS;
         expected.packet.clone_from(&case.packet);
         expected.tunnel = None;
+        expected.decap_refused = true;
         expected.reasons = std::mem::take(&mut expected.reasons)
             .into_values()
             .map(|counter| (Reason::TcForeign, counter))
@@ -470,6 +472,7 @@ struct Run {
     packet: Vec<u8>,
     tunnel: Option<(u32, Ipv4Addr)>,
     vouched: u16,
+    decap_refused: bool,
 }
 
 /// Most that a driver's metadata may take of the room before a packet.
@@ -502,7 +505,8 @@ fn run_xdp(program: &Xdp, case: &Case) -> Result<Run> {
         other => bail!("XDP answered {other}"),
     };
     output.truncate(usize::try_from(result.data_size_out)?);
-    Ok(Run { verdict, packet: output.split_off(metadata), tunnel: None, vouched: 0 })
+    let packet = output.split_off(metadata);
+    Ok(Run { verdict, packet, tunnel: None, vouched: 0, decap_refused: false })
 }
 
 /// `struct __sk_buff`, as far as a test run takes and gives it.
@@ -581,5 +585,6 @@ fn run_tc(program: &SchedClassifier, case: &Case) -> Result<Run> {
         .then(|| (after.control(0), Ipv4Addr::from_bits(after.control(1))));
     output.truncate(usize::try_from(result.data_size_out)?);
     let vouched = u16::try_from(after.control(4) >> 4 & 0xfff)?;
-    Ok(Run { verdict, packet: output, tunnel, vouched })
+    let decap_refused = after.control(4) & 4 != 0;
+    Ok(Run { verdict, packet: output, tunnel, vouched, decap_refused })
 }

@@ -83,6 +83,9 @@ pub struct Outcome {
     pub tunnel: Option<(u32, Ipv4Addr)>,
     /// The node that it is vouched to be from; 0 for none.
     pub vouched: u16,
+    /// The hook asked the kernel to decapsulate it, in vain. A test run refuses every GSO packet,
+    /// so this shows which of them a real kernel would be given.
+    pub decap_refused: bool,
     /// Counters by reason that are not zero.
     pub reasons: BTreeMap<Reason, Counter>,
     /// Counters by service that are not zero.
@@ -111,6 +114,7 @@ impl Case {
             packet: packet.clone(),
             tunnel: None,
             vouched: 0,
+            decap_refused: false,
             reasons: BTreeMap::new(),
             services: BTreeMap::new(),
             flows: BTreeMap::new(),
@@ -150,6 +154,13 @@ impl Case {
     #[must_use]
     pub const fn vouches(mut self, node: u16) -> Self {
         self.expected.vouched = node;
+        self
+    }
+
+    /// The hook must ask the kernel to decapsulate it, and be refused.
+    #[must_use]
+    pub const fn tries_decap(mut self) -> Self {
+        self.expected.decap_refused = true;
         self
     }
 
@@ -320,6 +331,9 @@ impl fmt::Display for Difference<'_> {
         }
         if want.vouched != got.vouched {
             writeln!(f, "  vouched for node {}, not {}", got.vouched, want.vouched)?;
+        }
+        if want.decap_refused != got.decap_refused {
+            writeln!(f, "  refused decapsulation: {}", got.decap_refused)?;
         }
         if want.reasons != got.reasons {
             writeln!(f, "  counted {:?}, not {:?}", got.reasons, want.reasons)?;

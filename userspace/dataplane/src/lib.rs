@@ -13,6 +13,7 @@ mod drivers;
 mod endpoints;
 mod error;
 mod interfaces;
+mod kernel_release;
 mod links;
 mod load;
 mod local_routes;

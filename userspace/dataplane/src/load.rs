@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use nix::sys::resource::{RLIM_INFINITY, Resource, setrlimit};
 use parking_lot::Mutex;
-use shoal_datapath::abi::{ABI_VERSION, Config, RETURN_BY_XDP, maps, programs};
+use shoal_datapath::abi::{ABI_VERSION, Config, DECAP_GSO, RETURN_BY_XDP, maps, programs};
 use shoal_routing::Plan;
 use shoal_routing::keys::address_bytes;
 use tracing::{debug, info};
@@ -20,6 +20,7 @@ use tracing::{debug, info};
 use crate::addresses::Addresses;
 use crate::error::{Error, LoadError};
 use crate::interfaces::{Choice, Seen, choose, vxlan_device, vxlan_failed};
+use crate::kernel_release::has_gso_decap_fix;
 use crate::links::{Links, program_on, task_link};
 use crate::loopback;
 use crate::maps::take;
@@ -261,6 +262,7 @@ fn check_privileges() -> Result<(), LoadError> {
 /// * `held` - what a former process had found out stays until it is found again.
 fn config(options: &Options, uplink: &Interface, vxlan: &Interface, held: &Config) -> Config {
     let by_xdp = if options.xdp == XdpMode::Generic { 0 } else { RETURN_BY_XDP };
+    let decap_gso = if has_gso_decap_fix() { DECAP_GSO } else { 0 };
     Config {
         abi: ABI_VERSION,
         uplink: uplink.index,
@@ -268,6 +270,6 @@ fn config(options: &Options, uplink: &Interface, vxlan: &Interface, held: &Confi
         vxlan_port: options.vxlan_port,
         node: held.node,
         address: address_bytes(options.data_path_addr),
-        flags: by_xdp | held.flags & OF_UPLINKS,
+        flags: by_xdp | decap_gso | held.flags & OF_UPLINKS,
     }
 }

@@ -20,8 +20,8 @@ pub struct Config {
     pub node: u16,
     /// This node's data-path address: the outer source.
     pub address: Address,
-    /// [`DIRECT_RETURN`], [`SEVERAL_UPLINKS`], [`RETURN_BY_XDP`] and [`DIRECT_BY_UPLINK`], or zero;
-    /// and see [`Config::address_flags`].
+    /// [`DIRECT_RETURN`], [`SEVERAL_UPLINKS`], [`RETURN_BY_XDP`], [`DIRECT_BY_UPLINK`] and
+    /// [`DECAP_GSO`], or zero; and see [`Config::address_flags`].
     pub flags: u32,
 }
 
@@ -62,6 +62,9 @@ pub const RETURN_BY_XDP: u32 = 4;
 /// Flag of a node's configuration: [`DIRECT_RETURN`] holds only at the uplinks that have that flag,
 /// too.
 pub const DIRECT_BY_UPLINK: u32 = 8;
+/// Flag of a node's configuration: the kernel is known to keep the transport header right when a
+/// program decapsulates a GRO or GSO packet. Without it, those go to the VXLAN device.
+pub const DECAP_GSO: u32 = 32;
 
 /// One counter; per CPU in the kernel.
 #[repr(C)]

@@ -4,7 +4,7 @@
 use std::net::Ipv4Addr;
 
 use shoal_datapath::abi::{
-    DETOUR_MS, DETOURS_MAX, Mac, NO_PREVIOUS_OWNERS, VNI_INGRESS, VNI_RETURN, node_hint,
+    DECAP_GSO, DETOUR_MS, DETOURS_MAX, Mac, NO_PREVIOUS_OWNERS, VNI_INGRESS, VNI_RETURN, node_hint,
 };
 use shoal_datapath::ip::mapped;
 use shoal_datapath::protocol::{Protocol, RST};
@@ -104,6 +104,32 @@ fn following() -> Vec<Case> {
     ]
 }
 
+/// GSO packets from a node. All end at the VXLAN device here, since a test run decapsulates none;
+/// what differs is whether the kernel is asked to.
+fn gso() -> Vec<Case> {
+    let case = |name, flags: u32, vni, source: Mac| {
+        let inner = frame(TASK_MAC, source).ipv4(CLIENT, THERE).tcp(40_000, 9090);
+        let outer = from_there([UPLINK_MAC, THERE_MAC]).udp_without_checksum(50_000, VXLAN_PORT);
+        Case::new(Hook::IngressTc, name, &outer.vxlan(vni, &inner))
+            .of_segments(2)
+            .when(next_hop)
+            .when(|world| world.config.flags |= flags)
+            .vouches(2)
+            .is(Verdict::PASS, Reason::TcForeign)
+            .leaves_detours(&[(DETOUR + u32::from(vni == VNI_RETURN), NOW_MS + DETOUR_MS)])
+    };
+    let none = NO_PREVIOUS_OWNERS;
+    vec![
+        case("a kernel without the fix never decapsulates a GSO request", 0, VNI_INGRESS, none),
+        case("nor a GSO packet of an overlay network", 0, OVERLAY, none),
+        case("a fixed kernel is asked to decapsulate a GSO request", DECAP_GSO, VNI_INGRESS, none)
+            .tries_decap(),
+        case("and a GSO packet of an overlay network", DECAP_GSO, OVERLAY, none).tries_decap(),
+        case("but no GSO reply, which leaves by a device", DECAP_GSO, VNI_RETURN, none),
+        case("nor one that may go on to a previous owner", DECAP_GSO, VNI_INGRESS, REMOTE_MAC),
+    ]
+}
+
 /// Packets that come out of the tunnel at the uplink, or are left to the VXLAN device.
 fn arriving() -> Vec<Case> {
     let inner = frame(TASK_MAC, NO_PREVIOUS_OWNERS).ipv4(CLIENT, THERE).tcp(40_000, 9090);
@@ -200,12 +226,6 @@ fn arriving() -> Vec<Case> {
             let outer = from_there([UPLINK_MAC, THERE_MAC]);
             outer.udp_without_checksum(50_000, 8472).vxlan(VNI_INGRESS, &inner)
         }),
-        Case::new(Hook::IngressTc, "and what was merged", &plain)
-            .of_segments(2)
-            .when(next_hop)
-            .vouches(2)
-            .is(Verdict::PASS, Reason::TcForeign)
-            .leaves_detours(&[(DETOUR, NOW_MS + DETOUR_MS)]),
         doubted("a later part has no port to be vouched by", &{
             sent(from_there([UPLINK_MAC, THERE_MAC]).fragment(0x0010), &inner)
         }),
@@ -217,7 +237,7 @@ fn arriving() -> Vec<Case> {
 }
 
 pub fn cases() -> Vec<Case> {
-    [arriving(), following(), leaving()].concat()
+    [arriving(), following(), gso(), leaving()].concat()
 }
 
 fn leaving() -> Vec<Case> {

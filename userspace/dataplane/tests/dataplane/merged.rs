@@ -1,11 +1,11 @@
-//! Packets that a host has merged, between nodes: whole at their task, and on new kernels past the
-//! VXLAN device.
+//! Packets that a host has merged, between nodes: whole at their task, and on fixed kernels past
+//! the VXLAN device.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use aya::util::{KernelVersion, nr_cpus};
+use aya::util::nr_cpus;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use shoal_dataplane::{TcMode, XdpMode};
@@ -98,7 +98,7 @@ fn merged_packets_and_single_ones_of_a_flow_stay_in_order() {
 }
 
 #[test]
-fn merged_packets_arrive_whole_and_linux_7_3_takes_them_out_at_the_uplink() {
+fn merged_packets_arrive_whole_and_only_fixed_kernels_decapsulate_them_at_the_uplink() {
     if !needs_root() {
         return;
     }
@@ -112,7 +112,10 @@ fn merged_packets_arrive_whole_and_linux_7_3_takes_them_out_at_the_uplink() {
     bulk_side_by_side(&cluster);
     let unwrapped: u64 =
         cluster.kill().iter().filter_map(|counters| Some(counters.get("tc_unwrapped")?.1)).sum();
-    let strips = KernelVersion::current().unwrap() >= KernelVersion::new(7, 3, 0);
+    let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
+    let version: Vec<u32> =
+        release.trim().split(['.', '-', '+']).map_while(|n| n.parse().ok()).collect();
+    let strips = version >= vec![7, 3, 7] && !release.contains("-rc") && !release.contains(".rc");
     assert_eq!(unwrapped > BULK as u64, strips, "{unwrapped} bytes");
     cluster.no_checksum_errors();
 }
