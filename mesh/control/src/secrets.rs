@@ -30,7 +30,8 @@ pub(crate) fn create(
     Ok(WriteAnswer::File(kind, id))
 }
 
-/// Changes the labels, the only part that may change.
+/// Changes the labels, the only part that may change. The data is compared before the version:
+/// `stack deploy` relies on that to learn whether a secret has changed.
 pub(crate) fn update(
     draft: &mut Draft<'_>,
     kind: FileKind,

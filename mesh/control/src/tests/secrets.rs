@@ -246,3 +246,16 @@ fn an_update_that_fails_does_not_go_back_to_a_secret_that_is_gone() {
     bed.report(&started, TaskState::Failed);
     assert_eq!(bed.service("web").update_status.unwrap().state(), UpdateState::Paused);
 }
+
+#[test]
+fn an_update_of_version_zero_compares_the_data_and_changes_nothing() {
+    let mut bed = Bed::new(1);
+    let secret_id = create(&mut bed, secret("key"));
+    let mut check = |data: &'static str, kind, text| {
+        let (secret_id, spec) = (secret_id.clone(), FileSpec { data: data.into(), ..file("key") });
+        let request = UpdateSecretRequest { secret_id, version: 0, spec: Some(spec) };
+        bed.check_refused(write::Write::UpdateSecret(request), kind, text);
+    };
+    check(DATA, RefusalKind::OutOfSequence, "update out of sequence");
+    check("other", RefusalKind::InvalidArgument, "only updates to Labels are allowed");
+}

@@ -70,10 +70,10 @@ pub async fn run(client: &Client, args: Args) -> Result<()> {
     for note in &stack.notes {
         eprintln!("{note}");
     }
-    let present = Present::read(client).await?;
+    let mut present = Present::read(client).await?;
+    present.compare(client, &args.stack, &stack).await?;
     images(client, &mut stack, &present, &args).await?;
-    let salt = || format!("{:032x}", rand::random::<u128>());
-    let plan = Plan::new(&args.stack, stack, &present, args.prune, salt)?;
+    let plan = Plan::new(&args.stack, stack, &present, args.prune, rand::random)?;
     for line in &plan.stays {
         eprintln!("{line}");
     }

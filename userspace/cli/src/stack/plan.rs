@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, bail};
 use shoal_api::{FileKind, FileSpec, NetworkSpec, Service, ServiceSpec};
-use shoal_stack::{FILE_LABEL, File, Origin, Stack};
+use shoal_stack::{DATA_LABEL, FILE_LABEL, File, Origin, Stack};
 
 use super::carry_over::carry_over;
 use super::differences::differences;
@@ -27,7 +27,7 @@ pub struct Plan {
     pub services: Vec<ServiceStep>,
     /// To remove: the files have them no more.
     pub gone: Vec<Service>,
-    /// Names of secrets and configs, by those without the digest.
+    /// Names of secrets and configs, by those without the suffix.
     pub names: BTreeMap<FileKind, BTreeMap<String, String>>,
     /// What stays otherwise than the files want it, and why.
     pub stays: Vec<String>,
@@ -66,7 +66,7 @@ impl ServiceStep {
 impl Plan {
     /// Compares a stack with what there is.
     ///
-    /// * `salt` - a new one for each secret and config.
+    /// * `random` - a new number for each secret and config.
     ///
     /// # Errors
     /// Something external is not there, or something of the stack is somebody else's.
@@ -75,7 +75,7 @@ impl Plan {
         stack: Stack,
         present: &Present,
         prune: bool,
-        salt: impl Fn() -> String,
+        random: impl Fn() -> u64,
     ) -> Result<Self> {
         let mut plan = Self::default();
         for network in stack.networks {
@@ -103,8 +103,9 @@ impl Plan {
         for (kind, files) in [(FileKind::Secret, stack.secrets), (FileKind::Config, stack.configs)]
         {
             for file in files {
-                plan.file(name, kind, &file, present, &salt)?;
+                plan.file(name, kind, &file, present, &random)?;
             }
+            plan.remove_digests(name, kind, present);
         }
         for service in stack.services {
             let mut spec = service.spec;
@@ -146,7 +147,7 @@ impl Plan {
         kind: FileKind,
         file: &File,
         present: &Present,
-        salt: impl Fn() -> String,
+        random: impl Fn() -> u64,
     ) -> Result<()> {
         let (what, called) = (kind.word(), &file.spec.name);
         let named = present.files(kind).iter().find(|stored| stored.spec.name == *called);
@@ -157,9 +158,8 @@ impl Plan {
             }
             return Ok(());
         }
-        let own = present.files(kind).iter().filter(|stored| is_of(stack, &stored.spec.labels));
-        let mut same = own.filter_map(|stored| Some((stored, file.as_stored(&stored.spec)?)));
-        let spec = match same.find(|(stored, spec)| stored.spec.name == spec.name) {
+        let mut versions = present.versions(stack, kind, file);
+        let spec = match versions.find(|(stored, _)| stored.has_same_data) {
             Some((stored, spec)) => {
                 if stored.spec.labels != spec.labels {
                     let (stored, spec) = (Some(stored.clone()), spec.clone());
@@ -172,13 +172,24 @@ impl Plan {
                  changes: give it another `name`, or none, and the stack chooses one for each version"
             ))),
             None => {
-                let spec = file.salted(&salt());
+                let spec = file.new_version(random());
                 self.files.push(FileStep { kind, spec: spec.clone(), stored: None });
                 spec
             }
         };
         self.names.entry(kind).or_default().insert(called.clone(), spec.name);
         Ok(())
+    }
+
+    /// Takes the digest off versions that only a rollback still needs, too.
+    fn remove_digests(&mut self, stack: &str, kind: FileKind, present: &Present) {
+        let others = present.files(kind).iter().filter(|stored| !stored.has_same_data);
+        for stored in others.filter(|stored| is_of(stack, &stored.spec.labels)) {
+            let mut spec = stored.spec.clone();
+            if spec.labels.remove(DATA_LABEL).is_some() {
+                self.files.push(FileStep { kind, spec, stored: Some(stored.clone()) });
+            }
+        }
     }
 
     /// Refers to secrets and configs by the names that their data gives them.

@@ -33,7 +33,12 @@ pub fn stack(text: &str) -> Stack {
 }
 
 fn planned(text: &str, present: &Present, prune: bool) -> Result<Plan, String> {
-    let plan = Plan::new("s", stack(text), present, prune, || "salt".to_owned());
+    let (stack, mut present) = (stack(text), present.clone());
+    // As the managers answer: here the stored ones keep their data.
+    for stored in &mut present.secrets {
+        stored.has_same_data = stack.secrets.iter().any(|it| it.spec.data == stored.spec.data);
+    }
+    let plan = Plan::new("s", stack, &present, prune, || present.secrets.len() as u64);
     plan.map_err(|error| error.to_string())
 }
 
@@ -45,8 +50,8 @@ fn deployed(text: &str, mut present: Present) -> Present {
         present.networks.push(Network { id, spec: Some(spec), ..Network::default() });
     }
     for step in plan.files {
-        let spec = FileSpec { data: Vec::new().into(), ..step.spec };
-        let stored = Stored { id: format!("id-{}", spec.name), version: 1, spec };
+        let (id, spec) = (format!("id-{}", step.spec.name), step.spec);
+        let stored = Stored { id, version: 1, spec, has_same_data: false };
         match step.kind {
             FileKind::Secret => present.secrets.push(stored),
             FileKind::Config => present.configs.push(stored),
@@ -137,6 +142,19 @@ fn other_data_of_a_secret_rolls_its_services_and_the_old_goes_when_no_rollback_n
     let without = "services:\n  db:\n    image: db:1\n";
     present = deployed(without, present);
     assert_eq!((stale(without, &present, false), stale(without, &present, true)), (0, 3));
+}
+
+#[test]
+fn the_digests_of_an_older_release_are_removed_and_no_task_is_replaced() {
+    let second = FILE.replace("one", "two");
+    let mut present = deployed(&second, deployed(FILE, Present::default()));
+    for stored in &mut present.secrets {
+        stored.spec.labels.insert(DATA_LABEL.to_owned(), "salt.0123456789".to_owned());
+    }
+    let expected = ["secret s_key update: labels", "secret s_key update: labels"];
+    assert_eq!(changes(&second, &present), [&expected[..], &["unchanged services: 2"]].concat());
+    let steps = planned(&second, &present, false).unwrap().files;
+    assert!(steps.iter().all(|step| !step.spec.labels.contains_key(DATA_LABEL)));
 }
 
 #[test]

@@ -2,8 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_api::{FileKind, FileSpec, Network, Service, ServiceSpec};
-use shoal_stack::{FILE_LABEL, NAMESPACE_LABEL};
+use anyhow::Result;
+use shoal_api::{
+    FileKind, FileSpec, Network, Service, ServiceSpec, UpdateConfigRequest, UpdateSecretRequest,
+};
+use shoal_stack::{FILE_LABEL, File, NAMESPACE_LABEL, Origin, Stack};
+use tonic::Code;
 
 use crate::client::Client;
 
@@ -13,6 +17,8 @@ pub struct Stored {
     pub id: String,
     pub version: u64,
     pub spec: FileSpec,
+    /// It is a version of one in the stack's files, with the same data: see [`Present::compare`].
+    pub has_same_data: bool,
 }
 
 /// All services, networks, secrets and configs.
@@ -34,14 +40,14 @@ impl Present {
     ///
     /// # Errors
     /// What the daemon answered.
-    pub async fn read(client: &Client) -> anyhow::Result<Self> {
+    pub async fn read(client: &Client) -> Result<Self> {
         let secrets = client.secrets().await?.into_iter().map(|it| {
             let version = it.version();
-            Stored { id: it.id, version, spec: it.spec.unwrap_or_default() }
+            Stored { id: it.id, version, spec: it.spec.unwrap_or_default(), has_same_data: false }
         });
         let configs = client.configs().await?.into_iter().map(|it| {
             let version = it.version();
-            Stored { id: it.id, version, spec: it.spec.unwrap_or_default() }
+            Stored { id: it.id, version, spec: it.spec.unwrap_or_default(), has_same_data: false }
         });
         Ok(Self {
             secrets: secrets.collect(),
@@ -49,6 +55,41 @@ impl Present {
             networks: client.networks().await?,
             services: client.services().await?,
         })
+    }
+
+    /// Asks the managers which secrets and configs have the data that the stack's files have.
+    ///
+    /// # Errors
+    /// What the daemon answered.
+    pub async fn compare(&mut self, client: &Client, name: &str, stack: &Stack) -> Result<()> {
+        let mut same = BTreeSet::new();
+        for (kind, files) in
+            [(FileKind::Secret, &stack.secrets), (FileKind::Config, &stack.configs)]
+        {
+            for file in files.iter().filter(|file| file.origin != Origin::External) {
+                for (stored, spec) in self.versions(name, kind, file) {
+                    if has_data(client, kind, &stored.id, spec).await? {
+                        same.insert(stored.id.clone());
+                        break;
+                    }
+                }
+            }
+        }
+        for stored in self.secrets.iter_mut().chain(&mut self.configs) {
+            stored.has_same_data = same.contains(&stored.id);
+        }
+        Ok(())
+    }
+
+    /// The stored versions of a stack's secret or config, each with the spec that the file gives it.
+    pub fn versions(
+        &self,
+        stack: &str,
+        kind: FileKind,
+        file: &File,
+    ) -> impl Iterator<Item = (&Stored, FileSpec)> {
+        let own = self.files(kind).iter().filter(move |stored| is_of(stack, &stored.spec.labels));
+        own.filter_map(|stored| Some((stored, file.as_stored(&stored.spec)?)))
     }
 
     /// Secrets or configs.
@@ -75,7 +116,7 @@ impl Present {
     /// Secrets or configs of a stack that nobody needs any more: other data has taken their place,
     /// and neither a service nor the rollback of one would read them.
     ///
-    /// * `names` - those that the stack has now, by their names without the digest.
+    /// * `names` - those that the stack has now, by their names without the suffix.
     /// * `prune` - also takes those that the files have no more.
     pub fn stale<'p>(
         &'p self,
@@ -114,5 +155,29 @@ impl Present {
             }
         }
         spec
+    }
+}
+
+/// Whether a secret or config has the data of a spec. Managers of every release refuse an update
+/// with other data before they look at its version, and no object has version 0.
+async fn has_data(client: &Client, kind: FileKind, id: &str, spec: FileSpec) -> Result<bool> {
+    let (mut control, id, spec) = (client.control().await?, id.to_owned(), Some(spec));
+    let refusal = match kind {
+        FileKind::Secret => control
+            .update_secret(UpdateSecretRequest { secret_id: id, version: 0, spec })
+            .await
+            .err(),
+        FileKind::Config => control
+            .update_config(UpdateConfigRequest { config_id: id, version: 0, spec })
+            .await
+            .err(),
+    };
+    match refusal {
+        None => Ok(true),
+        Some(status) => match status.code() {
+            Code::Aborted => Ok(true),
+            Code::InvalidArgument | Code::NotFound => Ok(false),
+            _ => Err(status.into()),
+        },
     }
 }
