@@ -1,4 +1,4 @@
-//! How many objects a cluster can have: each has a number in the data plane's tables.
+//! How many objects a cluster can have: most have a number in the data plane's tables.
 //!
 //! The tables' sizes are in `shoal_datapath::abi`. Number 0 means "none" there, so each limit
 //! is the highest number, and one less than the size.
@@ -10,3 +10,9 @@ pub const MOST_NODES: u32 = 4_095;
 pub const MOST_RINGS: u32 = 65_535;
 /// Backends: one for each network of a task. Their numbers have 19 bits.
 pub const MOST_BACKENDS: u32 = 524_287;
+/// Containers of one node's Docker Engine on the cluster's networks. Each is a task that the node
+/// asks for by itself.
+pub const MOST_ATTACHED: usize = 1_024;
+/// Statuses in one report of a node: the managers store them in one batch, each with its task's
+/// spec, and a batch must fit in a Raft message.
+pub const MOST_STATUSES: usize = 200;

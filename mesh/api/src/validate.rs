@@ -17,7 +17,7 @@ pub use self::network::{InvalidNetwork, network_spec};
 pub use self::task::InvalidTask;
 use crate::limits::{MOST_BACKENDS, MOST_NODES};
 use crate::template::{self, TemplateError};
-use crate::{ServiceMode, ServiceSpec, TaskSpec};
+use crate::{ServiceMode, ServiceSpec, TaskSpec, escape};
 
 mod cluster;
 mod container;
@@ -55,6 +55,18 @@ pub enum Invalid {
     /// Only a node asks for such tasks.
     #[error("a service's tasks run containers of their own and attach no others")]
     AttachedContainer,
+    /// Every node answers DNS queries for it.
+    #[error(
+        "invalid container name: use at most {NAME_BYTES} letters, digits, `_`, `.` and `-`, \
+         beginning with a letter or digit"
+    )]
+    ContainerName,
+    /// An engine's ids have 64 hexadecimal digits.
+    #[error("invalid container id: use at most 64 letters and digits")]
+    ContainerId,
+    /// As [`Invalid::ContainerName`].
+    #[error("invalid container hostname: use at most {NAME_BYTES} bytes, without spaces or braces")]
+    ContainerHostname,
     /// This release has no such mode.
     #[error("Unrecognized service mode")]
     Mode,
@@ -154,6 +166,11 @@ pub const MAX_BACKENDS: u64 = MOST_BACKENDS as u64;
 /// must fit in one batch.
 pub const MAX_SPEC_BYTES: usize = 64 << 10;
 
+/// Longest name of a container or a host, in bytes: that of a DNS name (RFC 1035, section 2.3.4).
+pub const NAME_BYTES: usize = 253;
+/// Largest spec of an attached container, in bytes. Its aliases are sent to every node.
+const MAX_ATTACHED_BYTES: usize = 8 << 10;
+
 /// Checks the parts of a service's spec that do not depend on other objects.
 ///
 /// # Errors
@@ -186,9 +203,25 @@ pub fn service_spec(spec: &ServiceSpec) -> Result<(), Invalid> {
 /// # Errors
 /// The first rule that is broken.
 pub fn attached_container(name: &str, spec: &TaskSpec) -> Result<(), Invalid> {
-    size("container", spec.encoded_len())?;
-    if name.is_empty() || spec.attached_container.is_empty() {
-        return Err(Invalid::Name);
+    let (bytes, most) = (spec.encoded_len(), MAX_ATTACHED_BYTES);
+    if bytes > most {
+        return Err(Invalid::TooLarge { what: "container", bytes, most });
+    }
+    let is_plain = |c: char| c.is_ascii_alphanumeric();
+    let is_name =
+        name.starts_with(is_plain) && name.chars().all(|c| is_plain(c) || "_.-".contains(c));
+    if !is_name || name.len() > NAME_BYTES {
+        return Err(Invalid::ContainerName);
+    }
+    let id = &spec.attached_container;
+    if !(1..=64).contains(&id.len()) || !id.chars().all(is_plain) {
+        return Err(Invalid::ContainerId);
+    }
+    // An engine takes more than DNS names. Braces would be filled in as placeholders.
+    let hostname = spec.container.as_ref().map_or("", |container| &container.hostname);
+    let is_wrong = |c: char| c.is_whitespace() || escape::is_control(c) || c == '{';
+    if hostname.len() > NAME_BYTES || hostname.contains(is_wrong) {
+        return Err(Invalid::ContainerHostname);
     }
     if spec.networks.is_empty() {
         return Err(InvalidNetwork::NoTarget.into());

@@ -7,6 +7,7 @@
 //! Source: `SwarmKit`, manager/resourceapi/allocator.go.
 
 use shoal_api::id::IdSource;
+use shoal_api::limits::MOST_ATTACHED;
 use shoal_api::validate;
 use shoal_api::{AttachWrite, Network, NodeAvailability, Task, TaskState, TaskStatus};
 
@@ -58,6 +59,10 @@ pub(crate) fn attach(
             task.spec = Some(spec.into());
         });
         return Ok(WriteAnswer::Task(request.task_id));
+    }
+    let attached = draft.tasks_of_node(&node.id).filter(|task| task.attached_container().is_some());
+    if attached.count() >= MOST_ATTACHED {
+        return Err(Refusal::TooManyAttached { name: node.hostname().to_owned() });
     }
     let id = draft.fresh_id(ids);
     let status = TaskStatus {

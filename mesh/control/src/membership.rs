@@ -14,7 +14,7 @@ use shoal_api::time::Timestamp;
 use shoal_api::{
     Cluster, JoinRequest, JoinTokens, Kind, ManagerAddress, ManagerStatus, Node, NodeCertificate,
     NodeRole, NodeSpec, NodeState, NodeStatus, RemoveNodeRequest, RenewWrite, UpdateNodeRequest,
-    validate,
+    escape, validate,
 };
 use subtle::ConstantTimeEq;
 
@@ -23,6 +23,7 @@ use crate::answer::WriteAnswer;
 use crate::data_path;
 use crate::draft::Draft;
 use crate::id::ID_BYTES;
+use crate::node_input;
 use crate::refusal::Refusal;
 use crate::store::{Claim, Store};
 
@@ -39,7 +40,7 @@ pub(crate) fn join(draft: &mut Draft<'_>, request: JoinRequest) -> Result<WriteA
     if cluster.has_removed(&request.node_id) {
         return Err(Refusal::Removed { id: request.node_id });
     }
-    admit(draft, request, role)
+    admit(draft, node_input::join(request)?, role)
 }
 
 /// The role of a join token. Takes the same time for all texts of a token's length, so a token
@@ -169,9 +170,12 @@ pub(crate) fn check_ports(
 
 /// Checks the address of a gRPC server.
 pub(crate) fn check_addr(addr: &str) -> Result<(), Refusal> {
-    let parts = addr.rsplit_once(':').map(|(host, port)| (host, port.parse::<u16>()));
-    // A host name has at most 253 octets (RFC 1035).
-    if matches!(parts, Some((host, Ok(1..))) if (1..=253).contains(&host.len())) {
+    let is_host = |host: &str| {
+        (1..=validate::NAME_BYTES).contains(&host.len()) && !host.contains(escape::is_control)
+    };
+    // Any number of leading zeros would parse.
+    let is_port = |port: &str| port.len() <= 5 && matches!(port.parse::<u16>(), Ok(1..));
+    if addr.rsplit_once(':').is_some_and(|(host, port)| is_host(host) && is_port(port)) {
         Ok(())
     } else {
         Err(Refusal::Address { addr: addr.to_owned(), expected: "use HOST:PORT" })

@@ -258,6 +258,16 @@ pub enum Refusal {
         /// `pause` or `drain`.
         word: &'static str,
     },
+    /// A node asks for such tasks by itself, so their number has a limit.
+    #[error(
+        "node {name} has {} containers on the cluster's networks, the most that it may have: \
+         stop some",
+        shoal_api::limits::MOST_ATTACHED
+    )]
+    TooManyAttached {
+        /// Its host name.
+        name: String,
+    },
     /// Tasks on both networks could not tell their addresses apart.
     #[error(
         "networks {name} and {other} have addresses in common: a service can be on one of them"
@@ -403,6 +413,7 @@ impl Refusal {
             | Self::NotDown { .. }
             | Self::NoAutolock
             | Self::NodeTakesNothing { .. }
+            | Self::TooManyAttached { .. }
             | Self::NoSubnetFree { .. }
             | Self::NoAddressFree { .. } => RefusalKind::FailedPrecondition,
             Self::OutOfSequence => RefusalKind::OutOfSequence,

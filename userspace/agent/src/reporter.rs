@@ -8,12 +8,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use shoal_api::limits::MOST_STATUSES;
 use shoal_api::{TaskStatus, TaskStatusUpdate};
 use tokio::sync::Notify;
 
-/// Statuses in one message: the managers store one message's in one batch, each with its task's
-/// spec, and a batch must fit in a message of theirs.
-const BATCH: usize = 200;
 /// Longest error and message that go up: the managers keep and replicate them.
 const ERR_BYTES: usize = 1_024;
 
@@ -67,7 +65,7 @@ impl Reporter {
                 .lock()
                 .iter()
                 .filter(|(_, entry)| !entry.acknowledged)
-                .take(BATCH)
+                .take(MOST_STATUSES)
                 .map(|(id, entry)| TaskStatusUpdate {
                     task_id: id.clone(),
                     status: Some(entry.status.clone()),
@@ -127,7 +125,7 @@ mod tests {
     #[tokio::test]
     async fn an_error_without_end_is_cut() {
         let reporter = Reporter::default();
-        for task in 0..BATCH {
+        for task in 0..MOST_STATUSES {
             let status = TaskStatus { err: "ä".repeat(100_000), ..status(TaskState::Failed) };
             reporter.report(&format!("t{task}"), status);
         }

@@ -13,12 +13,14 @@ use std::sync::Arc;
 
 use futures::{Stream, StreamExt as _};
 use parking_lot::Mutex;
+use shoal_api::escape::terminal;
 use shoal_api::id::from_bits;
 use shoal_api::{
-    LogMessage, LogOptions, LogSelector, SubscribeLogsResponse, Subscription, Task, TaskState,
+    LogContext, LogMessage, LogOptions, LogSelector, SubscribeLogsResponse, Subscription, Task,
+    TaskState,
 };
 use shoal_control::Store;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tonic::Status;
 
 use crate::listeners::{Listeners, Wanted};
@@ -26,6 +28,10 @@ use crate::listeners::{Listeners, Wanted};
 /// Pieces on their way to one user. Each is up to 64 KiB, and each node's next one waits in
 /// HTTP/2's windows.
 const READER_QUEUE: usize = 4;
+/// Open streams of one subscription for each task: one, and those that dead connections have left.
+const STREAMS_PER_TASK: usize = 4;
+/// Longest warning of a node, in bytes.
+const WARNING_BYTES: usize = 1 << 10;
 
 /// What a user hears.
 pub type Lines = mpsc::Receiver<Result<SubscribeLogsResponse, Status>>;
@@ -44,21 +50,34 @@ struct Inner {
 /// One user's subscription.
 pub struct Reader {
     lines: mpsc::Sender<Result<SubscribeLogsResponse, Status>>,
-    news: mpsc::UnboundedSender<News>,
-    /// Which node was asked for each task.
-    asked: Mutex<BTreeMap<String, String>>,
+    /// By node. A map and no queue: it stays small however often a node comes and goes while the
+    /// user does not read.
+    news: Mutex<BTreeMap<String, News>>,
+    /// There are news, or a node listens.
+    wake: Notify,
+    /// By node.
+    asked: Mutex<BTreeMap<String, Asked>>,
     /// Timestamp of the newest line of each task, nanoseconds.
     seen: Mutex<BTreeMap<String, u64>>,
 }
 
-/// What a reader's loop must know.
-enum News {
-    /// A node sent all that it was asked for in one piece, or cannot.
-    Done { node_id: String, whole: bool },
-    /// A node does not listen any more.
-    Gone { node_id: String },
-    /// A node listens.
-    Came,
+/// What a node was asked for.
+#[derive(Default)]
+struct Asked {
+    task_ids: BTreeSet<String>,
+    /// Its open streams.
+    streams: usize,
+}
+
+/// What a reader's loop must know of a node.
+#[derive(Default)]
+struct News {
+    /// Its streams that have ended.
+    ended: usize,
+    /// One of them broke off.
+    broken: bool,
+    /// It stopped listening.
+    gone: bool,
 }
 
 /// A node's stream of subscriptions, until it is dropped.
@@ -73,7 +92,7 @@ impl Drop for Listening {
         let mut inner = self.broker.0.lock();
         let node_id = &self.node_id;
         if inner.listeners.remove(node_id, self.serial) {
-            inner.tell(|| News::Gone { node_id: node_id.clone() });
+            inner.tell_gone(node_id);
         }
     }
 }
@@ -90,16 +109,21 @@ impl LogBroker {
     pub fn listen(self: &Arc<Self>, node_id: &str) -> (Listening, Wanted<Subscription>) {
         let mut inner = self.0.lock();
         if inner.listeners.has(node_id) {
-            inner.tell(|| News::Gone { node_id: node_id.to_owned() });
+            inner.tell_gone(node_id);
         }
         let (serial, wanted) = inner.listeners.add(node_id);
-        inner.tell(|| News::Came);
+        inner.readers.values().for_each(|reader| reader.wake.notify_one());
         (Listening { broker: self.clone(), node_id: node_id.to_owned(), serial }, wanted)
     }
 
-    /// A node begins to publish for a subscription; `None` when nobody reads it any more.
+    /// A node begins to publish for a subscription; `None` when nobody reads it any more, or
+    /// the node was not asked for that many streams.
     pub fn publish(&self, subscription_id: &str, node_id: &str) -> Option<Publishing> {
         let reader = self.0.lock().readers.get(subscription_id)?.clone();
+        match reader.asked.lock().get_mut(node_id)? {
+            asked if asked.streams < STREAMS_PER_TASK * asked.task_ids.len() => asked.streams += 1,
+            _ => return None,
+        }
         Some(Publishing { reader, node_id: node_id.to_owned(), done: false })
     }
 
@@ -115,9 +139,8 @@ impl LogBroker {
     ) -> Lines {
         let id = from_bits(rand::random());
         let (lines, answer) = mpsc::channel(READER_QUEUE);
-        let (tell, news) = mpsc::unbounded_channel();
-        let (asked, seen) = (Mutex::default(), Mutex::default());
-        let reader = Arc::new(Reader { lines, news: tell, asked, seen });
+        let (news, asked, seen) = Default::default();
+        let reader = Arc::new(Reader { lines, news, wake: Notify::new(), asked, seen });
         self.0.lock().readers.insert(id.clone(), reader.clone());
         let turn = Turn {
             broker: self.clone(),
@@ -131,7 +154,7 @@ impl LogBroker {
             gone: BTreeSet::new(),
             begun: false,
         };
-        tokio::spawn(turn.run(news, stores));
+        tokio::spawn(turn.run(stores));
         answer
     }
 
@@ -141,11 +164,17 @@ impl LogBroker {
 }
 
 impl Inner {
-    fn tell(&self, news: impl Fn() -> News) {
+    fn tell_gone(&self, node_id: &str) {
         for reader in self.readers.values() {
-            // A reader that ends needs no news.
-            let _ = reader.news.send(news());
+            reader.tell(node_id, |news| news.gone = true);
         }
+    }
+}
+
+impl Reader {
+    fn tell(&self, node_id: &str, add: impl FnOnce(&mut News)) {
+        add(self.news.lock().entry(node_id.to_owned()).or_default());
+        self.wake.notify_one();
     }
 }
 
@@ -155,7 +184,9 @@ impl Publishing {
     /// # Errors
     /// Nobody reads any more, or a line is of a task that this node was not asked for.
     pub async fn pass(&self, messages: Vec<LogMessage>, warning: String) -> Result<(), Status> {
-        self.check_own(&messages)?;
+        let own = messages.into_iter().map(|message| self.own(message));
+        let messages = own.collect::<Result<Vec<_>, _>>()?;
+        let warning = terminal(&warning[..warning.floor_char_boundary(WARNING_BYTES)]).into_owned();
         // What waits here may be broken off: only what is sure to arrive counts as seen.
         let place = self.reader.lines.reserve().await.map_err(|_| nobody_reads())?;
         {
@@ -170,16 +201,17 @@ impl Publishing {
         Ok(())
     }
 
-    /// A node speaks for its own tasks only.
-    fn check_own(&self, messages: &[LogMessage]) -> Result<(), Status> {
+    /// The line as the user gets it. A node speaks for its own tasks only.
+    fn own(&self, message: LogMessage) -> Result<LogMessage, Status> {
+        let stream = message.stream().into();
+        let LogContext { node_id, task_id, service_id: _ } = message.context.unwrap_or_default();
         let asked = self.reader.asked.lock();
-        for context in messages.iter().map(|message| message.context.as_ref()) {
-            let (node_id, task_id) = context.map_or(("", ""), |it| (&*it.node_id, &*it.task_id));
-            if node_id != self.node_id || asked.get(task_id) != Some(&self.node_id) {
-                return Err(not_its_own(&self.node_id, task_id));
-            }
+        let was_asked = asked.get(&self.node_id).is_some_and(|it| it.task_ids.contains(&task_id));
+        if node_id != self.node_id || !was_asked {
+            return Err(not_its_own(&self.node_id));
         }
-        Ok(())
+        let context = Some(LogContext { node_id, task_id, ..LogContext::default() });
+        Ok(LogMessage { context, stream, timestamp_ns: message.timestamp_ns, data: message.data })
     }
 
     /// Waits until nobody reads any more.
@@ -195,9 +227,13 @@ impl Publishing {
 
 impl Drop for Publishing {
     fn drop(&mut self) {
-        let news = News::Done { node_id: self.node_id.clone(), whole: self.done };
-        // A reader that ends needs no news.
-        let _ = self.reader.news.send(news);
+        if let Some(asked) = self.reader.asked.lock().get_mut(&self.node_id) {
+            asked.streams -= 1;
+        }
+        self.reader.tell(&self.node_id, |news| {
+            news.ended += 1;
+            news.broken |= !self.done;
+        });
     }
 }
 
@@ -206,9 +242,9 @@ pub fn nobody_reads() -> Status {
     Status::cancelled("nobody reads this subscription any more")
 }
 
-fn not_its_own(node_id: &str, task_id: &str) -> Status {
+fn not_its_own(node_id: &str) -> Status {
     Status::permission_denied(format!(
-        "node {node_id} published output of task {task_id:?}, which it was not asked for"
+        "node {node_id} published output of a task that it was not asked for"
     ))
 }
 
@@ -232,12 +268,8 @@ struct Turn {
 }
 
 impl Turn {
-    async fn run(
-        mut self,
-        mut news: mpsc::UnboundedReceiver<News>,
-        mut stores: impl Stream<Item = Store> + Send + Unpin,
-    ) {
-        let lines = self.reader.lines.clone();
+    async fn run(mut self, mut stores: impl Stream<Item = Store> + Send + Unpin) {
+        let (reader, lines) = (self.reader.clone(), self.reader.lines.clone());
         let mut latest = stores.next().await;
         while let Some(store) = &latest {
             if !self.ask(store).await || (!self.options.follow && self.pieces.is_empty()) {
@@ -245,10 +277,12 @@ impl Turn {
             }
             tokio::select! {
                 () = lines.closed() => break,
-                heard = news.recv() => match heard {
-                    Some(heard) => self.hear(heard).await,
-                    None => break,
-                },
+                () = reader.wake.notified() => {
+                    let news = std::mem::take(&mut *reader.news.lock());
+                    for (node_id, news) in news {
+                        self.hear(node_id, news).await;
+                    }
+                }
                 newer = stores.next() => latest = newer,
             }
         }
@@ -280,8 +314,8 @@ impl Turn {
                     task_ids: task_ids.iter().cloned().collect(),
                     options: Some(options),
                 };
-                let asked = task_ids.iter().map(|id| (id.clone(), node_id.to_owned()));
-                self.reader.asked.lock().extend(asked);
+                let asked = task_ids.iter().cloned();
+                self.reader.asked.lock().entry(node_id.into()).or_default().task_ids.extend(asked);
                 if self.broker.ask(node_id, subscription) {
                     self.warned.remove(node_id);
                     self.asked.entry(node_id.to_owned()).or_default().extend(task_ids);
@@ -304,33 +338,32 @@ impl Turn {
             parts.entry(seen.get(task_id).copied()).or_default().insert(task_id.clone());
         }
         let options = |newest: Option<u64>| match newest {
-            Some(newest) => LogOptions { since_ns: newest + 1, tail: None, ..self.options.clone() },
+            Some(newest) => LogOptions {
+                since_ns: newest.saturating_add(1),
+                tail: None,
+                ..self.options.clone()
+            },
             None if self.begun => LogOptions { tail: None, ..self.options.clone() },
             None => self.options.clone(),
         };
         parts.into_iter().map(|(newest, task_ids)| (options(newest), task_ids)).collect()
     }
 
-    async fn hear(&mut self, news: News) {
-        match news {
-            News::Done { node_id, whole } => {
-                if !whole && !self.gone.contains(&node_id) {
-                    self.say(incomplete(&node_id)).await;
-                }
-                self.end_pieces(&node_id, 1);
+    async fn hear(&mut self, node_id: String, news: News) {
+        let mut is_incomplete = news.broken && !self.gone.contains(&node_id);
+        self.end_pieces(&node_id, news.ended);
+        if news.gone {
+            let cut = self.pieces.remove(&node_id).is_some();
+            if self.options.follow {
+                // It is asked again when it is back.
+                self.asked.remove(&node_id);
+            } else if cut {
+                is_incomplete = true;
+                self.gone.insert(node_id.clone());
             }
-            News::Gone { node_id } => {
-                let cut = self.pieces.contains_key(&node_id);
-                self.end_pieces(&node_id, usize::MAX);
-                if self.options.follow {
-                    // It is asked again when it is back.
-                    self.asked.remove(&node_id);
-                } else if cut {
-                    self.say(incomplete(&node_id)).await;
-                    self.gone.insert(node_id);
-                }
-            }
-            News::Came => {}
+        }
+        if is_incomplete {
+            self.say(incomplete(&node_id)).await;
         }
     }
 

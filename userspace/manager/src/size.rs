@@ -67,7 +67,7 @@ impl Size {
     }
 
     /// Whether a write leaves the state small enough, with the tasks that will follow from it. What
-    /// takes away or is the nodes' own always does.
+    /// takes away, or keeps a node in the cluster, always does.
     ///
     /// # Errors
     /// [`TooLarge`].
@@ -83,6 +83,7 @@ impl Size {
             }
             write::Write::CreateSecret(it) => wide(it.encoded_len()),
             write::Write::CreateConfig(it) => wide(it.encoded_len()),
+            write::Write::Attach(it) => TASK_BYTES + wide(it.encoded_len()),
             _ => 0,
         };
         let counts = *self.0.lock();
@@ -152,6 +153,13 @@ mod tests {
         assert_eq!((update(9), update(8)), (Ok(()), Ok(())));
         let remove = RemoveServiceRequest { service_id: "s".into() };
         assert_eq!(size.check(&store, &write::Write::RemoveService(remove)), Ok(()));
+    }
+
+    #[test]
+    fn a_container_of_a_node_counts_too() {
+        let size = Size::default();
+        size.wrote(LARGEST);
+        assert!(size.check(&Store::default(), &write::Write::Attach(<_>::default())).is_err());
     }
 
     #[test]

@@ -26,6 +26,7 @@ use crate::draft::{Draft, Touched};
 use crate::id::Id;
 use crate::instances::Instances;
 use crate::membership::check_addr;
+use crate::node_input;
 use crate::node_liveness::{Liveness, NodeLiveness, ORPHANED_AFTER, OWN_PATIENCE};
 use crate::node_registration;
 use crate::orphans::{self, Orphans};
@@ -200,9 +201,10 @@ impl Dispatcher {
         request: SessionRequest,
         now: Timestamp,
     ) -> Vec<(String, Refusal)> {
-        if let Err(refusal) = self.check_session(store, caller, &request) {
-            return vec![(session_id, refusal)];
-        }
+        let request = match self.check_session(store, caller, request) {
+            Ok(request) => request,
+            Err(refusal) => return vec![(session_id, refusal)],
+        };
         let node_id = request.node_id.clone();
         let id = Id::of(&node_id);
         self.liveness.set(id, Liveness::alive(store, now));
@@ -223,8 +225,9 @@ impl Dispatcher {
         &mut self,
         store: &Store,
         caller: &str,
-        request: &SessionRequest,
-    ) -> Result<(), Refusal> {
+        request: SessionRequest,
+    ) -> Result<SessionRequest, Refusal> {
+        let request = node_input::session(request)?;
         let id = &request.node_id;
         if caller != id {
             return Err(Refusal::OtherNode { caller: caller.to_owned(), id: id.clone() });
@@ -235,6 +238,7 @@ impl Dispatcher {
         if store.node(id).is_none() {
             return Err(Refusal::NotFound { what: "node", id: id.clone() });
         }
+        // Escaping makes it longer.
         if let Some(description) = &request.description {
             validate::node_description(description)?;
         }
@@ -246,7 +250,7 @@ impl Dispatcher {
         }
         let live = self.sessions.of(&Id::of(id)).is_some();
         if self.instances.admits(id, &request.instance, live) {
-            Ok(())
+            Ok(request)
         } else {
             Err(Refusal::Copy { id: id.clone() })
         }

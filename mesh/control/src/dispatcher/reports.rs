@@ -2,8 +2,8 @@
 //!
 //! A report that does not fit waits, and is answered when its last status is staged. Reports may
 //! fill half of a batch before the roles have their turns, and the rest of it afterwards, so many
-//! reports hold nobody up. An agent sends one report at a time, so no more reports wait than there
-//! are sessions. When a session ends, its waiting report is refused, and the node reports again in
+//! reports hold nobody up. The manager's quotas limit how many reports of one node
+//! wait. When a session ends, its waiting report is refused, and the node reports again in
 //! its next session.
 
 use std::collections::VecDeque;
@@ -12,14 +12,12 @@ use shoal_api::{Obstacle, TaskState, TaskStatusUpdate};
 
 use crate::answer::WriteAnswer;
 use crate::draft::{Draft, ROOM};
-use crate::node_registration;
 use crate::refusal::Refusal;
 use crate::sessions::Sessions;
+use crate::{node_input, node_registration};
 
 /// Statuses that may be staged before the roles have their turns.
 const SHARE: usize = ROOM / 2;
-/// Longest text in a reported status, in bytes. A batch must have room for some hundred reports.
-const MAX_TEXT_BYTES: usize = 1 << 10;
 
 /// One node's report.
 #[derive(Debug)]
@@ -125,6 +123,11 @@ fn report_one(draft: &mut Draft<'_>, node_id: &str, update: &TaskStatusUpdate) -
     let (Some(status), Some(task)) = (&update.status, draft.task(&update.task_id)) else {
         return false;
     };
+    // A task of a global service has its node before the scheduler has found that it fits there.
+    if task.node_id != node_id || task.state() < TaskState::Assigned {
+        return false;
+    }
+    let status = node_input::task_status(status);
     // States before `ACCEPTED` are written by the managers, and `REMOVE` is only a desired state.
     let theirs = status.state() >= TaskState::Accepted && status.state() != TaskState::Remove;
     // A running task may get, or lose, something that is wrong with it. Why it must leave its node
@@ -133,14 +136,10 @@ fn report_one(draft: &mut Draft<'_>, node_id: &str, update: &TaskStatusUpdate) -
     let is_remark =
         status.state() == TaskState::Running && task.misplaced.is_empty() && status.err != known;
     let is_news = status.state() > task.state() || (status.state() == task.state() && is_remark);
-    if task.node_id != node_id || !theirs || !is_news {
+    if !theirs || !is_news {
         return false;
     }
     let now = draft.now();
-    let mut status = status.clone();
-    clip(&mut status.message);
-    clip(&mut status.err);
-    clip(&mut status.container_id);
     if status.obstacle() != Obstacle::None {
         // In the same batch, so that the task's replacement does not go there again.
         node_registration::meets(draft, node_id, status.obstacle());
@@ -153,13 +152,4 @@ fn report_one(draft: &mut Draft<'_>, node_id: &str, update: &TaskStatusUpdate) -
         task.status = Some(status);
     });
     true
-}
-
-/// Cuts off a text that is too long, between two characters.
-fn clip(text: &mut String) {
-    if let Some(end) =
-        (0..=MAX_TEXT_BYTES.min(text.len())).rev().find(|at| text.is_char_boundary(*at))
-    {
-        text.truncate(end);
-    }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::stream;
-use shoal_api::{Batch, LogContext, Node, NodeDescription, TaskStatus};
+use shoal_api::{Batch, Node, NodeDescription, TaskStatus};
 use tokio::time::timeout;
 
 use super::*;
@@ -242,4 +242,43 @@ async fn a_leader_that_is_none_any_more_says_so() {
     let mut lines = broker.subscribe(service(), options, stores);
     let status = next(&mut lines).await.unwrap().unwrap_err();
     assert_eq!(status.code(), tonic::Code::Unavailable);
+}
+
+#[tokio::test]
+async fn a_node_has_no_more_streams_than_its_tasks_can_need() {
+    let broker = Arc::new(LogBroker::default());
+    let (_a, mut of_a) = broker.listen("a");
+    let options = LogOptions { follow: true, ..LogOptions::default() };
+    let _lines = broker.subscribe(service(), options, forever(store(&[("t1", "a")])));
+    let id = wanted(&mut of_a).await.id;
+    assert!(broker.publish(&id, "b").is_none(), "it was asked for nothing");
+    let mut open: Vec<_> = (0..100).map_while(|_| broker.publish(&id, "a")).collect();
+    assert_eq!(open.len(), STREAMS_PER_TASK);
+    open.pop();
+    assert!(broker.publish(&id, "a").is_some());
+}
+
+#[tokio::test]
+async fn a_node_that_comes_and_goes_piles_nothing_up_for_a_user_who_does_not_read() {
+    let broker = Arc::new(LogBroker::default());
+    let (_a, mut of_a) = broker.listen("a");
+    let options = LogOptions { follow: true, ..LogOptions::default() };
+    let _lines = broker.subscribe(service(), options, forever(store(&[("t1", "a")])));
+    let id = wanted(&mut of_a).await.id;
+    for _ in 0..1_000 {
+        drop((broker.listen("a"), broker.publish(&id, "a")));
+    }
+    assert_eq!(broker.0.lock().readers[&id].news.lock().len(), 1);
+}
+
+#[tokio::test]
+async fn a_node_is_asked_again_after_a_line_of_the_last_possible_time() {
+    let broker = Arc::new(LogBroker::default());
+    let (_a, mut of_a) = broker.listen("a");
+    let options = LogOptions { follow: true, ..LogOptions::default() };
+    let _lines = broker.subscribe(service(), options, forever(store(&[("t1", "a")])));
+    let publishing = broker.publish(&wanted(&mut of_a).await.id, "a").unwrap();
+    publishing.pass(vec![line("t1", "a", u64::MAX)], String::new()).await.unwrap();
+    let (_a, mut of_a) = broker.listen("a");
+    assert_eq!(wanted(&mut of_a).await.options.unwrap().since_ns, u64::MAX);
 }

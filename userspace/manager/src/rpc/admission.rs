@@ -1,27 +1,31 @@
-//! Judges who calls before anything of the call's message is read.
+//! Admission: judges who calls before anything of the call's message is read.
 //!
 //! A method sees its caller only once its first message is there whole, and room for that is made
 //! as soon as its length is announced. So a caller that the method would refuse is refused here, by
-//! the path and the connection's certificate; [`caller`] knows who may call what.
+//! the path and the connection's certificate; [`caller`] knows who may call what. A node's calls
+//! also count against its [`Quota`].
 //!
 //! A short message has mostly come by then. It is taken in and dropped first: some clients, as
 //! curl, take an answer before the end of their request for a fault.
 
 use std::convert::Infallible;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures::future::Either;
+use futures::future::BoxFuture;
+use futures::{FutureExt as _, TryFutureExt as _};
 use http_body_util::BodyExt as _;
-use hyper::body::{Body, Buf};
+use hyper::body::{Buf, Bytes};
 use hyper::{Request, Response};
 use tokio::time::timeout;
+use tonic::Status;
+use tonic::body::Body;
 use tonic::service::Routes;
 use tower::Service;
 use tower::layer::layer_fn;
 
+use super::quota::{Call, OpenCalls, Quota};
 use super::{Shared, caller};
 
 /// How long the rest of a refused request may take to come, and how many bytes it may have.
@@ -29,53 +33,90 @@ const REST: (Duration, usize) = (Duration::from_millis(50), 16 << 10);
 
 /// Puts the judge in front of all services.
 pub fn before(routes: Routes, shared: &Arc<Shared>) -> Routes {
-    let shared = shared.clone();
-    let judged = layer_fn(move |inner| Judged { inner, shared: shared.clone() });
+    let (shared, calls) = (shared.clone(), OpenCalls::default());
+    let judged =
+        layer_fn(move |inner| Judged { inner, shared: shared.clone(), calls: calls.clone() });
     routes.into_axum_router().layer(judged).into()
 }
-
-/// An answer to who may not call.
-type Refused<Out> = Pin<Box<dyn Future<Output = Result<Response<Out>, Infallible>> + Send>>;
 
 /// Services behind the judge.
 #[derive(Clone)]
 struct Judged<S> {
     inner: S,
     shared: Arc<Shared>,
+    calls: OpenCalls,
+}
+
+impl<S> Judged<S> {
+    /// Admits a call, and counts it if a node makes it and its method has a quota.
+    fn admit(&self, request: &Request<Body>) -> Result<Option<Arc<Call>>, Status> {
+        let (path, connection) = (request.uri().path(), request.extensions());
+        caller::may_begin(&self.shared, path, connection)?;
+        let counted = caller::node_id(connection).zip(Quota::of(path));
+        counted.map(|(node_id, quota)| self.calls.begin(node_id, quota)).transpose()
+    }
 }
 
 impl<S, In, Out> Service<Request<In>> for Judged<S>
 where
-    S: Service<Request<In>, Response = Response<Out>, Error = Infallible>,
-    In: Body + Send + Unpin + 'static,
-    In::Data: Send,
-    Out: Default + 'static,
+    S: Service<Request<Body>, Response = Response<Out>, Error = Infallible>,
+    S::Future: Send + 'static,
+    In: hyper::body::Body<Data = Bytes> + Send + 'static,
+    In::Error: Into<tower::BoxError>,
+    Out: hyper::body::Body<Data = Bytes> + Send + 'static,
+    Out::Error: Into<tower::BoxError>,
 {
-    type Response = Response<Out>;
+    type Response = Response<Body>;
     type Error = Infallible;
-    type Future = Either<Refused<Out>, S::Future>;
+    type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         self.inner.poll_ready(cx)
     }
 
     fn call(&mut self, request: Request<In>) -> Self::Future {
-        match caller::may_begin(&self.shared, request.uri().path(), request.extensions()) {
-            Ok(()) => Either::Right(self.inner.call(request)),
-            Err(refusal) => Either::Left(Box::pin(async move {
-                // A longer request is cut off.
-                let _ = timeout(REST.0, drop_rest(request.into_body())).await;
-                Ok(refusal.into_http())
-            })),
+        let mut request = request.map(Body::new);
+        let call = match self.admit(&request) {
+            Ok(Some(call)) => call,
+            Ok(None) => return self.inner.call(request).map_ok(|it| it.map(Body::new)).boxed(),
+            Err(refusal) => return refuse(request.into_body(), refusal).map(Ok).boxed(),
+        };
+        request.extensions_mut().insert(call.clone());
+        let is_stream = call.quota().is_stream();
+        let response = self.inner.call(request.map(|body| call.clone().limit(body)));
+        let response = response.map_ok(|response| response.map(|body| holding(call, body)));
+        if is_stream {
+            return response.boxed();
         }
+        // What the leader's loop has in its queue stays there if the caller cancels, so the call
+        // must count until the loop has answered.
+        let failed = |error: tokio::task::JoinError| Status::internal(error.to_string());
+        tokio::spawn(response).unwrap_or_else(move |error| Ok(failed(error).into_http())).boxed()
     }
 }
 
-async fn drop_rest(mut body: impl Body + Unpin) {
-    let mut bytes = 0;
-    while bytes < REST.1
-        && let Some(Ok(frame)) = body.frame().await
-    {
-        bytes += frame.data_ref().map_or(0, Buf::remaining);
-    }
+/// A response's body, with which its call ends.
+fn holding<B>(call: Arc<Call>, body: B) -> Body
+where
+    B: hyper::body::Body<Data = Bytes> + Send + 'static,
+    B::Error: Into<tower::BoxError>,
+{
+    Body::new(Body::new(body).map_frame(move |frame| {
+        let _ = &call;
+        frame
+    }))
+}
+
+async fn refuse(mut body: Body, refusal: Status) -> Response<Body> {
+    let rest = async {
+        let mut bytes = 0;
+        while bytes < REST.1
+            && let Some(Ok(frame)) = body.frame().await
+        {
+            bytes += frame.data_ref().map_or(0, Buf::remaining);
+        }
+    };
+    // A longer request is cut off.
+    let _ = timeout(REST.0, rest).await;
+    refusal.into_http()
 }

@@ -84,6 +84,11 @@ pub fn may_begin(shared: &Shared, path: &str, connection: &Extensions) -> Result
     }
 }
 
+/// The node whose certificate a connection has shown, whatever that is worth by now.
+pub fn node_id(connection: &Extensions) -> Option<&str> {
+    Some(&connection.get::<Peer>()?.identity.as_ref()?.node_id)
+}
+
 /// Anybody may call this, with or without a certificate.
 pub fn stranger<T>(_request: &Request<T>) {}
 

@@ -4,9 +4,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use futures::Stream;
+use futures::stream::{Peekable, Stream, StreamExt as _};
 use shoal_api::dispatcher_server::Dispatcher;
-use shoal_api::id::from_bits;
+use shoal_api::id::{ID_LENGTH, from_bits};
+use shoal_api::limits::MOST_STATUSES;
 use shoal_api::write::Write as Kind;
 use shoal_api::write_result::Result as Of;
 use shoal_api::{
@@ -39,9 +40,12 @@ fn not_here(shared: &Shared) -> Status {
 
 #[tonic::async_trait]
 impl Dispatcher for DispatcherRpc {
-    type SessionStream = Session;
+    type SessionStream = Peekable<Session>;
 
-    async fn session(&self, request: Request<SessionRequest>) -> Result<Response<Session>, Status> {
+    async fn session(
+        &self,
+        request: Request<SessionRequest>,
+    ) -> Result<Response<Self::SessionStream>, Status> {
         let Caller { node_id: caller, .. } = caller::member(&self.0, &request)?;
         let request = request.into_inner();
         if request.node_id != caller {
@@ -50,7 +54,10 @@ impl Dispatcher for DispatcherRpc {
         let session_id = from_bits(rand::random());
         let (queue, messages) = mpsc::channel(SESSION_QUEUE);
         self.send(Command::Open { session_id: session_id.clone(), request, messages: queue })?;
-        Ok(Response::new(Session { session_id, messages, desk: self.0.desk.clone() }))
+        let mut session = Session { session_id, messages, desk: self.0.desk.clone() }.peekable();
+        // Until the loop has taken the request, the call counts against the node's quota.
+        Pin::new(&mut session).peek().await.ok_or_else(|| not_here(&self.0))?;
+        Ok(Response::new(session))
     }
 
     async fn heartbeat(
@@ -75,6 +82,13 @@ impl Dispatcher for DispatcherRpc {
     ) -> Result<Response<UpdateTaskStatusResponse>, Status> {
         let Caller { node_id: caller, .. } = caller::member(&self.0, &request)?;
         let UpdateTaskStatusRequest { session_id, updates } = request.into_inner();
+        if updates.len() > MOST_STATUSES {
+            return Err(status::too_many_statuses(updates.len(), MOST_STATUSES));
+        }
+        // The loop's refusal would repeat it.
+        if session_id.len() > ID_LENGTH {
+            return Err(status::no_session());
+        }
         let (reply, stored) = oneshot::channel();
         self.send(Command::Statuses { session_id, caller, updates, reply })?;
         match stored.await {

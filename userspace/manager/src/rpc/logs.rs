@@ -21,7 +21,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::to_leader::{Way, way};
-use super::{Shared, caller, status};
+use super::{Shared, caller, quota, status};
 use crate::listeners::Wanted;
 use crate::log_broker::{self, Listening};
 
@@ -127,12 +127,14 @@ impl LogBroker for LogsRpc {
     ) -> Result<Response<PublishResponse>, Status> {
         let Caller { node_id, .. } = caller::member(&self.0, &request)?;
         let still_member = caller::still_member(&self.0, &request, &node_id);
+        let lift_size_limit = quota::lift_size_limit(&request);
         let mut pieces = request.into_inner();
         let Some(mut piece) = pieces.message().await? else {
             return Err(Status::invalid_argument("a publication names its subscription first"));
         };
         let publishing = self.0.logs.publish(&piece.subscription_id, &node_id);
         let publishing = publishing.ok_or_else(log_broker::nobody_reads)?;
+        lift_size_limit();
         loop {
             still_member()?;
             if !piece.messages.is_empty() || !piece.warning.is_empty() {

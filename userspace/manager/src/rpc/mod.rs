@@ -9,6 +9,7 @@ mod find;
 mod leader;
 mod logs;
 mod proxy;
+mod quota;
 pub mod raft;
 mod serve;
 pub mod status;
@@ -45,6 +46,8 @@ use crate::state_machine::View;
 
 /// Longest request for a certificate: a few kilobytes are usual, and anybody may send one.
 const MAX_JOIN: usize = 64 << 10;
+/// Longest message of a node in a proxy connection: twice the data that an agent puts into one.
+const MAX_PROXY_PIECE: usize = 128 << 10;
 
 /// What the services share.
 pub struct Shared {
@@ -110,17 +113,17 @@ pub async fn reachable(shared: &Shared) -> Result<Vec<String>, Status> {
 }
 
 /// What the TCP server serves. How much one message may hold is a matter of who may send it: the
-/// judge in front reads none from anybody else.
+/// judge in front reads none from anybody else, and holds nodes to their quotas.
 pub fn routes(shared: &Arc<Shared>) -> Routes {
     let raft = RaftServer::new(raft::RaftRpc(shared.clone()))
         .max_decoding_message_size(MAX_MESSAGE)
         .max_encoding_message_size(MAX_MESSAGE);
     let control = ControlServer::new(control::ControlRpc(shared.clone()))
         .max_encoding_message_size(MAX_MESSAGE);
-    // An agent's largest report fits in gRPC's usual 4 MiB; what a worker may send is held in
-    // memory.
     let dispatcher = DispatcherServer::new(dispatcher::DispatcherRpc(shared.clone()));
     let ca = CaServer::new(ca::CaRpc(shared.clone())).max_decoding_message_size(MAX_JOIN);
+    let proxy_broker = ProxyBrokerServer::new(proxy::ProxyRpc(shared.clone()))
+        .max_decoding_message_size(MAX_PROXY_PIECE);
     let services = Routes::new(raft)
         .add_service(control)
         .add_service(dispatcher)
@@ -129,7 +132,7 @@ pub fn routes(shared: &Arc<Shared>) -> Routes {
         .add_service(LogsServer::new(logs::LogsRpc(shared.clone())))
         .add_service(LogBrokerServer::new(logs::LogsRpc(shared.clone())))
         .add_service(ProxyServer::new(proxy::ProxyRpc(shared.clone())))
-        .add_service(ProxyBrokerServer::new(proxy::ProxyRpc(shared.clone())));
+        .add_service(proxy_broker);
     admission::before(services, shared)
 }
 

@@ -7,7 +7,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use futures::stream::{self, BoxStream, Stream, StreamExt as _};
+use futures::stream::{self, BoxStream, Stream, StreamExt as _, TryStreamExt as _};
 use shoal_api::proxy_broker_server::ProxyBroker;
 use shoal_api::proxy_client::ProxyClient;
 use shoal_api::proxy_server::Proxy;
@@ -16,7 +16,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::to_leader::{Way, way};
-use super::{Shared, caller, status};
+use super::{Shared, caller, quota, status};
 use crate::proxy_broker::Pieces;
 
 /// Both services.
@@ -104,8 +104,12 @@ impl ProxyBroker for ProxyRpc {
     ) -> Result<Response<Pieces>, Status> {
         let Caller { node_id, .. } = caller::member(&self.0, &request)?;
         let still_member = caller::still_member(&self.0, &request, &node_id);
+        let lift_size_limit = quota::lift_size_limit(&request);
         let (first, pieces) = begun(request.into_inner()).await?;
-        let user = self.0.proxy.accept(&first.connection_id, &node_id, pieces)?;
+        let data = |ProxyPiece { data, done, .. }| ProxyPiece { data, done, ..<_>::default() };
+        let user =
+            self.0.proxy.accept(&first.connection_id, &node_id, pieces.map_ok(data).boxed())?;
+        lift_size_limit();
         Ok(Response::new(user.map(move |piece| still_member().and(piece)).boxed()))
     }
 }

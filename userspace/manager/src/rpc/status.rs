@@ -108,6 +108,23 @@ pub fn too_large(reason: &TooLarge) -> Status {
     Status::failed_precondition(reason.to_string())
 }
 
+/// A node has as many calls of a method open as it may.
+pub fn too_many_calls(node_id: &str, path: &str, most: usize) -> Status {
+    Status::resource_exhausted(format!(
+        "node {node_id} has {most} calls of {path} open, the most that it may have: try again later"
+    ))
+}
+
+/// A node's request is larger than an agent's ever is.
+pub fn request_too_large(path: &str, most: usize) -> Status {
+    Status::out_of_range(format!("a request of {path} may have {most} bytes at most"))
+}
+
+/// A node's report is longer than an agent's ever is.
+pub fn too_many_statuses(count: usize, most: usize) -> Status {
+    Status::out_of_range(format!("a report has {count} statuses, the most is {most}"))
+}
+
 /// Nothing is served at this path: another release's method, most often.
 pub fn no_method(path: &str) -> Status {
     Status::unimplemented(format!("this manager does not serve {path}"))

@@ -366,8 +366,8 @@ async fn a_worker_cannot_send_more_than_an_agent_ever_does() {
         let mut dispatcher = dispatcher.clone();
         async move { dispatcher.update_task_status(request).await.unwrap_err().code() }
     };
-    assert_eq!(report(3 << 20).await, Code::FailedPrecondition, "no such session, yet it was read");
-    assert_eq!(report(5 << 20).await, Code::OutOfRange);
+    assert_eq!(report(500 << 10).await, Code::FailedPrecondition, "no session, yet it was read");
+    assert_eq!(report(513 << 10).await, Code::OutOfRange);
 }
 
 /// Announces a message of that length, sends nothing of it, and takes the answer.

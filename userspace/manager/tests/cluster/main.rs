@@ -16,4 +16,5 @@ mod reads;
 mod sessions;
 mod strangers;
 mod wire;
+mod worker;
 mod writes;

@@ -1,0 +1,114 @@
+//! Entitlements: every field that a worker can send, and what the managers make of it.
+//!
+//! A new field or method fails the test here until it has a decision. `requests.rs` then holds the
+//! managers to it.
+
+use std::collections::BTreeSet;
+
+use Decision::{Checked, Ignored, Nested, Stated};
+
+use super::schema::{Field, fields, leaves, methods};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Decision {
+    /// It names something or proves something. It has an effect only if that is the caller's own,
+    /// or open to all nodes.
+    Checked,
+    /// The node's word about itself, its tasks or its containers. It is bounded, and text in it is
+    /// escaped; a task's output is passed on unchanged.
+    Stated,
+    /// A message whose fields have decisions of their own.
+    Nested,
+    /// It has no effect, and is not stored or passed on.
+    Ignored,
+}
+
+const DECISIONS: &[(&str, Decision, &str)] = &[
+    // Ca
+    ("JoinRequest", Checked, "node_id token csr data_path_addr data_path_port"),
+    ("JoinRequest", Stated, "addr"),
+    ("JoinRequest", Nested, "spec description"),
+    ("NodeSpec", Stated, "name availability"),
+    ("NodeSpec", Ignored, "labels role"),
+    ("NodeDescription", Stated, "hostname os arch version runtime labels subnets no_ipv6"),
+    ("NodeDescription", Stated, "nano_cpus memory_bytes"),
+    ("NodeDescription", Nested, "generic"),
+    ("GenericResource", Stated, "kind discrete named"),
+    ("RenewRequest", Checked, "csr"),
+    // Dispatcher
+    ("SessionRequest", Checked, "node_id data_path_addr"),
+    ("SessionRequest", Stated, "instance addr obstacle"),
+    ("SessionRequest", Nested, "description"),
+    ("HeartbeatRequest", Checked, "session_id issuer_digest"),
+    ("HeartbeatRequest", Stated, "held_index obstacle"),
+    ("HeartbeatRequest", Nested, "kernel"),
+    ("KernelReport", Stated, "dataplane repairs troubles answers_probes silent_nodes narrow_nodes"),
+    ("UpdateTaskStatusRequest", Checked, "session_id"),
+    ("UpdateTaskStatusRequest", Nested, "updates"),
+    ("TaskStatusUpdate", Checked, "task_id"),
+    ("TaskStatusUpdate", Nested, "status"),
+    ("TaskStatus", Stated, "state timestamp_ns message err exit_code pid container_id obstacle"),
+    ("AttachRequest", Checked, "task_id"),
+    ("AttachRequest", Stated, "name"),
+    ("AttachRequest", Nested, "spec"),
+    ("TaskSpec", Stated, "attached_container"),
+    ("TaskSpec", Nested, "container networks"),
+    ("TaskSpec", Ignored, "restart force_update resources placement log_driver"),
+    ("NetworkAttachmentConfig", Checked, "target"),
+    ("NetworkAttachmentConfig", Stated, "aliases"),
+    ("ContainerSpec", Stated, "hostname"),
+    ("ContainerSpec", Nested, "dns"),
+    ("ContainerSpec", Ignored, "secrets configs pull_options image command args env dir user"),
+    ("ContainerSpec", Ignored, "groups labels mounts hosts tty read_only init ulimits sysctls"),
+    ("ContainerSpec", Ignored, "stop_grace_period_ns stop_signal cap_add cap_drop"),
+    ("ContainerSpec", Ignored, "oom_score_adj healthcheck"),
+    // Only the same node gets these back.
+    ("DnsConfig", Stated, "nameservers search options"),
+    // LogBroker
+    ("ListenRequest", Ignored, "session_id"),
+    ("PublishRequest", Checked, "subscription_id"),
+    ("PublishRequest", Stated, "done warning"),
+    ("PublishRequest", Nested, "messages"),
+    ("PublishRequest", Ignored, "session_id"),
+    ("LogMessage", Stated, "stream timestamp_ns data"),
+    ("LogMessage", Nested, "context"),
+    ("LogContext", Checked, "node_id task_id"),
+    ("LogContext", Ignored, "service_id"),
+    // ProxyBroker
+    ("ProxyPiece", Checked, "connection_id"),
+    ("ProxyPiece", Stated, "data done"),
+    ("ProxyPiece", Ignored, "node_id"),
+];
+
+fn decision(field: &Field) -> Decision {
+    let is_it = |(of, _, names): &&(&str, _, &str)| {
+        *of == field.of && names.split(' ').any(|name| name == field.name)
+    };
+    let found: Vec<_> = DECISIONS.iter().filter(is_it).collect();
+    let [(_, decision, _)] = found[..] else {
+        panic!("a worker can send {}.{}: give it one decision", field.of, field.name)
+    };
+    assert!(!field.is_message() || matches!(decision, Nested | Ignored), "{field:?}");
+    *decision
+}
+
+/// The decision about a scalar: that of the first field on its path that is not nested.
+pub fn of(path: &[Field]) -> Decision {
+    path.iter().map(decision).find(|it| *it != Nested).expect("a scalar is not nested")
+}
+
+#[test]
+fn every_field_that_a_worker_can_send_has_a_decision() {
+    let mut sent = BTreeSet::new();
+    for path in methods().into_iter().flat_map(|(_, request)| leaves(request)) {
+        of(&path);
+        sent.extend(path.iter().map(|field| field.of));
+    }
+    for (message, _, names) in DECISIONS {
+        assert!(sent.contains(message), "no worker sends {message}");
+        let fields = fields(message).unwrap();
+        for name in names.split(' ') {
+            assert!(fields.iter().any(|field| field.name == name), "{message}.{name} is gone");
+        }
+    }
+}
