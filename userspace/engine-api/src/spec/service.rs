@@ -128,18 +128,15 @@ impl ServiceSpec {
         }
         let update =
             |config: Option<UpdateConfig>| config.map(UpdateConfig::into_cluster).transpose();
+        // A missing one keeps Shoal's own fields, as an empty one does.
+        let endpoint = self.endpoint.unwrap_or_default();
         let mut spec = cluster::ServiceSpec {
             name: self.name,
             labels: self.labels,
             task: Some(task.into()),
             update: update(self.update)?,
             rollback: update(self.rollback)?,
-            endpoint: match self.endpoint {
-                Some(endpoint) => {
-                    endpoint.into_cluster(stored.and_then(|stored| stored.endpoint.as_ref()))?
-                }
-                None => None,
-            },
+            endpoint: endpoint.into_cluster(stored.and_then(|stored| stored.endpoint.as_ref()))?,
             ..cluster::ServiceSpec::default()
         };
         self.mode.apply(&mut spec)?;

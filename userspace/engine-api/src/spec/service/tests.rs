@@ -187,6 +187,20 @@ fn a_client_that_knows_docker_only_keeps_what_is_shoals_own() {
 }
 
 #[test]
+fn so_does_one_that_sends_no_endpoint() {
+    let mut shown = serde_json::to_value(ServiceSpec::of(&whole())).unwrap();
+    shown.as_object_mut().unwrap().remove("EndpointSpec");
+    assert_eq!(read(shown.clone()).unwrap().endpoint, None);
+    let sent = serde_json::from_value::<ServiceSpec>(shown).unwrap();
+    let kept = EndpointSpec {
+        affinity: Affinity::ClientIp.into(),
+        allow_from: vec![text("10.0.0.0/8")],
+        ..EndpointSpec::default()
+    };
+    assert_eq!(sent.into_cluster(Some(&whole())).unwrap().endpoint, Some(kept));
+}
+
+#[test]
 fn what_docker_sends_though_nothing_is_said_says_nothing() {
     let spec = read(json!({
         "Name": "web",
