@@ -14,6 +14,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, ensure};
 use shoal_api::{FindTaskRequest, FindTaskResponse, Task, TaskState};
+use shoal_proxy::target::task_named;
 use shoal_shim::exec::{Exec, Streams};
 
 use super::client::Client;
@@ -102,14 +103,10 @@ fn become_it(found: &FindTaskResponse, args: Args) -> anyhow::Result<()> {
 /// The running task that a word means, where the managers can be asked for it.
 async fn elsewhere(client: &Client, word: &str) -> Option<Task> {
     let mut tasks = client.tasks().await.ok()?;
-    tasks.retain(|task| task.state() == TaskState::Running);
-    let is_named = |task: &Task| {
-        let name = task.name();
-        name == word || format!("{name}.{}", task.id) == word
-    };
-    if let Some(at) = tasks.iter().position(is_named) {
-        return Some(tasks.swap_remove(at));
+    if let Some(task) = task_named(&tasks, word) {
+        return Some(task.clone());
     }
+    tasks.retain(|task| task.state() == TaskState::Running);
     tasks.retain(|task| !word.is_empty() && task.id.starts_with(word));
     tasks.pop().filter(|_| tasks.is_empty())
 }

@@ -1,20 +1,30 @@
 //! What another node does for its managers' users: its Engine API, through the managers.
+//!
+//! The node may be compromised, so no response leaves this file unread, but a command's streams.
 
+use std::future::ready;
 use std::io;
+use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use bytes::Bytes;
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper::header::{CONTENT_TYPE, HOST};
-use hyper::{Request, Response};
+use hyper::header::{CONTENT_TYPE, HOST, HeaderValue};
+use hyper::upgrade::Upgraded;
+use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
+use shoal_api::escape;
 use shoal_proxy::Connection;
+use shoal_proxy::response::{self, ResponseError, deadline};
+use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::client::Client;
+
+const TIMEOUT: Duration = if cfg!(test) { Duration::from_secs(2) } else { response::TIMEOUT };
 
 /// What goes to it.
 pub type Body = BoxBody<Bytes, io::Error>;
@@ -28,43 +38,71 @@ impl NodeApi {
     /// # Errors
     /// This node is no manager, or the other one does not listen.
     pub async fn connect(client: &Client, node_id: &str) -> Result<Self> {
-        let connection = Connection::open(client.channel().await?.clone(), node_id).await?;
-        let (sender, connection) = handshake(TokioIo::new(connection)).await?;
+        Self::over(Connection::open(client.channel().await?.clone(), node_id).await?).await
+    }
+
+    async fn over(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> Result<Self> {
+        let (sender, connection) = handshake(TokioIo::new(stream)).await?;
         tokio::spawn(connection.with_upgrades());
         Ok(Self(sender))
     }
 
-    /// Sends a request.
+    /// Sends a request and reads the body of the response, unless `deadline` comes first.
     ///
     /// # Errors
-    /// Why it was refused, in the node's words.
-    pub async fn send(&mut self, mut request: Request<Body>) -> Result<Response<Incoming>> {
-        request.headers_mut().insert(HOST, "node".parse()?);
-        self.0.ready().await.context("the node went away")?;
-        let response = self.0.send_request(request).await.context("the node went away")?;
-        if response.status().is_client_error() || response.status().is_server_error() {
-            let status = response.status();
-            let refused = read(response).await.unwrap_or_default();
-            bail!("{}", refused["message"].as_str().unwrap_or(status.as_str()));
-        }
-        Ok(response)
+    /// Why it was refused, in the node's words, or the response is late or too large.
+    pub async fn call(
+        &mut self,
+        request: Request<Body>,
+        deadline: impl Future<Output = ResponseError>,
+    ) -> Result<Bytes> {
+        let response = response::read(self.send(request), deadline).await?;
+        ensure!(response.status().is_success(), refusal(&response));
+        Ok(response.into_body())
     }
 
-    /// Sends an object and reads the answer's.
+    /// Sends an object and reads that of the response.
     ///
     /// # Errors
-    /// As [`send`](Self::send).
+    /// As [`call`](Self::call).
     pub async fn post(&mut self, path: &str, object: &Value) -> Result<Value> {
         let request = Request::post(path).header(CONTENT_TYPE, "application/json");
-        read(self.send(request.body(body(object.to_string()))?).await?).await
+        parse(&self.call(request.body(body(object.to_string()))?, deadline(TIMEOUT)).await?)
     }
 
     /// Reads an object.
     ///
     /// # Errors
-    /// As [`send`](Self::send).
+    /// As [`call`](Self::call).
     pub async fn get(&mut self, path: &str) -> Result<Value> {
-        read(self.send(Request::get(path).body(body(String::new()))?).await?).await
+        parse(&self.call(Request::get(path).body(body(String::new()))?, deadline(TIMEOUT)).await?)
+    }
+
+    /// Turns the connection into a command's streams, which last as long as the command.
+    ///
+    /// # Errors
+    /// As [`call`](Self::call).
+    pub async fn upgrade(&mut self, request: Request<Body>) -> Result<Upgraded> {
+        let upgrading = async {
+            let response = self.send(request).await?;
+            if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+                return Ok(hyper::upgrade::on(response).await?);
+            }
+            Err(refusal(&response::read(ready(Ok(response)), deadline(TIMEOUT)).await?))
+        };
+        tokio::select! {
+            upgraded = upgrading => upgraded,
+            late = deadline(TIMEOUT) => Err(late.into()),
+        }
+    }
+
+    async fn send(
+        &mut self,
+        mut request: Request<Body>,
+    ) -> Result<Response<Incoming>, ResponseError> {
+        request.headers_mut().insert(HOST, HeaderValue::from_static("node"));
+        self.0.ready().await.map_err(ResponseError::broken)?;
+        self.0.send_request(request).await.map_err(ResponseError::broken)
     }
 }
 
@@ -73,11 +111,64 @@ pub fn body(text: String) -> Body {
     Full::new(Bytes::from(text)).map_err(|never| match never {}).boxed()
 }
 
-/// An answer's object; null for an empty answer.
-async fn read(response: Response<Incoming>) -> Result<Value> {
-    let bytes = response.into_body().collect().await.context("the node went away")?.to_bytes();
-    match bytes.is_empty() {
+/// The object of a body; null for an empty one.
+fn parse(body: &[u8]) -> Result<Value> {
+    match body.is_empty() {
         true => Ok(Value::Null),
-        false => serde_json::from_slice(&bytes).context("the node answers with no JSON"),
+        false => serde_json::from_slice(body).context("the node answers with no JSON"),
+    }
+}
+
+/// Why the node refused, in its words.
+fn refusal(response: &Response<Bytes>) -> anyhow::Error {
+    match parse(response.body()).unwrap_or_default()["message"].as_str() {
+        Some(message) => anyhow!("{}", escape::terminal(message)),
+        None => anyhow!("unexpected status {}: check the node's daemon", response.status()),
+    }
+}
+
+#[cfg(test)]
+pub mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    use super::*;
+
+    /// A node that reads one byte of the request, sends this, and stays connected.
+    pub async fn replying(reply: String) -> NodeApi {
+        let (ours, mut theirs) = tokio::io::duplex(4_096);
+        tokio::spawn(async move {
+            theirs.read_u8().await.unwrap();
+            // The client hangs up on too much.
+            let _ = theirs.write_all(reply.as_bytes()).await;
+            std::future::pending::<()>().await;
+        });
+        NodeApi::over(ours).await.unwrap()
+    }
+
+    async fn check(reply: String, expected: &str) {
+        let (mut reads, mut upgrades) = (replying(reply.clone()).await, replying(reply).await);
+        let request = Request::post("/").body(body(String::new())).unwrap();
+        let (read, upgraded) = tokio::join!(reads.get("/"), upgrades.upgrade(request));
+        for error in [read.unwrap_err(), upgraded.unwrap_err()] {
+            assert!(error.to_string().starts_with(expected), "{error}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_response_has_a_size_limit_and_a_deadline() {
+        let endless = |status: &str| format!("HTTP/1.1 {status}\r\n\r\n");
+        let flood = " ".repeat(2 << 20);
+        tokio::join!(
+            check(endless("200 OK") + &flood, "the response is larger than 1 MiB"),
+            check(endless("500 No") + &flood, "the response is larger than 1 MiB"),
+            check(endless("200 OK"), "the request timed out"),
+            check(String::new(), "the request timed out"),
+        );
+    }
+
+    #[tokio::test]
+    async fn a_refusal_stays_on_one_line() {
+        let reply = "HTTP/1.1 404 No\r\nContent-Length: 18\r\n\r\n{\"message\":\"a\\nb\"}";
+        check(reply.to_owned(), r"a\nb").await;
     }
 }

@@ -1,6 +1,7 @@
 //! Which object a word on the command line means: full id, else name, else unique id prefix.
 
 use shoal_api::{Config, Network, Node, Secret, Service, Task};
+use shoal_proxy::target::abbreviates_node;
 
 /// What can be named on the command line.
 pub trait Named {
@@ -70,7 +71,10 @@ named! {
 pub fn resolve<'a, T: Named>(word: &str, all: &'a [T]) -> Result<&'a T, ResolveError> {
     let kind = T::KIND;
     let by_id = |object: &&T| object.id() == word;
-    let by_name = |object: &&T| object.name() == word;
+    // A node states its own name, which therefore does not beat the prefix of another's id.
+    let by_name = |object: &&T| {
+        object.name() == word || (kind == Node::KIND && abbreviates_node(word, object.id()))
+    };
     let by_prefix = |object: &&T| !word.is_empty() && object.id().starts_with(word);
     let filters: [&dyn Fn(&&T) -> bool; 3] = [&by_id, &by_name, &by_prefix];
     for filter in filters {
@@ -89,7 +93,7 @@ pub fn resolve<'a, T: Named>(word: &str, all: &'a [T]) -> Result<&'a T, ResolveE
 
 #[cfg(test)]
 mod tests {
-    use shoal_api::ServiceSpec;
+    use shoal_api::{NodeDescription, ServiceSpec};
 
     use super::*;
 
@@ -121,5 +125,21 @@ mod tests {
     fn a_word_that_nothing_has_is_unknown() {
         check("nope", Err("no such service: nope"));
         check("", Err("no such service: "));
+    }
+
+    #[test]
+    fn a_host_name_does_not_take_another_nodes_id_name_or_prefix() {
+        let node = |id: &str, hostname: &str| {
+            let description = NodeDescription { hostname: hostname.into(), ..Default::default() };
+            Node { id: id.into(), description: Some(description), ..Node::default() }
+        };
+        let meant = |word: &str| {
+            let nodes = [node("bad", word), node("abcdef", "n1")];
+            resolve(word, &nodes).ok().map(|node| node.id.clone())
+        };
+        assert_eq!(meant("abcdef").as_deref(), Some("abcdef"));
+        assert_eq!([meant("n1"), meant("abc"), meant("abcde")], [None, None, None]);
+        // Honest host names are this short, and begin an id by chance.
+        assert_eq!(meant("ab").as_deref(), Some("bad"));
     }
 }

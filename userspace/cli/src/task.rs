@@ -208,7 +208,8 @@ fn is_wanted(task: &Task, filters: &Filters<'_>, names: &Names<'_>) -> bool {
         && filters
             .any("desired-state", |state| task.desired_state().word() == state.to_ascii_lowercase())
         && filters.any("node", |word| {
-            task.node_id == word || node.is_some_and(|node| node.hostname() == word)
+            let is_name = !names.nodes.contains_key(word);
+            task.node_id == word || (is_name && node.is_some_and(|node| node.hostname() == word))
         })
         && filters.any("service", |word| task.service_id == word || task.service_name == word)
         && filters.labels("label", spec.map_or(&none, |spec| &spec.labels))

@@ -11,13 +11,14 @@ use axum::http::uri::PathAndQuery;
 use axum::http::{Request, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
-use futures::StreamExt as _;
 use futures::stream::BoxStream;
+use futures::{StreamExt as _, TryFutureExt as _};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
 use serde::Serialize;
 use serde_json::Value;
+use shoal_proxy::response::{self, ResponseError};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, copy, split};
 use tokio::net::UnixStream;
 use tracing::debug;
@@ -50,11 +51,11 @@ impl Line {
         let (mut sender, connection) = handshake(TokioIo::new(stream)).await.ok()?;
         tokio::spawn(connection.with_upgrades());
         let ping = Request::get("/_ping").header(HOST, "docker").body(Body::empty()).ok()?;
-        let answer = tokio::time::timeout(GREETING, sender.send_request(ping)).await.ok()?.ok()?;
-        let newest = answer.headers().get("api-version")?.to_str().ok()?;
+        let pong = sender.send_request(ping).map_err(ResponseError::broken);
+        let pong = response::read(pong, response::deadline(GREETING)).await.ok()?;
+        let newest = pong.headers().get("api-version")?.to_str().ok()?;
         let newest = Version(newest.strip_prefix("1.")?.parse().ok()?);
-        answer.into_body().collect().await.ok()?;
-        sender.ready().await.ok()?;
+        tokio::time::timeout(GREETING, sender.ready()).await.ok()?.ok()?;
         Some(Self { sender, newest })
     }
 

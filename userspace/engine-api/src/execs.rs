@@ -44,6 +44,8 @@ pub enum Kept {
     There {
         /// The node.
         node_id: String,
+        /// What that node calls it. Clients never see this: it may equal another command's id.
+        exec_id: String,
     },
 }
 
@@ -69,17 +71,17 @@ impl Execs {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Remembers one of this node; gives its id.
-    pub fn add(&self, here: Here) -> String {
+    /// Remembers one under a new id, and gives that.
+    pub fn add(&self, kept: Kept) -> String {
         // Tells two apart that are made at the same time.
         static MADE: AtomicUsize = AtomicUsize::new(0);
         let made = MADE.fetch_add(1, Ordering::Relaxed);
         let id = format!("{:032x}{made:032x}", time::now());
-        self.keep(id.clone(), Kept::Here(here));
+        self.keep(id.clone(), kept);
         id
     }
 
-    /// Remembers one by the id that somebody else gave it.
+    /// Remembers one by the id that this host's engine gave it.
     pub fn keep(&self, id: String, kept: Kept) {
         let mut all = self.kept();
         all.push_back((id, kept));

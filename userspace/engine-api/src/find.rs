@@ -3,6 +3,7 @@
 
 use shoal_api::object::Object as Of;
 use shoal_api::{Config, Kind, Network, Node, Object, Secret, Service, Task};
+use shoal_proxy::target::abbreviates_node;
 
 use crate::error::Error;
 
@@ -76,10 +77,13 @@ pub fn place<T: Named>(word: &str, objects: &[T]) -> Result<usize, Error> {
     if word.is_empty() {
         return Err(missing());
     }
-    let fits: [&dyn Fn(&T) -> bool; 3] =
-        [&|object: &T| object.id() == word, &|object: &T| object.name() == word, &|object: &T| {
-            object.id().starts_with(word)
-        }];
+    let by_id = |object: &T| object.id() == word;
+    // A node states its own name, which therefore does not beat the prefix of another's id.
+    let by_name = |object: &T| {
+        object.name() == word || (T::KIND == Kind::Node && abbreviates_node(word, object.id()))
+    };
+    let by_prefix = |object: &T| object.id().starts_with(word);
+    let fits: [&dyn Fn(&T) -> bool; 3] = [&by_id, &by_name, &by_prefix];
     for fits in fits {
         let mut found = (0..objects.len()).filter(|at| fits(&objects[*at]));
         match (found.next(), found.count()) {
@@ -97,7 +101,7 @@ pub fn place<T: Named>(word: &str, objects: &[T]) -> Result<usize, Error> {
 
 #[cfg(test)]
 mod tests {
-    use shoal_api::ServiceSpec;
+    use shoal_api::{NodeDescription, ServiceSpec};
 
     use super::*;
 
@@ -126,5 +130,21 @@ mod tests {
         check("ab", Err((400, "service ab is ambiguous (2 matches found)")));
         check("none", Err((404, "service none not found")));
         check("", Err((404, "service  not found")));
+    }
+
+    #[test]
+    fn a_host_name_does_not_take_another_nodes_id_name_or_prefix() {
+        let node = |id: &str, hostname: &str| {
+            let description = NodeDescription { hostname: hostname.into(), ..Default::default() };
+            Node { id: id.into(), description: Some(description), ..Node::default() }
+        };
+        let meant = |word: &str| {
+            let nodes = [node("bad", word), node("abcdef", "n1")];
+            find(word, nodes.into()).ok().map(|node| node.id)
+        };
+        assert_eq!(meant("abcdef").as_deref(), Some("abcdef"));
+        assert_eq!([meant("n1"), meant("abc"), meant("abcde")], [None, None, None]);
+        // Honest host names are this short, and begin an id by chance.
+        assert_eq!(meant("ab").as_deref(), Some("bad"));
     }
 }

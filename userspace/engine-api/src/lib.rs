@@ -32,6 +32,7 @@ mod stall;
 mod tests;
 mod time;
 mod version;
+mod worker;
 
 pub use execs::{Enter, Exec};
 pub use server::{ForOthers, serve};

@@ -1,10 +1,16 @@
 //! A connection to another node, through the managers: bytes in gRPC messages.
 //!
 //! What it carries is for its two ends to say. Either may end its own direction first, as with TCP.
+//! The node may be compromised: [`response`] bounds what is read from it, and [`target`] keeps it
+//! from drawing commands to itself.
+
+pub mod response;
+pub mod target;
 
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
@@ -15,6 +21,7 @@ use shoal_api::proxy_client::ProxyClient;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, copy, sink};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
+use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::io::StreamReader;
 use tokio_util::sync::{CancellationToken, DropGuard, PollSender};
@@ -37,6 +44,9 @@ pub struct Connection {
     said: PollSender<ProxyPiece>,
     /// It has said all.
     done: bool,
+    /// How long the other end may go on after this one was dropped. A user may read slowly for
+    /// hours; a node may not keep a manager reading.
+    linger: Duration,
     gone: CancellationToken,
 }
 
@@ -47,7 +57,8 @@ impl Drop for Connection {
             && let Some(mut heard) = self.heard.take()
             && let Ok(runtime) = Handle::try_current()
         {
-            runtime.spawn(async move { copy(&mut heard, &mut sink()).await });
+            let linger = self.linger;
+            runtime.spawn(async move { timeout(linger, copy(&mut heard, &mut sink())).await });
         }
     }
 }
@@ -69,7 +80,7 @@ impl Connection {
         let first = ProxyPiece { node_id: node_id.to_owned(), ..ProxyPiece::default() };
         let (said, pieces, gone) = begin(first);
         let heard = ProxyClient::new(managers).open(pieces).await?.into_inner();
-        Ok(Self { heard: Some(reader(heard)), said, done: false, gone })
+        Ok(Self { heard: Some(reader(heard)), said, done: false, linger: response::TIMEOUT, gone })
     }
 
     /// To the user who asked for this node.
@@ -82,7 +93,7 @@ impl Connection {
         let connection_id = connection_id.to_owned();
         let (said, pieces, gone) = begin(ProxyPiece { connection_id, ..ProxyPiece::default() });
         let heard = ProxyBrokerClient::new(channel).accept(pieces).await?.into_inner();
-        Ok(Self { heard: Some(reader(heard)), said, done: false, gone })
+        Ok(Self { heard: Some(reader(heard)), said, done: false, linger: Duration::MAX, gone })
     }
 
     /// Is cancelled when nobody hears this end any more, also while it is silent.

@@ -9,6 +9,7 @@ use hyper_util::rt::TokioIo;
 use rustix::termios::tcgetwinsize;
 use serde_json::json;
 use shoal_api::Task;
+use shoal_proxy::target::is_engine_id;
 use shoal_shim::exec::{Exec, Raw, Streams};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, split};
 use tokio::signal::unix::{SignalKind, signal};
@@ -35,13 +36,14 @@ pub async fn run(client: &Client, task: &Task, exec: &Exec) -> Result<i32> {
         "Cmd": exec.argv, "Env": exec.env, "User": exec.user, "WorkingDir": exec.dir,
     });
     let made = node.post(&format!("/containers/{}/exec", task.id), &wish).await?;
-    let id = made["Id"].as_str().context("the node answers without an id")?;
+    let id = made["Id"].as_str().filter(|id| is_engine_id(id));
+    let id = id.context("the node gave no valid exec id: check its daemon")?;
     let request = Request::post(format!("/exec/{id}/start"))
         .header(CONTENT_TYPE, "application/json")
         .header(CONNECTION, "Upgrade")
         .header(UPGRADE, "tcp")
         .body(body(json!({ "Detach": false, "Tty": terminal }).to_string()))?;
-    let streams = hyper::upgrade::on(node.send(request).await?).await?;
+    let streams = node.upgrade(request).await?;
     let (said, hears) = split(TokioIo::new(streams));
     // Whatever else is asked gets a connection of its own: nobody keeps an idle one for hours.
     let again = || NodeApi::connect(client, &task.node_id);

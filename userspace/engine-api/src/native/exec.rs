@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 use crate::body::{Json, json, ok};
 use crate::daemon::Daemon;
 use crate::error::Error;
-use crate::execs::{Exec, Here};
+use crate::execs::{Exec, Here, Kept};
 use crate::gone::Gone;
 use crate::object::object;
 use crate::routes::logs::frame;
@@ -75,7 +75,7 @@ pub async fn create(
         terminal: wish.terminal,
         stdin: wish.stdin,
     };
-    let id = daemon.execs.add(Here { container, exec, ..Here::default() });
+    let id = daemon.execs.add(Kept::Here(Here { container, exec, ..Here::default() }));
     Ok(json(StatusCode::CREATED, &json!({ "Id": id })))
 }
 

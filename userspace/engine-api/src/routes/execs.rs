@@ -13,18 +13,19 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
 use bytes::Bytes;
 use serde_json::{Value, json};
-use shoal_api::{FindTaskRequest, FindTaskResponse, Task, TaskState};
-use shoal_proxy::Connection;
+use shoal_api::{FindTaskRequest, FindTaskResponse, Task};
+use shoal_proxy::target::{is_engine_id, task_in_container, task_named};
 
 use super::absent::absent;
 use crate::ask::{Query, Word};
-use crate::body::{ok, whole};
+use crate::body::{json, ok, whole};
 use crate::daemon::{Daemon, is_manager};
-use crate::engine::{Engine, Line};
+use crate::engine::Engine;
 use crate::error::Error;
 use crate::execs::Kept;
 use crate::native::{containers, exec};
 use crate::version::Version;
+use crate::worker::Worker;
 
 pub fn routes() -> Router<Daemon> {
     Router::new()
@@ -131,10 +132,7 @@ async fn create(
         made => return made,
     };
     match running(&daemon, wish.word()).await {
-        Ok(Some(task)) => {
-            let answer = ask(&daemon, &task.node_id, wish.of(&task.id)?).await?;
-            remember(&daemon, Kept::There { node_id: task.node_id }, answer).await
-        }
+        Ok(Some(task)) => create_there(&daemon, &wish, task).await,
         _ => Err(missing),
     }
 }
@@ -156,7 +154,7 @@ async fn create_here(daemon: &Daemon, wish: &Wish) -> Result<Response, Error> {
     let engine = Engine::new(task.engine_socket.into());
     let made = engine.pass(wish.of(&task.container_id)?).await;
     let made = made.ok_or_else(|| Error::missing("the task's Docker Engine does not answer"))?;
-    remember(daemon, Kept::Engines, made).await
+    remember(daemon, made).await
 }
 
 /// The running task of the cluster with this name, id or container; `None` where this node cannot
@@ -166,42 +164,38 @@ async fn running(daemon: &Daemon, word: &str) -> Result<Option<Task>, Error> {
         return Ok(None);
     }
     let tasks = daemon.tasks(Vec::new(), Vec::new()).await?;
-    let is_it = |task: &Task| {
-        let name = task.name();
-        let container = task.status.as_ref().map_or("", |status| &status.container_id);
-        task.id == word
-            || name == word
-            || container == word
-            || format!("{name}.{}", task.id) == word
-    };
-    Ok(tasks.into_iter().find(|task| task.state() == TaskState::Running && is_it(task)))
+    Ok(task_named(&tasks, word).or_else(|| task_in_container(&tasks, word)).cloned())
 }
 
-/// Asks another node, through the managers.
-async fn ask(daemon: &Daemon, node_id: &str, request: Request) -> Result<Response, Error> {
-    let connection = Connection::open(daemon.services.clone(), node_id).await?;
-    let answer = match Line::greet(connection).await {
-        Some(line) => line.pass(request).await,
-        None => None,
-    };
-    answer.ok_or_else(|| Error {
-        status: StatusCode::BAD_GATEWAY,
-        message: format!("node {node_id} does not answer: try again"),
-    })
+/// Makes a command in a task of another node.
+async fn create_there(daemon: &Daemon, wish: &Wish, task: Task) -> Result<Response, Error> {
+    let worker = Worker { daemon, node_id: &task.node_id };
+    let made = worker.call(wish.of(&task.id)?).await?;
+    let exec_id = made["Id"].as_str().filter(|id| is_engine_id(id)).map(str::to_owned);
+    let exec_id = exec_id.ok_or_else(|| worker.failed("no valid exec id: check its daemon"))?;
+    let id = daemon.execs.add(Kept::There { node_id: task.node_id, exec_id });
+    Ok(json(StatusCode::CREATED, &json!({ "Id": id })))
 }
 
-/// Remembers where the command is that an answer names.
-async fn remember(daemon: &Daemon, place: Kept, answer: Response) -> Result<Response, Error> {
+/// The same request about a command, by the id that its node knows.
+fn about(exec_id: &str, verb: &str, mut request: Request) -> Result<Request, Error> {
+    let query = request.uri().query().map(|query| format!("?{query}")).unwrap_or_default();
+    *request.uri_mut() = format!("/exec/{exec_id}/{verb}{query}").parse().map_err(Error::bad)?;
+    Ok(request)
+}
+
+/// Remembers the command that this host's engine has made.
+async fn remember(daemon: &Daemon, answer: Response) -> Result<Response, Error> {
     let (parts, body) = answer.into_parts();
     let body = whole(&parts.headers, body).await?;
     let made: Value = serde_json::from_slice(&body).unwrap_or_default();
     if let Some(id) = made["Id"].as_str() {
-        daemon.execs.keep(id.to_owned(), place);
+        daemon.execs.keep(id.to_owned(), Kept::Engines);
     }
     Ok(Response::from_parts(parts, Body::from(body)))
 }
 
-/// Hands on what is asked of a command that this node does not run itself.
+/// Hands on what is asked of a command to this host's engine.
 async fn hand_on(
     daemon: &Daemon,
     id: &str,
@@ -209,7 +203,6 @@ async fn hand_on(
     request: Request,
 ) -> Result<Response, Error> {
     let answer = match (kept, &daemon.engine) {
-        (Some(Kept::There { node_id }), _) => return ask(daemon, &node_id, request).await,
         (None, _) if daemon.is_for_others => None,
         (_, Some(engine)) => engine.pass(request).await,
         (_, None) => None,
@@ -224,6 +217,10 @@ async fn start(
 ) -> Result<Response, Error> {
     match daemon.execs.get(&id) {
         Some(Kept::Here(here)) => exec::start(&daemon, id, here.exec, request).await,
+        Some(Kept::There { node_id, exec_id }) => {
+            let worker = Worker { daemon: &daemon, node_id: &node_id };
+            worker.stream(about(&exec_id, "start", request)?).await
+        }
         kept => hand_on(&daemon, &id, kept, request).await,
     }
 }
@@ -235,6 +232,14 @@ async fn inspect(
 ) -> Result<Response, Error> {
     match daemon.execs.get(&id) {
         Some(Kept::Here(here)) => Ok(exec::inspect(&id, &here)),
+        Some(Kept::There { node_id, exec_id }) => {
+            let worker = Worker { daemon: &daemon, node_id: &node_id };
+            let mut shown = worker.call(about(&exec_id, "json", request)?).await?;
+            if let Some(theirs) = shown.get_mut("ID") {
+                *theirs = id.into();
+            }
+            Ok(ok(&shown))
+        }
         kept => hand_on(&daemon, &id, kept, request).await,
     }
 }
@@ -247,6 +252,11 @@ async fn resize(
 ) -> Result<Response, Error> {
     let here = match daemon.execs.get(&id) {
         Some(Kept::Here(here)) => here,
+        Some(Kept::There { node_id, exec_id }) => {
+            let worker = Worker { daemon: &daemon, node_id: &node_id };
+            worker.call(about(&exec_id, "resize", request)?).await?;
+            return Ok(StatusCode::OK.into_response());
+        }
         kept => return hand_on(&daemon, &id, kept, request).await,
     };
     let size = |name| query.get(name).parse().map_err(|_| Error::bad(format!("invalid {name}")));

@@ -14,7 +14,7 @@ use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use shoal_api::{
     LogMessage, LogOptions, LogSelector, LogStream, Service, SubscribeLogsRequest,
-    SubscribeLogsResponse, Task, TaskSpec,
+    SubscribeLogsResponse, Task, TaskSpec, escape,
 };
 use tonic::{Code, Status, Streaming};
 
@@ -32,6 +32,8 @@ const NAMED: Version = Version(42);
 /// Managers that elect a leader have one again soon: who follows output goes on then.
 const AGAIN: Duration = Duration::from_millis(500);
 const TRIES: usize = 60;
+/// Bytes of warnings that are held until the stream ends. Workers write some of them.
+const WARNINGS_MAX: usize = 64 << 10;
 
 pub async fn of_service(
     State(daemon): State<Daemon>,
@@ -137,15 +139,14 @@ impl Reading {
                     self.take(&line, &mut piece);
                 }
                 if !answer.warning.is_empty() {
-                    self.warnings.push_str(&answer.warning);
-                    self.warnings.push('\n');
+                    self.warn(&answer.warning);
                 }
                 true
             }
             Ok(None) => false,
             Err(status) if self.passes(&status) && self.again().await => true,
             Err(status) => {
-                self.warnings.push_str(status.message());
+                self.warn(status.message());
                 false
             }
         };
@@ -162,6 +163,15 @@ impl Reading {
         if self.seen.get(&task).is_none_or(|seen| line.timestamp_ns > *seen) {
             self.newest.insert(task, line.timestamp_ns);
             self.style.write(line, piece);
+        }
+    }
+
+    fn warn(&mut self, warning: &str) {
+        let room = WARNINGS_MAX.saturating_sub(self.warnings.len());
+        if room > 0 {
+            let warning = escape::terminal(warning);
+            let end = (0..=room.min(warning.len())).rfind(|at| warning.is_char_boundary(*at));
+            self.warnings.extend([&warning[..end.unwrap_or(0)], "\n"]);
         }
     }
 

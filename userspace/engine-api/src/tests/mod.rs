@@ -9,4 +9,5 @@ mod reads;
 mod strange;
 mod streams;
 mod wire;
+mod workers;
 mod writes;

@@ -1,25 +1,34 @@
 //! An archive on its way to every node, read once: the slowest node sets the pace.
 
 use std::io;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use http_body_util::StreamBody;
 use http_body_util::combinators::BoxBody;
-use http_body_util::{BodyExt as _, StreamBody};
 use hyper::Request;
 use hyper::body::Frame;
 use hyper::header::CONTENT_TYPE;
 use serde_json::Value;
+use shoal_api::escape::terminal;
 use shoal_api::{Node, NodeState};
+use shoal_proxy::response::{ResponseError, deadline};
 use tokio::sync::mpsc;
+use tokio::sync::mpsc::error::SendTimeoutError;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::Archive;
 use crate::client::Client;
 use crate::node_api::NodeApi;
 use crate::{say, sentence};
+
+/// How long a node may take nothing of the archive, and so hold up all others.
+const STALL_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 5 * 60 });
+/// How long a node may take to unpack it: 16 GiB at 5 MiB/s.
+const UNPACK_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 2 } else { 60 * 60 });
 
 type Piece = io::Result<Frame<Bytes>>;
 
@@ -36,9 +45,12 @@ pub async fn run(client: &Client, archive: Archive) -> Result<()> {
     for &node in &up {
         let (sender, pieces) = mpsc::channel(4);
         senders.push(sender);
-        loading.push(async move { (node.hostname(), load(client, node, pieces).await) });
+        loading.push(async move {
+            let loaded = async { load(NodeApi::connect(client, &node.id).await?, pieces).await };
+            (terminal(node.hostname()), loaded.await)
+        });
     }
-    let mut missing: Vec<&str> = down.iter().map(|node| node.hostname()).collect();
+    let mut missing: Vec<_> = down.iter().map(|node| terminal(node.hostname())).collect();
     for name in &missing {
         eprintln!("{name}: is down");
     }
@@ -95,19 +107,64 @@ async fn pass_on(mut archive: Archive, senders: Vec<mpsc::Sender<Piece>>) -> Res
 }
 
 /// Loads it on one node; gives the node's words.
-async fn load(client: &Client, node: &Node, pieces: mpsc::Receiver<Piece>) -> Result<String> {
-    let mut api = NodeApi::connect(client, &node.id).await?;
-    let body = BoxBody::new(StreamBody::new(ReceiverStream::new(pieces)));
+async fn load(mut api: NodeApi, pieces: mpsc::Receiver<Piece>) -> Result<String> {
+    let (sender, body) = mpsc::channel(2);
+    let body = BoxBody::new(StreamBody::new(ReceiverStream::new(body)));
     let request = Request::post("/images/load").header(CONTENT_TYPE, "application/x-tar");
-    let answer = api.send(request.body(body)?).await?;
-    let lines = answer.into_body().collect().await.context("the node went away")?.to_bytes();
+    let lines = api.call(request.body(body)?, feed(pieces, sender)).await?;
     let mut told = String::new();
     for line in serde_json::Deserializer::from_slice(&lines).into_iter::<Value>() {
         let line = line.context("the node answers with no JSON")?;
         if let Some(error) = line["error"].as_str() {
-            bail!("{error}");
+            bail!("{}", terminal(error));
         }
         told.push_str(line["stream"].as_str().unwrap_or_default());
     }
     Ok(told)
+}
+
+/// Passes the archive on to one node's request, and ends when that node has had its time.
+async fn feed(mut pieces: mpsc::Receiver<Piece>, body: mpsc::Sender<Piece>) -> ResponseError {
+    // Room to break off, so that a node that wakes up does not take a part for the whole.
+    let last = body.clone().try_reserve_owned();
+    while let Some(piece) = pieces.recv().await {
+        match body.send_timeout(piece, STALL_TIMEOUT).await {
+            Ok(()) => {}
+            // Its response says why it wants no more.
+            Err(SendTimeoutError::Closed(_)) => break,
+            Err(SendTimeoutError::Timeout(_)) => {
+                if let Ok(last) = last {
+                    last.send(Err(io::ErrorKind::TimedOut.into()));
+                }
+                return ResponseError::Timeout { after: STALL_TIMEOUT };
+            }
+        }
+    }
+    drop((pieces, body, last));
+    deadline(UNPACK_TIMEOUT).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node_api::tests::replying;
+
+    /// Loads so many pieces on a node that neither reads nor responds.
+    async fn check(count: usize, after: Duration) {
+        let (sender, pieces) = mpsc::channel(1);
+        let sending = async move {
+            for _ in 0..count {
+                // It fails once the node is given up, and the other nodes go on.
+                let _ = sender.send(Ok(Frame::data(vec![0; 64 << 10].into()))).await;
+            }
+        };
+        let node = replying(String::new()).await;
+        let (loaded, ()) = tokio::join!(load(node, pieces), sending);
+        assert_eq!(loaded.unwrap_err().downcast_ref(), Some(&ResponseError::Timeout { after }));
+    }
+
+    #[tokio::test]
+    async fn a_node_that_stops_reading_or_never_responds_is_given_up() {
+        tokio::join!(check(100, STALL_TIMEOUT), check(1, UNPACK_TIMEOUT));
+    }
 }

@@ -1,0 +1,43 @@
+//! Which task or node a user means, where a worker could claim the word for itself.
+//!
+//! The managers choose ids and tasks' names. A worker states its host name, its tasks' states and
+//! container ids, and the ids of commands, so none of these alone decides where a command goes.
+
+use shoal_api::{Task, TaskState};
+
+/// Shorter host names begin another node's id by chance: `db` does for one node in 540.
+const NODE_PREFIX_MIN: usize = 3;
+
+/// The running task with this id or name.
+///
+/// A task that the managers have replaced has lost its short name, whatever state its node reports.
+#[must_use]
+pub fn task_named<'t>(tasks: &'t [Task], word: &str) -> Option<&'t Task> {
+    tasks.iter().filter(|task| task.state() == TaskState::Running).find(|task| {
+        let name = task.name();
+        task.id == word
+            || format!("{name}.{}", task.id) == word
+            || (name == word && task.desired_state() < TaskState::Shutdown)
+    })
+}
+
+/// The running task with this container id, if no other task, running or not, reports the same.
+#[must_use]
+pub fn task_in_container<'t>(tasks: &'t [Task], word: &str) -> Option<&'t Task> {
+    let has_it = |task: &&Task| task.status.as_ref().is_some_and(|it| it.container_id == word);
+    let mut found = tasks.iter().filter(has_it);
+    let task = found.next().filter(|_| is_engine_id(word) && found.next().is_none())?;
+    (task.state() == TaskState::Running).then_some(task)
+}
+
+/// Whether a word has the form of a container's or a command's id: 64 hexadecimal digits.
+#[must_use]
+pub fn is_engine_id(word: &str) -> bool {
+    word.len() == 64 && word.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// Whether a word abbreviates a node's id so clearly that no host name may take precedence.
+#[must_use]
+pub fn abbreviates_node(word: &str, node_id: &str) -> bool {
+    word.len() >= NODE_PREFIX_MIN && node_id.starts_with(word)
+}
