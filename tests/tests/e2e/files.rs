@@ -129,6 +129,13 @@ fn tasks_read_their_secrets_on_every_host_and_no_other_host_has_them() {
     }
     let shown = cluster.shoal(&["config", "inspect", "--pretty", "conf"]);
     assert!(shown.ends_with("Data:\nhost={{.Node.Hostname}}\n\n"), "{shown}");
+    // Only the user's own template acts on the terminal.
+    with_input(&["config", "create", "--label", "a=\u{1b}c", "banner", "-"], "\u{1b}[2J");
+    let shown = cluster.shoal(&["config", "inspect", "--pretty", "banner"]);
+    assert!(shown.ends_with("Data:\n\\u{1b}[2J\n"), "{shown:?}");
+    let bold = cluster.shoal(&["config", "inspect", "-f", "\u{1b}[1m{{.Spec.Labels.a}}", "banner"]);
+    assert_eq!(bold, "\u{1b}[1m\\u{1b}c\n");
+    cluster.shoal(&["config", "rm", "banner"]);
 
     let used = "Error response from daemon: secret 'key' is in use by the following service: web";
     refused(&cluster, &["secret", "rm", "key"], used);

@@ -8,6 +8,7 @@ use shoal_api::{Cluster, InfoRequest, InfoResponse, LocalState, Node, NodeRole};
 
 use crate::client::Client;
 use crate::listing::Format;
+use crate::output::json_line;
 use crate::say;
 
 /// Flags of `shoal info`.
@@ -104,7 +105,7 @@ WARNING: Running Swarm in a two-manager configuration. This configuration provid
 pub async fn run(client: &Client, args: &Args) -> anyhow::Result<()> {
     let view = View::read(client).await?;
     match &args.format {
-        Format::Json => say(&format!("{}\n", json::document(&view))),
+        Format::Json => say(&format!("{}\n", json_line(&json::document(&view)))),
         Format::Template(template) | Format::Columns(template) => {
             say(&format!("{}\n", template.render(&json::document(&view))));
         }

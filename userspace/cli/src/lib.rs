@@ -7,6 +7,10 @@
 //! Verbs ask a daemon over its socket and know nothing of how it works. Whoever embeds this brings
 //! the one that `shoal daemon` runs; it is told by [`config`].
 
+// First, so that its `eprintln!` is that of all other modules.
+#[macro_use]
+mod output;
+
 mod client;
 mod cluster;
 mod completion;
@@ -29,7 +33,6 @@ mod migrate;
 mod network;
 mod node;
 mod node_api;
-mod output;
 mod parse;
 mod publish;
 mod reference;
@@ -51,6 +54,7 @@ use clap::{CommandFactory as _, Parser, Subcommand};
 
 use cluster::{backup, ca, init, join, join_token, leave, restore, unlock, unlock_key, update};
 use config::{Config, Environment};
+pub use output::printable_json;
 use output::{say, sentence};
 use usage::Usage;
 

@@ -9,7 +9,9 @@ use std::str::FromStr;
 
 use clap::Args;
 use serde_json::{Map, Value};
+use shoal_api::escape;
 
+use crate::output::json_line;
 use crate::template::Template;
 
 /// Least width of a column that is not the last.
@@ -88,16 +90,16 @@ impl Listing {
     pub fn render(&self, output: &Output) -> String {
         let rows = self.rows.iter();
         match (output.quiet, &output.format) {
-            (true, _) => rows.map(|row| format!("{}\n", row.id)).collect(),
-            (false, Format::Json) => rows.map(|row| format!("{}\n", self.json(row))).collect(),
+            (true, _) => rows.map(|row| format!("{}\n", escape::terminal(&row.id))).collect(),
+            (false, Format::Json) => rows.map(|row| json_line(&self.json(row)) + "\n").collect(),
             (false, Format::Template(template)) => {
-                rows.map(|row| format!("{}\n", template.render(&self.json(row)))).collect()
+                rows.map(|row| template.render_row(&self.json(row)) + "\n").collect()
             }
             (false, Format::Columns(template)) => {
                 let cells = |text: &str| text.split('\t').map(str::to_owned).collect();
                 let header = template.render(&self.header(template));
-                let rows = rows.map(|row| cells(&template.render(&self.json(row))));
-                table(&std::iter::once(cells(&header)).chain(rows).collect::<Vec<_>>())
+                let rows = rows.map(|row| cells(&template.render_row(&self.json(row))));
+                align(&std::iter::once(cells(&header)).chain(rows).collect::<Vec<_>>())
             }
             (false, Format::Table) => {
                 let header = self.columns.iter().map(|&(header, _)| header.to_owned()).collect();
@@ -129,12 +131,17 @@ impl Listing {
     }
 }
 
-/// Aligns cells; every row has as many as the first.
+/// Escapes and aligns cells; every row has as many as the first.
 pub fn table(rows: &[Vec<String>]) -> String {
+    let escaped = |row: &Vec<String>| row.iter().map(|it| escape::terminal(it).into()).collect();
+    align(&rows.iter().map(escaped).collect::<Vec<_>>())
+}
+
+fn align(rows: &[Vec<String>]) -> String {
     let columns = rows.first().map_or(0, Vec::len);
     let width = |column: usize| {
-        let widest = rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
-        WIDTH_MIN.max(widest + PADDING)
+        let widest = rows.iter().filter_map(|row| Some(row.get(column)?.chars().count())).max();
+        WIDTH_MIN.max(widest.unwrap_or(0) + PADDING)
     };
     let widths: Vec<usize> = (0..columns).map(width).collect();
     let mut text = String::new();
@@ -226,5 +233,26 @@ mod tests {
     #[test]
     fn quiet_prints_whole_ids() {
         check(Format::Json, true, "abcdefghijklmnop\nb\n");
+    }
+
+    #[test]
+    fn a_value_cannot_act_on_the_terminal_or_forge_a_row() {
+        let name = "a\u{1b}[2J\n\tb\u{9b}";
+        let render = |format: &str| {
+            let mut listing = Listing::new(&COLUMNS[..2]);
+            listing.push("1", vec![name.into(), "x".into()], vec![]);
+            listing.render(&Output { format: format.parse().unwrap(), quiet: false })
+        };
+        let shown = r"a\u{1b}[2J\n\tb\u{9b}";
+        let table = format!("ID                      NAME\n{shown}   x\n");
+        assert_eq!(render("table"), table);
+        assert_eq!(render("table {{.ID}}\\t{{.Name}}"), table);
+        assert_eq!(render("{{.ID}}"), format!("{shown}\n"));
+        assert_eq!(render("{{println .Name}}{{lower .Name}}"), "x\nx\n");
+        for format in ["json", "{{json .}}", "{{.}}"] {
+            let line = render(format);
+            assert!(!line.trim_end().contains(char::is_control), "{line:?}");
+            assert_eq!(serde_json::from_str::<Value>(&line).unwrap()["ID"], name);
+        }
     }
 }

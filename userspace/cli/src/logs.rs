@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use shoal_api::{
     LogMessage, LogOptions, LogSelector, LogStream, Node, Shared, SubscribeLogsRequest, Task,
-    TaskSpec,
+    TaskSpec, escape,
 };
 use tokio::time::{Instant, sleep};
 use tonic::Code;
@@ -183,7 +183,7 @@ async fn read(
         let before = newest.clone();
         while let Some(piece) = lines.message().await? {
             if !piece.warning.is_empty() {
-                eprintln!("warning: {}", piece.warning);
+                eprintln!("warning: {}", escape::terminal(&piece.warning));
             }
             for message in piece.messages {
                 let task_id = message.context.clone().unwrap_or_default().task_id;
@@ -217,7 +217,8 @@ struct Shown<'a> {
 impl Shown<'_> {
     async fn take(&mut self, client: &Client, message: LogMessage) -> anyhow::Result<()> {
         let context = message.context.clone().unwrap_or_default();
-        let key = (context.task_id.clone(), message.stream);
+        // A known stream, or a worker could have a line held back for each number it makes up.
+        let key = (context.task_id.clone(), message.stream().into());
         let mut line = match self.pending.remove(&key) {
             Some(mut begun) => {
                 begun.data.extend_from_slice(&message.data);
@@ -283,7 +284,7 @@ impl Shown<'_> {
         if !self.args.raw {
             head.push_str(&format!("{}    | ", self.source(&context.task_id, &context.node_id)));
         }
-        head
+        escape::terminal(&head).into_owned()
     }
 
     /// `web.1.abc123def456@n1`.
@@ -404,5 +405,14 @@ mod tests {
             let error = args(&[&format!("--tail={wrong}")]).err().unwrap().to_string();
             assert!(error.contains("tail value must be a positive integer or \"all\""), "{error}");
         }
+    }
+
+    #[test]
+    fn a_prefix_cannot_act_on_the_terminal() {
+        let args = args(&[]).ok().unwrap();
+        let shown = Shown { args: &args, names: Names::default(), pending: BTreeMap::new() };
+        let context = LogContext { node_id: "n\u{1b}c\n".into(), ..LogContext::default() };
+        let line = LogMessage { context: Some(context), ..LogMessage::default() };
+        assert_eq!(shown.head(&line), r"unknown.@n\u{1b}c\n    | ");
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! Fields, pipes, variables, `if`, `with` and `range` with `else`, `break` and `continue`, and
 //! Docker's functions besides Go's own ([`functions`]). Text between has `\t` and `\n` in it. What
-//! Go prints as `map[a:b]` is JSON here.
+//! Go prints as `map[a:b]` is JSON here. Control characters in values are escaped; those in the
+//! template's own text are the user's, and stay.
 
 mod functions;
 mod parse;
@@ -10,7 +11,9 @@ mod parse;
 use std::ops::ControlFlow;
 
 use serde_json::Value;
+use shoal_api::escape;
 
+use crate::output;
 use parse::{Call, Condition, Node, Operand, Pipe};
 
 /// A text with fields in it.
@@ -42,7 +45,17 @@ impl Template {
 
     /// Fills it with an object's fields.
     pub fn render(&self, object: &Value) -> String {
-        let mut filler = Filler { text: String::new(), variables: vec![("$", object.clone())] };
+        self.fill(object, false)
+    }
+
+    /// The same for one row of a list, where a value's line feeds and tabs would forge others.
+    pub fn render_row(&self, object: &Value) -> String {
+        self.fill(object, true)
+    }
+
+    fn fill(&self, object: &Value, is_row: bool) -> String {
+        let variables = vec![("$", object.clone())];
+        let mut filler = Filler { text: String::new(), is_row, variables };
         let _ends = filler.fill(&self.nodes, object);
         filler.text
     }
@@ -63,6 +76,7 @@ enum Leap {
 /// A template on its way to text.
 struct Filler<'t> {
     text: String,
+    is_row: bool,
     /// The innermost comes last; `$` is the whole object.
     variables: Vec<(&'t str, Value)>,
 }
@@ -83,8 +97,19 @@ impl<'t> Filler<'t> {
 
     fn fill_one(&mut self, node: &'t Node, dot: &Value) -> Flow {
         match node {
-            Node::Text(text) => self.text += text,
-            Node::Show(pipe) => self.text += &functions::text(&self.value(pipe, dot)),
+            Node::Text(text) => {
+                if output::lines(text) != *text {
+                    output::keep_template_controls();
+                }
+                self.text += text;
+            }
+            Node::Show(pipe) => {
+                let text = functions::text(&self.value(pipe, dot));
+                match self.is_row && !lays_out(pipe) {
+                    true => self.text += &escape::terminal(&text),
+                    false => self.text += &output::lines(&text),
+                }
+            }
             Node::Declare(name, pipe) => {
                 let value = self.value(pipe, dot);
                 self.variables.push((name, value));
@@ -184,6 +209,18 @@ impl<'t> Filler<'t> {
     }
 }
 
+/// Whether the template itself asks for line feeds or tabs in what a pipe gives.
+fn lays_out(pipe: &Pipe) -> bool {
+    let has_layout = |operand: &Operand| match operand {
+        Operand::Literal(value) => value.as_str().is_some_and(|text| text.contains(['\n', '\t'])),
+        Operand::Group(pipe, _) => lays_out(pipe),
+        Operand::Dot(_) | Operand::Variable(..) => false,
+    };
+    pipe.0.iter().any(|call| {
+        call.function.as_deref() == Some("println") || call.operands.iter().any(has_layout)
+    })
+}
+
 /// What lies at a path; null where nothing does.
 fn at(value: &Value, path: &[String]) -> Value {
     let found = path.iter().try_fold(value, |value, name| value.get(name));
@@ -275,5 +312,12 @@ mod tests {
         let template =
             Template::parse("{{.ID}}\\t{{if .Self}}{{upper .Spec.Role}}{{end}}").unwrap();
         assert_eq!(template.fields().collect::<Vec<_>>(), ["ID", "Self", "Role"]);
+    }
+
+    #[test]
+    fn values_are_escaped_but_for_their_lines_and_the_templates_own_colors_stay() {
+        let template = Template::parse("\u{1b}[1m{{.A}}{{printf \"|%s\" .A}}").unwrap();
+        let text = template.render(&json!({ "A": "a\nb\u{1b}c" }));
+        assert_eq!(text, "\u{1b}[1ma\nb\\u{1b}c|a\nb\\u{1b}c");
     }
 }

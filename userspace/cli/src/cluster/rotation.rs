@@ -4,7 +4,7 @@
 use std::io::IsTerminal as _;
 
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
-use shoal_api::{Cluster, Node, NodeState};
+use shoal_api::{Cluster, Node, NodeState, escape};
 
 use super::tls::Roots;
 
@@ -36,7 +36,7 @@ impl Stand {
         let mut down: Vec<String> = nodes
             .iter()
             .filter(|node| !is_new(node) && node.state() == NodeState::Down)
-            .map(|node| node.hostname().to_owned())
+            .map(|node| escape::terminal(node.hostname()).into_owned())
             .collect();
         down.sort();
         Self {

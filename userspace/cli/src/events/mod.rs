@@ -14,7 +14,7 @@ use std::time::Duration;
 use anyhow::bail;
 use chrono::{DateTime, SecondsFormat};
 use shoal_api::events::{self, Message};
-use shoal_api::{Kind, WatchRequest, WatchResponse};
+use shoal_api::{Kind, WatchRequest, WatchResponse, escape};
 use tokio::time::{Instant, sleep, sleep_until};
 use tonic::{Code, Status, Streaming};
 
@@ -25,6 +25,7 @@ use super::client::{Client, NoDaemon};
 use super::filter::Filter;
 use super::human::now_ns;
 use super::listing::Format;
+use super::output::json_line;
 use super::task::runs;
 use super::{instant, say};
 
@@ -218,10 +219,10 @@ impl Watch<'_> {
             return;
         }
         let line = match &self.format {
-            None | Some(Format::Table) => text(message),
-            Some(Format::Json) => message.json().to_string(),
+            None | Some(Format::Table) => escape::terminal(&text(message)).into_owned(),
+            Some(Format::Json) => json_line(&message.json()),
             Some(Format::Template(template) | Format::Columns(template)) => {
-                template.render(&message.json())
+                template.render_row(&message.json())
             }
         };
         say(&format!("{line}\n"));

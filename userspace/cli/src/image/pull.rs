@@ -8,7 +8,7 @@ use std::io::IsTerminal as _;
 
 use anyhow::Context as _;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
-use shoal_api::{LayerProgress, LayerStage, PullImageRequest, PullProgress, Reference};
+use shoal_api::{LayerProgress, LayerStage, PullImageRequest, PullProgress, Reference, escape};
 
 use super::{SHORT, size};
 use crate::client::Client;
@@ -73,7 +73,7 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
 impl Shown {
     fn show(&mut self, layer: &LayerProgress) {
         let digits = layer.digest.strip_prefix("sha256:").unwrap_or(&layer.digest);
-        let id = digits.get(..SHORT).unwrap_or(digits).to_owned();
+        let id = escape::terminal(digits.get(..SHORT).unwrap_or(digits)).into_owned();
         match self {
             Self::Nowhere => {}
             Self::Lines(told) => {

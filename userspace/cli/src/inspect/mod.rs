@@ -8,11 +8,12 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use shoal_api::{
     Attachment, Config, FileSpec, Meta, Network, Node, PortConfig, Secret, Service, Task,
-    UpdateStatus, VirtualIp,
+    UpdateStatus, VirtualIp, escape,
 };
 
 use crate::human::rfc3339;
 use crate::listing::Format;
+use crate::output::{json_line, printable_json};
 use crate::resolve::{Named, resolve};
 use crate::{Usage, say};
 
@@ -78,9 +79,24 @@ impl Style {
         pretty: impl Fn(&Value) -> String,
     ) -> anyhow::Result<String> {
         if self.pretty {
-            return Ok(documents.iter().map(pretty).collect::<Vec<_>>().join("\n"));
+            let texts = documents.iter().map(|document| pretty(&escaped(document)));
+            return Ok(texts.collect::<Vec<_>>().join("\n"));
         }
         formatted(documents, self.format.as_ref())
+    }
+}
+
+/// A document with each text on one line, but the root certificate, which is the managers'.
+fn escaped(value: &Value) -> Value {
+    let field = |(key, value): (&String, &Value)| match key.as_str() {
+        "TLSInfo" if value.is_object() => (key.clone(), value.clone()),
+        _ => (escape::terminal(key).into_owned(), escaped(value)),
+    };
+    match value {
+        Value::String(text) => escape::terminal(text).into(),
+        Value::Array(items) => items.iter().map(escaped).collect(),
+        Value::Object(fields) => Value::Object(fields.iter().map(field).collect()),
+        other => other.clone(),
     }
 }
 
@@ -92,9 +108,9 @@ pub fn formatted(documents: &[Value], format: Option<&Format>) -> anyhow::Result
     let all = documents.iter();
     Ok(match format {
         None | Some(Format::Table | Format::Columns(_)) => {
-            format!("{}\n", serde_json::to_string_pretty(documents)?)
+            printable_json(&serde_json::to_string_pretty(documents)?) + "\n"
         }
-        Some(Format::Json) => all.map(|document| format!("{document}\n")).collect(),
+        Some(Format::Json) => all.map(|document| json_line(document) + "\n").collect(),
         Some(Format::Template(template)) => {
             all.map(|document| format!("{}\n", template.render(document))).collect()
         }
@@ -463,5 +479,20 @@ mod tests {
         assert!(text(None, false).starts_with("[\n  {\n"));
         let both = Style { pretty: true, format: Some(Format::Json) };
         assert!(both.check().unwrap_err().to_string().contains("pretty template"));
+    }
+
+    #[test]
+    fn people_see_control_characters_escaped_and_programs_get_them_exactly() {
+        let documents = [json!({ "Labels": { "k\u{7}": ["a\nb\u{202e}"] } })];
+        let label = |document: &Value| {
+            let (key, values) = document["Labels"].as_object().unwrap().iter().next().unwrap();
+            format!("{key}={}", values[0].as_str().unwrap())
+        };
+        let pretty = Style { pretty: true, format: None }.text(&documents, label).unwrap();
+        assert_eq!(pretty, r"k\u{7}=a\nb\u{202e}");
+        for format in [None, Some(Format::Json)] {
+            let text = formatted(&documents, format.as_ref()).unwrap();
+            assert!(text.contains(r#""a\nb\u202e""#), "{text}");
+        }
     }
 }

@@ -8,7 +8,7 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
-use shoal_api::{ServiceMode, TaskState};
+use shoal_api::{ServiceMode, TaskState, escape};
 
 use super::judge::{Judgement, Place, PlaceState};
 use crate::listing::short;
@@ -100,7 +100,10 @@ impl Progress {
                 });
                 for state in shown {
                     let bar = places.entry(state.place.clone());
-                    draw(bar.or_insert_with(|| bars.add(text_line())), place_bar(state, judgement));
+                    draw(
+                        bar.or_insert_with(|| bars.add(text_line())),
+                        &place_bar(state, judgement),
+                    );
                 }
             }
         }
@@ -164,13 +167,13 @@ impl Progress {
             Self::Quiet => {}
             Self::Lines { told, .. } => {
                 if told.get(&kind).is_none_or(|last| last != line) {
-                    eprintln!("{line}");
+                    eprintln!("{}", escape::terminal(line));
                     told.insert(kind, line.to_owned());
                 }
             }
             Self::Bars { bars, told, .. } => {
                 let bar = told.entry(kind).or_insert_with(|| bars.add(text_line()));
-                draw(bar, line.to_owned());
+                draw(bar, line);
             }
         }
     }
@@ -183,7 +186,8 @@ fn text_line() -> ProgressBar {
 }
 
 /// Only when it says something new.
-fn draw(bar: &ProgressBar, line: String) {
+fn draw(bar: &ProgressBar, line: &str) {
+    let line = escape::terminal(line).into_owned();
     if bar.message() != line {
         bar.set_message(line);
     }
@@ -319,5 +323,12 @@ mod tests {
         assert_eq!(replicated(TaskState::Failed).len(), replicated(TaskState::New).len());
         let job = bar(ServiceMode::ReplicatedJob, TaskState::Complete);
         assert_eq!(job, format!("3/3: complete      [{}>]", "=".repeat(49)));
+    }
+
+    #[test]
+    fn a_drawn_line_cannot_act_on_the_terminal() {
+        let bar = ProgressBar::hidden();
+        draw(&bar, "1/1: failed \u{1b}[2J");
+        assert_eq!(bar.message(), r"1/1: failed \u{1b}[2J");
     }
 }

@@ -8,6 +8,7 @@ use std::cmp::Ordering;
 use serde_json::Value;
 
 use super::NO_VALUE;
+use crate::output::json_line;
 
 /// All names.
 pub const NAMES: [&str; 23] = [
@@ -32,7 +33,7 @@ pub fn text(value: &Value) -> String {
     match value {
         Value::Null => NO_VALUE.to_owned(),
         Value::String(text) => text.clone(),
-        value => value.to_string(),
+        value => json_line(value),
     }
 }
 
@@ -86,7 +87,7 @@ pub fn call(name: &str, values: &[Value]) -> Value {
                 first => text(first).chars().skip(skip).take(take).collect::<String>().into(),
             }
         }
-        "json" => first.to_string().into(),
+        "json" => json_line(first).into(),
         "join" => {
             let items = first.as_array().map_or(&[][..], Vec::as_slice);
             items.iter().map(text).collect::<Vec<_>>().join(&text(second)).into()

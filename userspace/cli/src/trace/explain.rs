@@ -7,6 +7,7 @@ use shoal_api::{Candidate, ExplainRequest, ExplainResponse, Protocol, Task};
 use super::Nodes;
 use crate::client::Client;
 use crate::listing::{Format, short};
+use crate::output::json_line;
 use crate::say;
 
 /// Prints the way.
@@ -40,7 +41,7 @@ pub async fn run(client: &Client, (from, to): (&str, &str), format: &Format) -> 
             }
         }
         Format::Table => {}
-        Format::Json => say(&format!("{}\n", document(&way, &nodes, lacks))),
+        Format::Json => say(&format!("{}\n", json_line(&document(&way, &nodes, lacks)))),
         Format::Template(template) | Format::Columns(template) => {
             say(&format!("{}\n", template.render(&document(&way, &nodes, lacks))));
         }

@@ -12,12 +12,13 @@ use std::net::{IpAddr, SocketAddr};
 
 use anyhow::bail;
 use ipnetwork::IpNetwork;
-use shoal_api::{InfoRequest, LocalState, NodeRole, TraceRequest};
+use shoal_api::{InfoRequest, LocalState, NodeRole, TraceRequest, escape};
 use tokio::time::timeout;
 
 use self::line::{HEADER, json, text};
 use super::client::{Client, PATIENCE};
 use super::listing::{Format, short};
+use super::output::json_line;
 use super::{Usage, say};
 
 /// Flags of `shoal trace`.
@@ -90,10 +91,10 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
         }
         left -= 1;
         let line = match &args.format {
-            Format::Table => text(&event, &nodes),
-            Format::Json => json(&event, &nodes).to_string(),
+            Format::Table => escape::terminal(&text(&event, &nodes)).into_owned(),
+            Format::Json => json_line(&json(&event, &nodes)),
             Format::Template(template) | Format::Columns(template) => {
-                template.render(&json(&event, &nodes))
+                template.render_row(&json(&event, &nodes))
             }
         };
         say(&format!("{line}\n"));

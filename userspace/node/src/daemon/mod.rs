@@ -14,6 +14,7 @@ mod gate;
 mod host;
 mod images;
 mod local;
+mod log_writer;
 mod membership;
 mod notify;
 mod packets;
@@ -33,6 +34,7 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
 use cluster::Cluster;
+use log_writer::LogWriter;
 use notify::ServiceManager;
 use state::StateDir;
 
@@ -146,10 +148,12 @@ fn log_filter(levels: &str) -> anyhow::Result<(EnvFilter, Vec<&str>)> {
 
 fn start_log(config: &Config) -> anyhow::Result<()> {
     let (filter, bare) = log_filter(&config.log_level)?;
-    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
+    let format = config.log_format;
+    let writer = move || LogWriter { format, to: std::io::stderr() };
+    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(writer);
     // It would tell of a full disk by the same way, and end the daemon when that fails.
     let log = log.log_internal_errors(false);
-    match config.log_format {
+    match format {
         LogFormat::Text => log.with_ansi(false).init(),
         LogFormat::Json => log.json().init(),
     }
