@@ -1,10 +1,9 @@
 //! Takes connections from members and strangers.
 //!
-//! Each handshake is a task of its own, so a slow or silent client holds up nobody. What has not
-//! shown a certificate is bounded: handshakes in number and time, and strangers' connections, which
-//! serve one call, as well; a node whose certificate has expired has no more room than they. A
-//! certificate is good for the handshake; whether it still is, a service asks at each call
-//! ([`Peer::still_passes`]).
+//! What has not shown a certificate is bounded: [`Handshakes`] in number and time, and strangers'
+//! connections, which serve one call, as well; a node whose certificate has expired has no more
+//! room than they. A certificate is good for the handshake; whether it still is, a service asks at
+//! each call ([`Peer::still_passes`]).
 
 use std::io;
 use std::net::SocketAddr;
@@ -14,37 +13,20 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use nix::sys::socket::{setsockopt, sockopt};
+use futures::StreamExt as _;
 use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::Acceptor;
 use rustls::server::danger::ClientCertVerifier;
 use shoal_identity::{Certificate, Identity};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinSet;
-use tokio::time::{Sleep, sleep, timeout};
-use tokio_rustls::LazyConfigAcceptor;
+use tokio::time::{Sleep, sleep};
 use tokio_rustls::server::TlsStream;
 use tonic::transport::server::Connected;
 
 use crate::credentials::Credentials;
-use crate::room::{Full, Limits, Place, Room};
+use crate::handshakes::Handshakes;
+use crate::room::{Limits, Place, Room};
 
-/// A handshake takes two round trips: who needs longer than this is not trying.
-const HANDSHAKE: Duration = Duration::from_secs(10);
-/// Handshakes under way: what they hold in memory stays under some tens of megabytes, and a
-/// cluster's nodes that all come back at once get through in a few rounds.
-const HANDSHAKES: Limits = Limits {
-    places: 256,
-    per_source: 128,
-    // Two round trips over a long way.
-    silent: Duration::from_millis(250),
-    // All places' handshakes on a slow processor.
-    heard: Duration::from_secs(2),
-};
-/// Connections taken in a row, before those have a turn to say their first words: whoever does not
-/// then is silent.
-const ROW: usize = 16;
 /// A stranger's call waits for one commit, at most the write time-out of the managers; its
 /// connection ends after this.
 const STRANGER: Duration = Duration::from_secs(60);
@@ -58,10 +40,6 @@ const STRANGERS: Limits = Limits {
     // There is nothing more to be heard of a stranger.
     heard: Duration::ZERO,
 };
-/// After an error of `accept`, such as too many open files: time for something to be closed.
-const PAUSE: Duration = Duration::from_millis(100);
-/// A peer that has vanished is noticed after this long in seconds, and three probes more.
-const KEEPALIVE_S: u32 = 15;
 
 /// Who is at the other end of a connection; tonic puts it into the extensions of each request.
 #[derive(Clone, Debug)]
@@ -127,32 +105,22 @@ impl Peer {
 /// port; connections that were yielded go on.
 #[must_use]
 pub fn accept(listener: TcpListener, credentials: &Credentials) -> Accepting {
+    let credentials = credentials.clone();
     Accepting {
-        listener,
-        credentials: credentials.clone(),
-        handshakes: JoinSet::new(),
-        room: Room::new(HANDSHAKES),
+        handshakes: Handshakes::new(listener, move || Arc::clone(&credentials.held().server)),
         strangers: Strangers { room: Room::new(STRANGERS), stay: STRANGER },
-        next: None,
-        pause: None,
     }
 }
 
 /// See [`accept`].
 #[derive(Debug)]
 pub struct Accepting {
-    listener: TcpListener,
-    credentials: Credentials,
-    handshakes: JoinSet<Option<Incoming>>,
-    room: Arc<Room>,
+    handshakes: Handshakes,
     strangers: Strangers,
-    /// Accepted, and waiting for a place.
-    next: Option<(TcpStream, SocketAddr)>,
-    pause: Option<Pin<Box<Sleep>>>,
 }
 
 /// How those without a certificate are bounded.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 struct Strangers {
     room: Arc<Room>,
     stay: Duration,
@@ -164,45 +132,7 @@ impl Accepting {
     /// # Errors
     /// What the system says.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.listener.local_addr()
-    }
-
-    /// Takes connections as long as there are some and there is room.
-    fn poll_door(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        for _ in 0..ROW {
-            if let Some(pause) = &mut self.pause {
-                ready!(pause.as_mut().poll(cx));
-                self.pause = None;
-            }
-            let (tcp, addr) = match self.next.take() {
-                Some(next) => next,
-                None => match ready!(self.listener.poll_accept(cx)) {
-                    Ok(next) => next,
-                    Err(error) => {
-                        tracing::warn!(%error, "cannot take a connection");
-                        self.pause = Some(Box::pin(sleep(PAUSE)));
-                        continue;
-                    }
-                },
-            };
-            match self.room.enter(addr.ip(), Instant::now()) {
-                Ok(place) => {
-                    let (credentials, strangers) =
-                        (self.credentials.clone(), self.strangers.clone());
-                    self.handshakes.spawn(welcome(tcp, addr, credentials, place, strangers));
-                }
-                Err(Full::Source) => {
-                    tracing::debug!(%addr, "too many connections without a handshake");
-                }
-                Err(Full::Room(wait)) => {
-                    self.next = Some((tcp, addr));
-                    self.pause = Some(Box::pin(sleep(wait)));
-                }
-            }
-        }
-        // There may be more.
-        cx.waker().wake_by_ref();
-        Poll::Pending
+        self.handshakes.local_addr()
     }
 }
 
@@ -210,62 +140,18 @@ impl futures::Stream for Accepting {
     type Item = io::Result<Incoming>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        loop {
-            // Not over as long as there is a port.
-            let _ = self.poll_door(cx);
-            let Poll::Ready(Some(done)) = self.handshakes.poll_join_next(cx) else {
-                return Poll::Pending;
-            };
-            if self.next.is_some() {
-                // A place is free.
-                self.pause = None;
-            }
-            // A handshake that came to nothing has said why.
-            if let Ok(Some(incoming)) = done {
+        while let Some((addr, tls)) = ready!(self.handshakes.poll_next_unpin(cx)) {
+            let tls = tls.inspect_err(|error| tracing::debug!(%addr, %error, "no handshake"));
+            if let Some(incoming) = tls.ok().and_then(|tls| welcome(tls, addr, &self.strangers)) {
                 return Poll::Ready(Some(Ok(incoming)));
             }
         }
+        Poll::Ready(None)
     }
 }
 
-/// One handshake; `None` when it came to nothing.
-async fn welcome(
-    tcp: TcpStream,
-    addr: SocketAddr,
-    credentials: Credentials,
-    place: Place,
-    strangers: Strangers,
-) -> Option<Incoming> {
-    if let Err(error) = tune(&tcp) {
-        tracing::debug!(%addr, %error, "connection lost");
-        return None;
-    }
-    let Place { ticket, out } = place;
-    let handshake = timeout(HANDSHAKE, async {
-        let hello = LazyConfigAcceptor::new(Acceptor::default(), tcp).await?;
-        ticket.heard();
-        // The others' first words come before this one's mathematics.
-        tokio::task::yield_now().await;
-        hello.into_stream(Arc::clone(&credentials.held().server)).await
-    });
-    let done = tokio::select! {
-        done = handshake => done,
-        _ = out => {
-            tracing::debug!(%addr, "handshake given up for others");
-            return None;
-        }
-    };
-    let tls = match done {
-        Ok(Ok(tls)) => tls,
-        Ok(Err(error)) => {
-            tracing::debug!(%addr, %error, "no handshake");
-            return None;
-        }
-        Err(_) => {
-            tracing::debug!(%addr, "handshake not in time");
-            return None;
-        }
-    };
+/// Finds out who has connected; `None` when there is no room for it.
+fn welcome(tls: TlsStream<TcpStream>, addr: SocketAddr, strangers: &Strangers) -> Option<Incoming> {
     let chain = tls.get_ref().1.peer_certificates().map(<[_]>::to_vec);
     let own = chain.as_ref().and_then(|chain| chain.first());
     let certificate = match own.map(|der| Certificate::from_der(der)).transpose() {
@@ -293,16 +179,6 @@ async fn welcome(
 
 fn is_over(certificate: &Certificate, now: UnixTime) -> bool {
     certificate.not_after.nanos() / 1_000_000_000 < now.as_secs()
-}
-
-/// Small messages go at once, and a peer that has vanished is noticed.
-fn tune(tcp: &TcpStream) -> io::Result<()> {
-    tcp.set_nodelay(true)?;
-    setsockopt(tcp, sockopt::KeepAlive, &true)?;
-    setsockopt(tcp, sockopt::TcpKeepIdle, &KEEPALIVE_S)?;
-    setsockopt(tcp, sockopt::TcpKeepInterval, &KEEPALIVE_S)?;
-    setsockopt(tcp, sockopt::TcpKeepCount, &3)?;
-    Ok(())
 }
 
 /// A connection after its handshake.
@@ -407,11 +283,11 @@ impl AsyncWrite for Incoming {
 
 #[cfg(test)]
 mod tests {
-    use futures::StreamExt;
     use shoal_api::NodeRole;
     use shoal_api::time::Timestamp;
     use shoal_identity::{Csr, JoinToken, Key, Root, csr};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::time::timeout;
 
     use super::*;
     use crate::Dial;

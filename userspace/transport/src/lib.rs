@@ -6,6 +6,7 @@
 //! for a node that has no certificate yet. [`serve`] answers at a port; [`accept`] lets in members
 //! there and, for a short time, strangers, and says of each call who makes it ([`Peer`]) and
 //! whether its certificate still holds. What a peer may do is decided by the services.
+//! [`Handshakes`] alone serves a port that has other certificates.
 //!
 //! There is no session resumption: each connection presents its certificate anew. Nothing here
 //! keeps a certificate on disk, asks for a new one, or knows who was removed from the cluster.
@@ -14,6 +15,7 @@ mod accept;
 mod credentials;
 mod dial;
 mod error;
+mod handshakes;
 mod room;
 mod serve;
 mod stream;
@@ -23,6 +25,7 @@ pub use accept::{Accepting, Incoming, Peer, Stale, accept};
 pub use credentials::Credentials;
 pub use dial::{Dial, HttpsError, connect, connect_with_token, https, lazy};
 pub use error::{DialError, Refusal, dial_error};
+pub use handshakes::{Handshake, HandshakeError, Handshakes};
 pub use serve::serve;
 pub use stream::Stream;
 pub use verify::CredentialsError;

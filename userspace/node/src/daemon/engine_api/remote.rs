@@ -1,39 +1,55 @@
 //! The same answers for other machines: whoever shows a certificate of our authority is led to the
 //! socket.
+//!
+//! Handshakes are bounded apart from clients, so a stranger takes no client's place. A node's
+//! certificate is refused even if `ca.pem` has signed it: with the cluster's root there, every
+//! worker would command the cluster.
 
+use std::fmt::Display;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use shoal_api::text;
+use shoal_identity::{Certificate, digest_hex};
 use shoal_loops::End;
+use shoal_transport::Handshakes;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream, UnixStream};
-use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
-use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::{RootCertStore, ServerConfig};
+use tokio_rustls::server::TlsStream;
+use tokio_stream::StreamExt as _;
 use tracing::{debug, info, warn};
+use x509_cert::der::Decode as _;
 
-/// Connections at a time; the next ones wait.
+/// Connections with a certificate at a time; the next ones wait.
 const CLIENTS_MAX: usize = 1_024;
-/// How long a client may take to show its certificate.
-const HANDSHAKE: Duration = Duration::from_secs(10);
-/// After a connection that could not be taken, as when no file descriptor is free.
-const PAUSE: Duration = Duration::from_millis(100);
+/// Refusals that are logged in one [`REFUSALS_PERIOD`]; the others are counted.
+const REFUSALS_MAX: u32 = 10;
+const REFUSALS_PERIOD: Duration = Duration::from_secs(60);
 
 /// The open port.
 pub struct Remote {
     listener: std::net::TcpListener,
-    tls: TlsAcceptor,
+    tls: Arc<ServerConfig>,
     socket: PathBuf,
+}
+
+/// Keeps strangers from flooding the log.
+#[derive(Default)]
+struct Refusals {
+    period_end: Option<Instant>,
+    /// In this period.
+    logged: u32,
+    /// Since the last one that was logged.
+    unlogged: u64,
 }
 
 impl Remote {
@@ -49,7 +65,7 @@ impl Remote {
         let listener = std::net::TcpListener::bind(addr)
             .with_context(|| format!("cannot listen on --api-addr {addr}"))?;
         listener.set_nonblocking(true)?;
-        Ok(Self { listener, tls: Arc::new(tls).into(), socket: socket.to_owned() })
+        Ok(Self { listener, tls: Arc::new(tls), socket: socket.to_owned() })
     }
 
     /// Leads clients to the socket.
@@ -62,33 +78,70 @@ impl Remote {
         if let Ok(addr) = listener.local_addr() {
             info!(%addr, "answers clients of the Docker Engine API that show a certificate");
         }
-        let places = Arc::new(Semaphore::new(CLIENTS_MAX));
-        let mut clients = JoinSet::new();
-        loop {
-            let place = places.clone().acquire_owned().await.expect("nobody closes it");
-            while clients.try_join_next().is_some() {}
-            let (stream, client) = match listener.accept().await {
-                Ok(accepted) => accepted,
-                Err(error) => {
-                    warn!(%error, "a client of the Engine API cannot be taken");
-                    sleep(PAUSE).await;
-                    continue;
-                }
+        let mut handshakes = Handshakes::new(listener, move || Arc::clone(&tls));
+        let (mut clients, mut refusals) = (JoinSet::new(), Refusals::default());
+        while let Some((client, stream)) = handshakes.next().await {
+            let stream = stream.map_err(anyhow::Error::from).and_then(|it| admit(client, it));
+            let Ok(stream) = stream.inspect_err(|error| refusals.log(client, error)) else {
+                continue;
             };
-            let (tls, socket) = (tls.clone(), socket.clone());
+            let socket = socket.clone();
             clients.spawn(async move {
-                if let Err(error) = lead(stream, tls, &socket).await {
+                if let Err(error) = lead(stream, &socket).await {
                     debug!(%client, %error, "a client of the Engine API went away");
                 }
-                drop(place);
             });
+            while clients.try_join_next().is_some() {}
+            if clients.len() >= CLIENTS_MAX {
+                clients.join_next().await;
+            }
         }
+        End::Failed("the port of --api-addr was closed".to_owned())
     }
 }
 
-async fn lead(stream: TcpStream, tls: TlsAcceptor, socket: &Path) -> anyhow::Result<()> {
-    stream.set_nodelay(true)?;
-    let mut client = timeout(HANDSHAKE, tls.accept(stream)).await??;
+impl Refusals {
+    fn log(&mut self, client: SocketAddr, error: impl Display) {
+        match self.count(Instant::now()) {
+            Some(unlogged) => {
+                warn!(%client, %error, unlogged, "refused a client of the Engine API")
+            }
+            None => debug!(%client, %error, "refused a client of the Engine API"),
+        }
+    }
+
+    /// Counts a refusal. If it is to be logged, gives the number of those before it that were not.
+    fn count(&mut self, now: Instant) -> Option<u64> {
+        if self.period_end.is_none_or(|end| now >= end) {
+            (self.period_end, self.logged) = (Some(now + REFUSALS_PERIOD), 0);
+        }
+        if self.logged == REFUSALS_MAX {
+            self.unlogged += 1;
+            return None;
+        }
+        self.logged += 1;
+        Some(std::mem::take(&mut self.unlogged))
+    }
+}
+
+/// Logs who has connected, unless it is a node.
+fn admit(client: SocketAddr, stream: TlsStream<TcpStream>) -> anyhow::Result<TlsStream<TcpStream>> {
+    let der = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+    let der = der.context("it has shown no certificate")?;
+    if let Ok(node) = Certificate::from_der(der) {
+        bail!(
+            "its certificate is that of node {}: give clients an authority of their own, and take \
+             the cluster's root out of ca.pem",
+            node.identity.node_id
+        );
+    }
+    let subject = x509_cert::Certificate::from_der(der).map(|it| it.tbs_certificate.subject);
+    let subject = subject.map(|subject| subject.to_string()).unwrap_or_default();
+    info!(%client, subject, sha256 = digest_hex(der), "a client of the Engine API connected");
+    Ok(stream)
+}
+
+async fn lead(mut client: TlsStream<TcpStream>, socket: &Path) -> anyhow::Result<()> {
     let mut own = UnixStream::connect(socket).await?;
     copy_bidirectional(&mut client, &mut own).await?;
     Ok(())
@@ -141,5 +194,15 @@ mod tests {
         std::fs::write(dir.path().join("ca.pem"), saved).unwrap();
         let error = config(dir.path()).err().unwrap();
         assert!(format!("{error:#}").contains("/key.pem"), "{error:#}");
+    }
+
+    #[test]
+    fn ten_refusals_a_minute_are_logged_and_the_others_counted() {
+        let (mut refusals, now) = (Refusals::default(), Instant::now());
+        let logged: Vec<_> = (0..1_000).filter_map(|_| refusals.count(now)).collect();
+        assert_eq!(logged, [0; 10]);
+        assert_eq!(refusals.count(now + REFUSALS_PERIOD / 2), None);
+        assert_eq!(refusals.count(now + REFUSALS_PERIOD), Some(991));
+        assert_eq!(refusals.count(now + REFUSALS_PERIOD), Some(0));
     }
 }
