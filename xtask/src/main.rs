@@ -3,6 +3,7 @@
 //! A newcomer compiles this first, so it is synchronous and leans on few crates. Each chore first
 //! makes sure that the machine has what it needs (`setup.rs`), which costs nothing when it has.
 
+mod audit;
 mod bench;
 mod build;
 mod changed;
@@ -84,6 +85,8 @@ enum Chore {
     },
     /// Check what the compiler does not: imports, headers, sizes, the ABI's hash.
     Tidy(tidy::Args),
+    /// Compare the lock files with the database of known vulnerabilities.
+    Audit(audit::Args),
     /// Everything that must pass before a change lands: fmt, clippy, tidy, test, demo.
     Ci,
 }
@@ -135,6 +138,7 @@ fn run(chore: Chore) -> Result<ExitCode> {
         Chore::Bench(args) => return bench::run(args),
         Chore::Fmt { check } => format::all(check)?,
         Chore::Tidy(args) => return tidy::run(&args),
+        Chore::Audit(args) => return audit::run(&args),
         Chore::Ci => return ci::run_all(),
     }
     Ok(ExitCode::SUCCESS)

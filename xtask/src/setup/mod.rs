@@ -67,6 +67,16 @@ const SERVERS: [(&str, &str); 7] = [
     ("postgresql", "postgresql"),
     ("redis-server", "redis-server"),
 ];
+/// What the audit of the lock files needs.
+pub fn for_audit() -> Result<()> {
+    if which("cargo-audit").is_some() {
+        return Ok(());
+    }
+    step("installing cargo-audit (a few minutes)", || {
+        run(free("cargo").args(["install", "--quiet", "--locked", "cargo-audit"]))
+    })
+}
+
 /// What packages are made with.
 const DIST: [Tool; 2] = [("dpkg-shlibdeps", "dpkg-dev"), ("strip", "binutils")];
 /// What a Debian machine is made with, to install a package in.

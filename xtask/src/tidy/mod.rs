@@ -5,6 +5,7 @@
 //! * [`source`]: every file has a header and a bearable size; what decides never acts.
 //! * [`abi`]: whoever changes what kernel and user share also changes its version.
 //! * [`ebpf`], [`protos`]: what is generated and comes with the source is made from it.
+//! * [`patched`]: the stand-in for an outside crate is still in use.
 //! * [`documents`]: the files and functions that documents name exist.
 //! * [`promises`]: each promise of `docs/guarantees.md` names a test that exists.
 //!
@@ -14,6 +15,7 @@ mod abi;
 mod circles;
 mod documents;
 mod imports;
+mod patched;
 mod promises;
 mod source;
 
@@ -63,6 +65,9 @@ fn problems(root: &Path) -> Result<Vec<String>> {
         problems.extend(source::machine_paths(file, root));
         if file.path.ends_with("Cargo.toml") {
             problems.extend(imports::check(file));
+        }
+        if file.path == "Cargo.lock" {
+            problems.extend(patched::check(file));
         }
         if file.path.ends_with(".rs") && !file.path.contains("/generated/") {
             problems.extend(source::check(file));
