@@ -4,9 +4,9 @@
 //! of the old cluster is untrusted: it leaves only through `shoal_api::escape`.
 //!
 //! 1. `swarm` asks the engine.
-//! 2. `names` sorts the services into stacks, and `objects` describes networks, secrets and configs.
+//! 2. `names` sorts the services into stacks, and `objects` describes what they refer to.
 //! 3. `stack` makes a file of each stack, with `service`, `container`, `deploy` and `sections`.
-//! 4. `script` makes the commands.
+//! 4. `script` makes the commands, and `output` writes the directory.
 //!
 //! Objects are read through `fields`, so each field is either carried over or named in `notes`.
 
@@ -16,6 +16,7 @@ mod fields;
 mod names;
 mod notes;
 mod objects;
+mod output;
 mod script;
 mod sections;
 mod service;
@@ -24,10 +25,9 @@ mod swarm;
 #[cfg(test)]
 mod tests;
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::Result;
 
 use self::notes::Notes;
 use self::swarm::Swarm;
@@ -44,21 +44,18 @@ pub struct Args {
     folder: PathBuf,
 }
 
-/// A file to write, by its path in the folder.
+/// A file to write, by its path in the directory.
 type File = (String, Vec<u8>);
 
 /// Writes the files.
 ///
 /// # Errors
-/// The engine is no manager of a Swarm, or the folder is there already.
+/// The engine is no manager of a Swarm, or the directory is there already.
 pub async fn run(args: Args) -> Result<()> {
     let shown = args.folder.display();
-    ensure!(!args.folder.exists(), "{shown} is there already: name another folder");
     let swarm = swarm::read(&args.docker_socket).await?;
     let (files, notes) = describe(&swarm)?;
-    for (name, bytes) in &files {
-        write(&args.folder.join(name), bytes)?;
-    }
+    output::write(&args.folder, &files)?;
     for note in notes.lines() {
         eprintln!("{note}");
     }
@@ -84,10 +81,4 @@ fn describe(swarm: &Swarm) -> Result<(Vec<File>, Notes)> {
     files.push((script::NAME.to_owned(), script::script(swarm, &objects, &stacks, &notes).into()));
     files.extend(stacks.into_iter().map(|it| (it.path, it.yaml.into())));
     Ok((files, notes))
-}
-
-fn write(path: &Path, bytes: &[u8]) -> Result<()> {
-    let folder = path.parent().unwrap_or_else(|| Path::new("."));
-    let written = fs::create_dir_all(folder).and_then(|()| fs::write(path, bytes));
-    written.with_context(|| format!("cannot write {}", path.display()))
 }

@@ -18,6 +18,7 @@ use super::{Args, run};
 
 mod fidelity;
 mod layout;
+mod output;
 mod text;
 
 /// Records its arguments, and what it sees of the variable `EMPTY`. It knows no node.
