@@ -1,5 +1,7 @@
 //! A stock engine's swarm moves to Shoal by `shoal migrate`, with its secrets and without a word
-//! that its user must add.
+//! that its user must add. Each spec is the same afterwards, but for the fields that a note names.
+
+mod specs;
 
 use std::fs;
 use std::path::Path;
@@ -30,6 +32,42 @@ docker stack deploy --compose-file $STACK shop
 while ! docker service ls --filter name=shop --format '{{.Replicas}}' | grep -q 2/2; do sleep .1; done
 ";
 
+/// Services that set every field that Docker's command has a flag for. None has to run.
+const FLAGS: &str = r#"
+docker network create --driver overlay --subnet 10.78.0.0/24 --gateway 10.78.0.9 --internal \
+    --ip-range 10.78.0.0/25 --aux-address spare=10.78.0.200 --label 'note=a $b' \
+    --opt com.docker.network.driver.mtu=1400 inner
+printf '{{.Task.Slot}}' | docker config create --template-driver golang --label a=b slot -
+docker service create --detach --name full --replicas 0 --label 'for=$USER' --label empty \
+    --container-label 'lines=a
+b' --entrypoint 'sh -c' --env 'B=${B:-x}' --env HOME= --env A=1 --hostname 'h{{.Task.Slot}}' \
+    --workdir /tmp --user 33:34 --group 35 --init=false --tty --read-only --stop-signal SIGINT \
+    --stop-grace-period 1500ms --health-cmd 'test -e /$X' --health-interval 7s --health-retries 4 \
+    --health-timeout 2s --health-start-period 1m --host db:10.1.1.1 --host six:fd00::1 \
+    --dns 10.1.1.2 --dns-search example.org --dns-option ndots:2 --sysctl net.core.somaxconn=99 \
+    --cap-add NET_ADMIN --cap-drop CHOWN --ulimit core=0 --ulimit nofile=100:200 \
+    --mount type=bind,src=/srv,dst=/b,ro,bind-propagation=rslave,bind-nonrecursive \
+    --mount type=volume,src=data,dst=/v,volume-nocopy,volume-label=a=b,volume-driver=local,volume-opt=type=tmpfs \
+    --mount type=volume,dst=/a --mount type=tmpfs,dst=/t,tmpfs-size=1m,tmpfs-mode=1770 \
+    --secret source=key,target=tls/key,uid=33,gid=34,mode=0400 --config source=slot,mode=0 \
+    --limit-cpu 0.5 --limit-memory 64m --limit-pids 50 --reserve-cpu 0.25 --reserve-memory 32m \
+    --generic-resource gpu=2 --restart-condition on-failure --restart-delay 0s \
+    --restart-max-attempts 3 --restart-window 2m --constraint node.role==manager \
+    --placement-pref spread=node.labels.disk --replicas-max-per-node 2 \
+    --network name=back,alias=all --network inner --log-driver local --log-opt max-size=1m \
+    --update-parallelism 0 --update-delay 3s --update-failure-action rollback --update-monitor 1s \
+    --update-max-failure-ratio 0.25 --update-order start-first --rollback-parallelism 2 \
+    --rollback-delay 4s --rollback-failure-action continue --rollback-monitor 2s \
+    --rollback-max-failure-ratio 0.5 --rollback-order start-first \
+    --publish 8082:80 --publish published=8053,target=53,protocol=udp,mode=host \
+    $IMAGE@sha256:$(printf %064d 1) 'echo $1' '' -x
+docker service create --detach --name each --mode global --endpoint-mode dnsrr --no-healthcheck \
+    --update-monitor 1s $IMAGE sleep 1000
+docker service create --detach --name job --mode replicated-job --replicas 3 --max-concurrent 2 \
+    $IMAGE true
+docker service create --detach --name once --mode global-job $IMAGE true
+"#;
+
 /// A script on a host, in a folder.
 fn run(
     cluster: &Cluster,
@@ -55,17 +93,21 @@ fn a_stock_swarm_is_made_anew_by_what_migrate_writes() {
     load(&cluster, "n2");
     let engine = cluster.lab.engine_socket("n2");
     cluster.must(run(&cluster, "n2", &engine, &dir, BEFORE));
+    cluster.must(run(&cluster, "n2", &engine, &dir, FLAGS));
+    cluster.must(specs::create_unsupported(&engine));
 
     cluster.must(cluster.lab.form_among(&["n1".to_owned()], 1));
     image(&cluster, "n1");
     let folder = dir.join("moved");
     let [from, to] = [&engine, &folder].map(|path| path.display().to_string());
     let said = cluster.shoal(&["migrate", "--docker-socket", &from, &to]);
-    assert!(said.starts_with("4 services are described in "), "{said}");
+    assert!(said.starts_with("9 services are described in "), "{said}");
     let again = cluster.lab.shoal("n1", &["migrate", "--docker-socket", &from, &to]);
     assert!(again.unwrap_err().to_string().contains("is there already"));
 
     let script = fs::read_to_string(folder.join("commands.sh")).unwrap();
+    // The stock ingress network needs no note, and nothing is refused.
+    assert!(!script.contains("ingress") && !script.contains("before you run"), "{script}");
     let secrets = folder.join("secrets");
     fs::create_dir(&secrets).unwrap();
     for line in script.lines().filter_map(|line| line.strip_prefix("#   n2: ")) {
@@ -73,8 +115,12 @@ fn a_stock_swarm_is_made_anew_by_what_migrate_writes() {
     }
     cluster.must(run(&cluster, "n1", &cluster.lab.api_socket("n1"), &folder, "sh commands.sh"));
 
+    cluster.must(specs::compare(&engine, &cluster.lab.api_socket("n1"), &script));
+
     let columns = ["service", "ls", "--format", "{{.Name}} {{.Replicas}} {{.Ports}}"];
-    let expected = "others_onhost 1/1 \nothers_proxy 1/1 \n\
+    let expected = "others_each 1/1 \nothers_full 0/0 (max 2 per node) *:8082->80/tcp\n\
+                    others_job 0/2 (3/3 completed) \nothers_odd 0/0 *:8083->80/tcp\n\
+                    others_once 0/0 (1/1 completed) \nothers_onhost 1/1 \nothers_proxy 1/1 \n\
                     others_solo 1/1 *:8080->80/tcp\nshop_web 2/2 *:8081->80/tcp\n";
     assert_eq!(cluster.shoal(&columns), expected);
     let attached = ["service", "inspect", "--format"];
