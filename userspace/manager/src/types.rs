@@ -209,16 +209,21 @@ mod tests {
     }
 
     fn check<T: Serialize + DeserializeOwned>(name: &str, value: &T) {
-        let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.1");
-        let path = folder.join(format!("raft-message-{name}.bin"));
+        let fixtures = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
+        let file = format!("raft-message-{name}.bin");
         let ours = to_message(value).unwrap().encode_to_vec();
         if std::env::var_os("SHOAL_BLESS").is_some() {
-            std::fs::write(&path, &ours).unwrap();
+            let (major, minor) = (env!("CARGO_PKG_VERSION_MAJOR"), env!("CARGO_PKG_VERSION_MINOR"));
+            let release = fixtures.join(format!("{major}.{minor}"));
+            std::fs::create_dir_all(&release).unwrap();
+            return std::fs::write(release.join(file), ours).unwrap();
         }
-        let kept = std::fs::read(&path).unwrap();
-        let message = RaftMessage::decode(kept.as_slice()).unwrap();
-        let read: T = from_message(&message).unwrap();
-        assert_eq!(to_message(&read).unwrap().encode_to_vec(), ours, "{name} is read as it was");
-        assert_eq!(kept, ours, "{name} is written as it was");
+        for release in std::fs::read_dir(fixtures).unwrap() {
+            let path = release.unwrap().path().join(&file);
+            let kept = std::fs::read(&path).unwrap();
+            let read: T = from_message(&RaftMessage::decode(kept.as_slice()).unwrap()).unwrap();
+            assert_eq!(to_message(&read).unwrap().encode_to_vec(), ours, "{path:?} is read");
+            assert_eq!(kept, ours, "{path:?} is written as it was");
+        }
     }
 }

@@ -81,7 +81,7 @@ impl Present {
         Ok(())
     }
 
-    /// The stored versions of a stack's secret or config, each with the spec that the file gives it.
+    /// The stored versions of a stack's secret or config, each with its spec by the file.
     pub fn versions(
         &self,
         stack: &str,

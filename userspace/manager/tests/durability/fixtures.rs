@@ -1,24 +1,31 @@
 //! Bytes of each release, kept: this release reads them, starts a manager from them and goes on.
 //!
 //! `SHOAL_BLESS=1 cargo nextest run -p shoal-manager bytes_of_every_release` writes those of this
-//! release anew; to be done once for each, before it is tagged, and never again. Raft's messages
-//! are beside them, made by `src/types.rs`.
+//! release, into a directory named by its version; to be done once, before it is tagged. Raft's
+//! messages are beside them, made by `src/types.rs`. The directory `96fedba` is of that commit,
+//! which counts as a release but still called itself 0.1.0.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use shoal_api::{IssuedCertificate, NodeRole, SigningCa};
+use prost::Message as _;
+use shoal_api::{
+    CreateConfigRequest, CreateNetworkRequest, CreateSecretRequest, CreateServiceRequest,
+    FileReference, FileSpec, IssuedCertificate, ListRequest, NetworkAttachmentConfig, NetworkSpec,
+    NodeRole, PortConfig, SigningCa,
+};
 use shoal_identity::{BackupKey, Csr, Identity, Root, csr};
 use shoal_manager::backup::{self, NodeFiles};
 use shoal_manager::{Manager, NewCluster, Timings};
 use tokio::net::TcpListener;
 
-use crate::harness::{Host, eventually, now};
+use crate::harness::{Host, eventually, now, spec};
 
-/// Releases whose bytes are kept.
-const RELEASES: [&str; 1] = ["0.1"];
+/// Major and minor version of this release.
+const RELEASE: &str =
+    concat!(env!("CARGO_PKG_VERSION_MAJOR"), ".", env!("CARGO_PKG_VERSION_MINOR"));
 /// What lies in a manager's folder, and in the fixture.
 const FILES: [&str; 4] = ["vault", "manager", "raft.redb", "snapshot"];
 const SERVICES: usize = 25;
@@ -42,9 +49,46 @@ async fn host() -> (Host, TcpListener) {
     Host::new(42, &timings).await
 }
 
+/// A service with a network, a secret, a config and a restricted range of ports.
+async fn create_with_every_kind_of_object(host: &Host, name: &str) {
+    let mut control = host.control();
+    let network = NetworkSpec { name: "back".into(), attachable: true, ..NetworkSpec::default() };
+    control.create_network(CreateNetworkRequest { spec: Some(network) }).await.unwrap();
+    let file = Some(FileSpec { name: "key".into(), data: "data".into(), ..FileSpec::default() });
+    let secret = control.create_secret(CreateSecretRequest { spec: file.clone() }).await.unwrap();
+    let config = control.create_config(CreateConfigRequest { spec: file }).await.unwrap();
+    let refer = |id, target: &str| {
+        vec![FileReference { id, name: "key".into(), target: target.into(), ..<_>::default() }]
+    };
+    let mut spec = spec(name, 1);
+    let endpoint = spec.endpoint.as_mut().unwrap();
+    endpoint.allow_from = vec!["10.0.0.0/8".into()];
+    let port = |port| PortConfig { published_port: port, target_port: port, ..<_>::default() };
+    endpoint.ports = (8000..8003).map(port).collect();
+    let task = spec.task.as_mut().unwrap();
+    let (target, aliases) = ("back".into(), vec!["db".into()]);
+    task.networks = vec![NetworkAttachmentConfig { target, aliases }];
+    let container = task.container.as_mut().unwrap();
+    container.secrets = refer(secret.into_inner().secret.unwrap().id, "/secret");
+    container.configs = refer(config.into_inner().config.unwrap().id, "/config");
+    control.create_service(CreateServiceRequest { spec: Some(spec) }).await.unwrap();
+}
+
+/// All services, networks, secrets and configs, encoded: a field that is lost makes it differ.
+async fn objects(host: &Host) -> Vec<u8> {
+    let mut control = host.control();
+    let services = control.list_services(ListRequest {}).await.unwrap().into_inner().services;
+    let services = services.into_iter().filter(|service| service.name() != "zzz");
+    let mut encoded: Vec<u8> = services.flat_map(|service| service.encode_to_vec()).collect();
+    encoded.extend(control.list_networks(ListRequest {}).await.unwrap().get_ref().encode_to_vec());
+    encoded.extend(control.list_secrets(ListRequest {}).await.unwrap().get_ref().encode_to_vec());
+    encoded.extend(control.list_configs(ListRequest {}).await.unwrap().get_ref().encode_to_vec());
+    encoded
+}
+
 /// Writes this release's bytes.
 async fn bless() {
-    let folder = fixture(RELEASES[RELEASES.len() - 1]);
+    let folder = fixture(RELEASE);
     fs::create_dir_all(&folder).unwrap();
     let (mut host, listener) = host().await;
     let root = Root::found(&[1; 32], now()).signing_ca();
@@ -54,9 +98,11 @@ async fn bless() {
     fs::write(folder.join("root.pem"), &root.cert_pem).unwrap();
     fs::write(folder.join("root.key"), &root.key_pem).unwrap();
     host.run(Manager::init(host.config(), founding), listener).await;
-    for name in names() {
-        host.create(&name).await.unwrap();
+    create_with_every_kind_of_object(&host, &names()[0]).await;
+    for name in &names()[1..] {
+        host.create(name).await.unwrap();
     }
+    fs::write(folder.join("objects"), objects(&host).await).unwrap();
     let snapshot = host.state_dir().join("snapshot");
     eventually("there is a snapshot", || async { snapshot.exists().then_some(()) }).await;
     let files = NodeFiles { record: b"{}".to_vec(), ..NodeFiles::default() };
@@ -95,11 +141,15 @@ async fn from_fixture(folder: &Path) -> (Host, TcpListener) {
     (host, listener)
 }
 
-async fn serves(host: &Host) {
+async fn serves(host: &Host, folder: &Path) {
     eventually("it leads and writes", || async { host.writes("zzz").await }).await;
     let mut wanted = names();
     wanted.push("zzz".into());
     assert_eq!(host.services().await.unwrap(), wanted);
+    // The fixture of 0.1 has services only.
+    if folder != fixture("0.1") {
+        assert_eq!(objects(host).await, fs::read(folder.join("objects")).unwrap());
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -107,11 +157,11 @@ async fn bytes_of_every_release_start_a_manager_that_goes_on() {
     if std::env::var_os("SHOAL_BLESS").is_some() {
         bless().await;
     }
-    for release in RELEASES {
-        let folder = fixture(release);
+    for folder in fs::read_dir(fixture("")).unwrap() {
+        let folder = folder.unwrap().path();
         let (mut host, listener) = from_fixture(&folder).await;
         host.run(Manager::restart(host.config()), listener).await;
-        serves(&host).await;
+        serves(&host, &folder).await;
         host.stop().await;
 
         let (mut host, listener) = from_fixture(&folder).await;
@@ -122,14 +172,14 @@ async fn bytes_of_every_release_start_a_manager_that_goes_on() {
         let vault = restored.write(&host.state_dir()).unwrap();
         let config = host.config_with(vault);
         host.run(Manager::force_new_cluster(config, host.join_request()), listener).await;
-        serves(&host).await;
+        serves(&host, &folder).await;
         host.stop().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_of_a_newer_release_is_named_and_left_alone() {
-    let folder = fixture(RELEASES[0]);
+    let folder = fixture("0.1");
     for (name, version) in [("vault", 8), ("snapshot", 8), ("manager", 8)] {
         let (host, _listener) = from_fixture(&folder).await;
         let path = host.state_dir().join(name);
