@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use futures::StreamExt as _;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
+use shoal_api::NodeRole;
 use shoal_identity::{Certificate, Identity};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
@@ -26,6 +27,7 @@ use tonic::transport::server::Connected;
 use crate::credentials::Credentials;
 use crate::handshakes::Handshakes;
 use crate::room::{Limits, Place, Room};
+use crate::worker_connections::{Counted, WorkerConnections};
 
 /// A stranger's call waits for one commit, at most the write time-out of the managers; its
 /// connection ends after this.
@@ -109,6 +111,7 @@ pub fn accept(listener: TcpListener, credentials: &Credentials) -> Accepting {
     Accepting {
         handshakes: Handshakes::new(listener, move || Arc::clone(&credentials.held().server)),
         strangers: Strangers { room: Room::new(STRANGERS), stay: STRANGER },
+        workers: WorkerConnections::default(),
     }
 }
 
@@ -117,6 +120,7 @@ pub fn accept(listener: TcpListener, credentials: &Credentials) -> Accepting {
 pub struct Accepting {
     handshakes: Handshakes,
     strangers: Strangers,
+    workers: WorkerConnections,
 }
 
 /// How those without a certificate are bounded.
@@ -142,7 +146,7 @@ impl futures::Stream for Accepting {
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         while let Some((addr, tls)) = ready!(self.handshakes.poll_next_unpin(cx)) {
             let tls = tls.inspect_err(|error| tracing::debug!(%addr, %error, "no handshake"));
-            if let Some(incoming) = tls.ok().and_then(|tls| welcome(tls, addr, &self.strangers)) {
+            if let Some(incoming) = tls.ok().and_then(|tls| welcome(tls, addr, &mut self)) {
                 return Poll::Ready(Some(Ok(incoming)));
             }
         }
@@ -151,7 +155,8 @@ impl futures::Stream for Accepting {
 }
 
 /// Finds out who has connected; `None` when there is no room for it.
-fn welcome(tls: TlsStream<TcpStream>, addr: SocketAddr, strangers: &Strangers) -> Option<Incoming> {
+fn welcome(tls: TlsStream<TcpStream>, addr: SocketAddr, port: &mut Accepting) -> Option<Incoming> {
+    let Accepting { strangers, workers, .. } = port;
     let chain = tls.get_ref().1.peer_certificates().map(<[_]>::to_vec);
     let own = chain.as_ref().and_then(|chain| chain.first());
     let certificate = match own.map(|der| Certificate::from_der(der)).transpose() {
@@ -171,10 +176,21 @@ fn welcome(tls: TlsStream<TcpStream>, addr: SocketAddr, strangers: &Strangers) -
         }),
     };
     let identity = certificate.as_ref().map(|certificate| certificate.identity.clone());
+    let worker = identity.as_ref().filter(|identity| identity.role == NodeRole::Worker);
+    let counted = worker.map(|worker| workers.add(&worker.node_id));
+    if let Some(None) = counted {
+        tracing::debug!(%addr, "a worker has too many connections");
+        return None;
+    }
     // What was good at the handshake is looked at once more at the first call: the roots may have
     // changed meanwhile.
     let shown = chain.map(|chain| Arc::new(Shown { chain, good_under: AtomicU64::new(u64::MAX) }));
-    Some(Incoming { tls, peer: Peer { identity, certificate, addr, shown }, stay })
+    Some(Incoming {
+        tls,
+        peer: Peer { identity, certificate, addr, shown },
+        stay,
+        _counted: counted.flatten(),
+    })
 }
 
 fn is_over(certificate: &Certificate, now: UnixTime) -> bool {
@@ -188,6 +204,7 @@ pub struct Incoming {
     peer: Peer,
     /// A stranger's time is limited.
     stay: Option<Stay>,
+    _counted: Option<Counted>,
 }
 
 #[derive(Debug)]
@@ -283,7 +300,6 @@ impl AsyncWrite for Incoming {
 
 #[cfg(test)]
 mod tests {
-    use shoal_api::NodeRole;
     use shoal_api::time::Timestamp;
     use shoal_identity::{Csr, JoinToken, Key, Root, csr};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -292,20 +308,42 @@ mod tests {
     use super::*;
     use crate::Dial;
 
-    fn manager() -> (Credentials, JoinToken) {
+    fn member(role: NodeRole) -> (Credentials, JoinToken) {
         let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap();
         let now = Timestamp(u64::try_from(now.as_nanos()).unwrap());
         let (root, key) = (Root::found(&[1; 32], now), Key::from_seed(&[2; 32]));
-        let identity = Identity {
-            node_id: key.node_id(),
-            role: NodeRole::Manager,
-            cluster_id: "alpha".into(),
-        };
+        let identity = Identity { node_id: key.node_id(), role, cluster_id: "alpha".into() };
         let request = Csr::parse(&csr::request(&key)).unwrap();
         let life = Duration::from_secs(3_600);
         let chain = root.issue(&request, &identity, now, life, [3; 16], "");
         let credentials = Credentials::new(&chain, &key, &root.cert_pem()).unwrap();
         (credentials, JoinToken::new(&root.digest(), &[4; 16]))
+    }
+
+    fn manager() -> (Credentials, JoinToken) {
+        member(NodeRole::Manager)
+    }
+
+    #[tokio::test]
+    async fn a_worker_has_a_limited_number_of_connections() {
+        let (worker, _) = member(NodeRole::Worker);
+        let mut port = accept(TcpListener::bind("127.0.0.1:0").await.unwrap(), &manager().0);
+        port.workers.most = 2;
+        let addr = port.local_addr().unwrap().to_string();
+        let (open, mut accepted) = tokio::sync::mpsc::unbounded_channel();
+        tokio::spawn(async move {
+            while let Some(Ok(mut incoming)) = port.next().await {
+                // Settings, empty: the client waits for them.
+                incoming.write_all(b"\0\0\0\x04\0\0\0\0\0").await.unwrap();
+                open.send(incoming).unwrap();
+            }
+        });
+        let dial = Dial { handshake_timeout: Duration::from_secs(8), ..Dial::default() };
+        let connect = async || crate::connect(&worker, &addr, &dial).await;
+        let _open = [connect().await.unwrap(), connect().await.unwrap()];
+        assert!(connect().await.is_err());
+        drop(accepted.recv().await);
+        connect().await.unwrap();
     }
 
     #[tokio::test]

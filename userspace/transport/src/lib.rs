@@ -20,6 +20,7 @@ mod room;
 mod serve;
 mod stream;
 mod verify;
+mod worker_connections;
 
 pub use accept::{Accepting, Incoming, Peer, Stale, accept};
 pub use credentials::Credentials;
