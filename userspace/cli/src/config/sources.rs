@@ -131,7 +131,7 @@ settings! {{
     listen_addr: SocketAddr, "SHOAL_LISTEN_ADDR", "IP:PORT", "0.0.0.0:2377";
     /// Address that the other nodes reach this one at.
     advertise_addr: Advertise, "SHOAL_ADVERTISE_ADDR", "IP|INTERFACE[:PORT]",
-        "the only usable address";
+        "detected";
     /// Address that carries the packets between nodes.
     data_path_addr: IpOrInterface, "SHOAL_DATA_PATH_ADDR", "IP|INTERFACE", "the advertised one";
     /// UDP port that carries the packets between nodes, the same on all of them.

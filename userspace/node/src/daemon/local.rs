@@ -94,7 +94,7 @@ impl Service for Local {
             advertise_addr: request.advertise_addr,
             listen_addr: request.listen_addr,
             data_path_addr: request.data_path_addr,
-            data_path_port: 0,
+            ..Wishes::default()
         };
         let (cluster, addrs, token) = (self.cluster.clone(), request.addrs, request.token);
         let joined = async move { cluster.join(&addrs, token.trim(), wishes).await };

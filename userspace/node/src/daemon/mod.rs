@@ -7,15 +7,18 @@
 //!
 //! Whatever fails before it serves is one sentence on stderr and exit code 1.
 
+mod advertise;
 mod certificates;
 mod cluster;
 mod engine_api;
 mod gate;
 mod host;
 mod images;
+mod interfaces;
 mod local;
 mod log_writer;
 mod membership;
+mod netlink;
 mod notify;
 mod packets;
 mod renewal;

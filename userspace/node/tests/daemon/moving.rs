@@ -167,3 +167,35 @@ fn a_join_that_takes_too_long_goes_on_in_the_background_and_after_a_restart() {
     hosts.until_managers('a', 2);
     hosts.until_ready(2);
 }
+
+#[test]
+fn init_and_join_need_no_flag_beside_docker0_and_a_second_network() {
+    if !can_run() {
+        return;
+    }
+    let mut hosts = Hosts::new();
+    let ip = |netns: String, line: &str| {
+        run("ip", &[&["-n", &netns][..], &line.split(' ').collect::<Vec<_>>()].concat());
+    };
+    for host in ['a', 'b'] {
+        ip(hosts.netns(host), "link add docker0 up type bridge");
+        ip(hosts.netns(host), "addr add 172.17.0.1/16 dev docker0");
+    }
+    ip(hosts.netns('b'), "link add eth1 up type veth peer name far");
+    ip(hosts.netns('b'), "addr add 10.0.2.15/24 dev eth1");
+    hosts.set_names("10.77.0.1 manager\n");
+    hosts.start('a');
+    hosts.start('b');
+    let refused = hosts.fails('b', &["init"]);
+    assert!(refused.contains("(10.77.0.2 on eth0, 10.0.2.15 on eth1)"), "{refused}");
+    hosts.ok('a', &["init"]);
+    hosts.ok('b', &["join", "--token", &hosts.token('a', "worker"), "manager"]);
+    hosts.until_ready(2);
+    let addresses = |hosts: &Hosts| ['a', 'b'].map(|host| hosts.swarm(host)["NodeAddr"].clone());
+    assert_eq!(addresses(&hosts), ["10.77.0.1", "10.77.0.2"]);
+
+    hosts.stop('b', Signal::SIGKILL);
+    hosts.start('b');
+    until("it takes part", || hosts.is('b', "active").then_some(()));
+    assert_eq!(addresses(&hosts), ["10.77.0.1", "10.77.0.2"]);
+}

@@ -1,12 +1,14 @@
 //! The addresses of a new membership, and of an old one on a machine whose addresses changed.
 
+use std::net::{IpAddr, SocketAddr};
+
 use anyhow::Context as _;
 use shoal_api::NodeAvailability;
 use shoal_cli::config::{Advertise, IpOrInterface};
 use tracing::{info, warn};
 
 use super::Cluster;
-use crate::daemon::host;
+use crate::daemon::advertise;
 use crate::daemon::state::{Availability, FORMAT, Phase, Record, Role, Token};
 
 /// Ports that VXLAN may use.
@@ -26,6 +28,8 @@ pub struct Wishes {
     pub data_path_port: u32,
     /// Whether tasks may run here.
     pub availability: Availability,
+    /// Where the managers are that the node is to join.
+    pub managers: Vec<SocketAddr>,
 }
 
 /// What the wire says, in ours.
@@ -79,7 +83,7 @@ impl Cluster {
             availability: wishes.availability,
             cluster_id: String::new(),
             raft_id: 0,
-            managers: Vec::new(),
+            managers: wishes.managers.iter().map(ToString::to_string).collect(),
             heard: Vec::new(),
             token: Token::default(),
         };
@@ -92,17 +96,22 @@ impl Cluster {
     /// None can be chosen, or a wish names one that is not this machine's.
     pub(super) fn addressed(&self, record: Record) -> anyhow::Result<Record> {
         let config = &self.0.config;
-        let addresses = host::addresses()?;
+        let addresses = advertise::addresses()?;
         let listen_addr = match parsed::<Advertise>(&record.listen_wish, "ListenAddr")? {
             None => config.listen_addr,
-            Some(wanted) => host::listen(&wanted, config.listen_addr.port(), &addresses)?,
+            Some(wanted) => advertise::listen(&wanted, config.listen_addr.port(), &addresses)?,
         };
-        let advertise = parsed::<Advertise>(&record.advertise_wish, "advertise address")?;
-        let advertise = advertise.as_ref().or(config.advertise_addr.as_ref());
-        let advertised = host::advertise(advertise, listen_addr, &addresses)?;
+        let wanted = parsed::<Advertise>(&record.advertise_wish, "advertise address")?;
+        let wanted = wanted.as_ref().or(config.advertise_addr.as_ref());
+        // The others know this node by the address that it has had.
+        let had = record.advertise_addr.parse().map(|addr: SocketAddr| addr.ip());
+        let managers = record.managers.iter().filter_map(|addr| addr.parse().ok());
+        let sources = managers.filter_map(advertise::source_towards);
+        let preferred: Vec<IpAddr> = had.into_iter().chain(sources).collect();
+        let advertised = advertise::advertise(wanted, listen_addr, &preferred, &addresses)?;
         let data_path = parsed::<IpOrInterface>(&record.data_path_wish, "data path address")?;
         let data_path = data_path.as_ref().or(config.data_path_addr.as_ref());
-        let data_path_addr = host::data_path(data_path, advertised, &addresses)?;
+        let data_path_addr = advertise::data_path(data_path, advertised, &addresses)?;
         let advertise_addr = advertised.to_string();
         Ok(Record { listen_addr, advertise_addr, data_path_addr, ..record })
     }

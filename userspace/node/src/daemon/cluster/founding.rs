@@ -35,6 +35,7 @@ impl Cluster {
             listen_addr: request.listen_addr.clone(),
             data_path_addr: request.data_path_addr.clone(),
             data_path_port: request.data_path_port,
+            managers: Vec::new(),
         };
         let there = self.look();
         match there.record {

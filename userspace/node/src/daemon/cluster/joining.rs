@@ -4,6 +4,7 @@
 //! that forgets it would be two nodes. A node that was let in and waits to take part goes on in the
 //! background, also after a restart.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use shoal_dataplane::Dataplane;
 use shoal_identity::{JoinToken, Key};
 use shoal_loops::{End, lasting};
 use shoal_manager::{Manager, Vault};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, lookup_host};
 use tokio::sync::oneshot;
 use tracing::{info, warn};
 
@@ -28,6 +29,8 @@ use crate::daemon::state::{Phase, Record, Role, Token};
 
 /// How long `shoal join` tries to reach a manager that may be starting too.
 const REACH: Duration = Duration::from_secs(10);
+/// How long the choice of this node's address waits for DNS.
+const LOOKUP: Duration = Duration::from_secs(2);
 /// How long `shoal join` waits to be let in, as long as Docker does.
 const JOIN: Duration = Duration::from_secs(20);
 /// Between two tries to be let in while the command line waits.
@@ -49,6 +52,17 @@ struct Ready {
     vault: Option<Vault>,
 }
 
+/// The managers' IP addresses, as far as DNS tells them soon. Why it does not, the join reports.
+async fn resolved(managers: &[String]) -> Vec<SocketAddr> {
+    let (mut found, late) = (Vec::new(), tokio::time::Instant::now() + LOOKUP);
+    for addr in managers {
+        if let Ok(Ok(addrs)) = tokio::time::timeout_at(late, lookup_host(addr)).await {
+            found.extend(addrs);
+        }
+    }
+    found
+}
+
 impl Cluster {
     /// Joins the cluster of these managers.
     ///
@@ -68,9 +82,12 @@ impl Cluster {
         let parsed = JoinToken::parse(token)?;
         let late = tokio::time::Instant::now() + JOIN;
         let key = Key::from_seed(&rand::random());
+        let managers: Vec<_> =
+            addrs.iter().map(|addr| membership::with_port(addr.trim())).collect();
+        let wishes = Wishes { managers: resolved(&managers).await, ..wishes };
         let record = Record {
             node_id: key.node_id(),
-            managers: addrs.iter().map(|addr| membership::with_port(addr.trim())).collect(),
+            managers,
             token: Token(token.to_owned()),
             ..self.record(Phase::Joining, Role::Worker, &wishes)?
         };

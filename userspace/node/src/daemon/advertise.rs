@@ -1,0 +1,342 @@
+//! The advertise address, and the others that a node listens at and sends from.
+//!
+//! Without a flag the choice is Docker's: the address by which a joining node reaches its manager,
+//! else the host's only one, not counting bridges of containers and VMs.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+
+use nix::ifaddrs::getifaddrs;
+use nix::net::if_::InterfaceFlags;
+use shoal_cli::config::{Advertise, IpOrInterface};
+
+use super::interfaces::{self, Kind};
+
+/// Why no address can be chosen.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum AddressError {
+    /// There is none that others could reach.
+    #[error("could not find the system's IP address - specify one with --advertise-addr")]
+    None,
+    /// There are several and the user must choose.
+    #[error(
+        "could not choose an IP address to advertise since this system has multiple addresses \
+         ({}) - specify one with --advertise-addr",
+        found.join(", ")
+    )]
+    Several {
+        /// `10.0.0.1 on eth0`.
+        found: Vec<String>,
+    },
+    /// The interface is not there or has no address.
+    #[error("interface {interface} has no IP address: this machine has {}", list(found))]
+    Interface {
+        /// Its name.
+        interface: String,
+        /// `10.0.0.1 on eth0`.
+        found: Vec<String>,
+    },
+    /// It is another machine's, or nobody's.
+    #[error(
+        "{address} is not an address of this machine ({}): give one that is, or an interface",
+        if found.is_empty() { "it has none".to_owned() } else { found.join(", ") }
+    )]
+    NotHere {
+        /// As given.
+        address: IpAddr,
+        /// `10.0.0.1 on eth0`.
+        found: Vec<String>,
+    },
+    /// `0.0.0.0` cannot be reached.
+    #[error("{address} cannot be advertised: give the address that others reach this node at")]
+    Unspecified {
+        /// As given.
+        address: IpAddr,
+    },
+}
+
+fn list(found: &[String]) -> String {
+    if found.is_empty() { "none".to_owned() } else { found.join(", ") }
+}
+
+/// An interface's address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Address {
+    interface: String,
+    address: IpAddr,
+    kind: Kind,
+}
+
+impl Address {
+    /// Whether another machine might reach it, so that it can be chosen without being named.
+    fn is_usable(&self) -> bool {
+        match self.address {
+            IpAddr::V4(v4) => !v4.is_loopback() && !v4.is_link_local() && !v4.is_unspecified(),
+            IpAddr::V6(v6) => !v6.is_loopback() && !v6.is_unicast_link_local(),
+        }
+    }
+
+    fn show(&self) -> String {
+        format!("{} on {}", self.address, self.interface)
+    }
+}
+
+/// Addresses of this network namespace.
+///
+/// # Errors
+/// The system refuses to list them.
+pub fn addresses() -> anyhow::Result<Vec<Address>> {
+    let (kinds, mut found) = (interfaces::kinds()?, Vec::new());
+    for entry in getifaddrs()? {
+        let up = entry.flags.contains(InterfaceFlags::IFF_UP);
+        let Some(storage) = entry.address.filter(|_| up) else { continue };
+        let v4 = storage.as_sockaddr_in().map(|v4| IpAddr::V4(v4.ip()));
+        let v6 = || storage.as_sockaddr_in6().map(|v6| IpAddr::V6(v6.ip()));
+        if let Some(address) = v4.or_else(v6) {
+            // An alias is listed as `eth0:1`.
+            let link = entry.interface_name.split(':').next().unwrap_or_default();
+            let kind = kinds.get(link).copied().unwrap_or_default();
+            found.push(Address { interface: entry.interface_name, address, kind });
+        }
+    }
+    Ok(found)
+}
+
+/// The address from which this host sends to another. No packet is sent to find out.
+pub fn source_towards(peer: SocketAddr) -> Option<IpAddr> {
+    let any: IpAddr =
+        if peer.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect(peer).ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}
+
+/// The address that this node has the others use, with its port.
+///
+/// * `preferred` - addresses that are known to reach the cluster, the best first.
+///
+/// # Errors
+/// None or several could be meant.
+pub fn advertise(
+    wanted: Option<&Advertise>,
+    listen: SocketAddr,
+    preferred: &[IpAddr],
+    addresses: &[Address],
+) -> Result<SocketAddr, AddressError> {
+    let port = wanted.and_then(|wanted| wanted.port).unwrap_or_else(|| listen.port());
+    let address = match wanted {
+        Some(wanted) => lookup(&wanted.host, addresses)?,
+        // Who listens on one address only can be reached at no other.
+        None if !listen.ip().is_unspecified() => listen.ip(),
+        None => choose(preferred, addresses)?,
+    };
+    if address.is_unspecified() {
+        return Err(AddressError::Unspecified { address });
+    }
+    here(address, addresses)?;
+    Ok(SocketAddr::new(address, port))
+}
+
+/// Where a manager's port is opened; `0.0.0.0` is everywhere.
+///
+/// # Errors
+/// The interface has no address.
+pub fn listen(
+    wanted: &Advertise,
+    port: u16,
+    addresses: &[Address],
+) -> Result<SocketAddr, AddressError> {
+    let address = lookup(&wanted.host, addresses)?;
+    Ok(SocketAddr::new(address, wanted.port.unwrap_or(port)))
+}
+
+/// The address that carries packets between nodes.
+///
+/// # Errors
+/// The interface has none.
+pub fn data_path(
+    wanted: Option<&IpOrInterface>,
+    advertised: SocketAddr,
+    addresses: &[Address],
+) -> Result<IpAddr, AddressError> {
+    let Some(wanted) = wanted else { return Ok(advertised.ip()) };
+    let address = lookup(wanted, addresses)?;
+    here(address, addresses)?;
+    Ok(address)
+}
+
+/// Others would be sent to a machine that does not know this cluster.
+fn here(address: IpAddr, addresses: &[Address]) -> Result<(), AddressError> {
+    if addresses.iter().any(|here| here.address == address) {
+        return Ok(());
+    }
+    let found = addresses.iter().filter(|here| here.is_usable()).map(Address::show).collect();
+    Err(AddressError::NotHere { address, found })
+}
+
+fn lookup(wanted: &IpOrInterface, addresses: &[Address]) -> Result<IpAddr, AddressError> {
+    match wanted {
+        IpOrInterface::Ip(ip) => Ok(*ip),
+        IpOrInterface::Interface(name) => {
+            let on = |v4: bool| {
+                let of = |a: &&Address| a.interface == *name && a.address.is_ipv4() == v4;
+                let mut all = addresses.iter().filter(of);
+                // A link-local address is worth taking only where there is no other.
+                let usable = all.clone().find(|a| a.is_usable());
+                usable.or_else(|| all.next()).map(|a| a.address)
+            };
+            let none = || AddressError::Interface {
+                interface: name.clone(),
+                found: addresses.iter().filter(|a| a.is_usable()).map(Address::show).collect(),
+            };
+            on(true).or_else(|| on(false)).ok_or_else(none)
+        }
+    }
+}
+
+/// IPv4 goes before IPv6, and a NIC before a tunnel. Two equals are a choice that is not ours.
+fn choose(preferred: &[IpAddr], addresses: &[Address]) -> Result<IpAddr, AddressError> {
+    let usable = || addresses.iter().filter(|it| it.is_usable());
+    let rank =
+        |it: &Address| (it.kind == Kind::LocalBridge, it.address.is_ipv6(), it.kind != Kind::Nic);
+    let best = usable().min_by_key(|it| rank(it)).ok_or(AddressError::None)?;
+    // A manager's name may lead to IPv6 first, and the data path needs IPv4.
+    let may_be = |ip: &&IpAddr| {
+        usable().any(|it| it.address == **ip) && (ip.is_ipv4() || best.address.is_ipv6())
+    };
+    if let Some(address) = preferred.iter().find(may_be) {
+        return Ok(*address);
+    }
+    let equals: Vec<_> = usable().filter(|it| rank(it) == rank(best)).map(Address::show).collect();
+    if equals.len() > 1 { Err(AddressError::Several { found: equals }) } else { Ok(best.address) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn machine(addresses: &[(&str, &str)]) -> Vec<Address> {
+        let address = |&(interface, address): &(&str, &str)| Address {
+            interface: interface.to_owned(),
+            address: address.parse().unwrap(),
+            kind: match interface {
+                "docker0" | "virbr0" => Kind::LocalBridge,
+                "lo" | "wg0" => Kind::Virtual,
+                _ => Kind::Nic,
+            },
+        };
+        addresses.iter().map(address).collect()
+    }
+
+    fn check(
+        wanted: Option<&str>,
+        listen: &str,
+        on: &[(&str, &str)],
+        expected: Result<&str, &str>,
+    ) {
+        let wanted = wanted.map(|wanted| wanted.parse().unwrap());
+        let got = advertise(wanted.as_ref(), listen.parse().unwrap(), &[], &machine(on));
+        let got = got.map(|got| got.to_string()).map_err(|error| error.to_string());
+        assert_eq!(got, expected.map(str::to_owned).map_err(str::to_owned));
+    }
+
+    const ANY: &str = "0.0.0.0:2377";
+
+    #[test]
+    fn the_only_address_is_advertised_and_ipv4_goes_first() {
+        check(None, ANY, &[("eth0", "10.0.0.1")], Ok("10.0.0.1:2377"));
+        check(None, ANY, &[("eth0", "fd88::1"), ("eth0", "10.0.0.1")], Ok("10.0.0.1:2377"));
+        check(None, ANY, &[("eth0", "fd88::1")], Ok("[fd88::1]:2377"));
+        check(None, "10.0.0.9:99", &[("eth0", "10.0.0.9")], Ok("10.0.0.9:99"));
+        let with_own = [("lo", "127.0.0.1"), ("lo", "::1"), ("eth0", "10.0.0.1")];
+        check(None, ANY, &with_own, Ok("10.0.0.1:2377"));
+    }
+
+    #[test]
+    fn bridges_of_containers_and_tunnels_count_only_where_there_is_nothing_else() {
+        let (docker, vms) = (("docker0", "172.17.0.1"), ("virbr0", "192.168.122.1"));
+        let vpn = ("wg0", "10.9.0.1");
+        check(None, ANY, &[docker, vms, vpn, ("eth0", "10.0.0.1")], Ok("10.0.0.1:2377"));
+        check(None, ANY, &[docker, ("eth0", "fd88::1")], Ok("[fd88::1]:2377"));
+        check(None, ANY, &[docker, vpn, ("eth0", "fd88::1")], Ok("10.9.0.1:2377"));
+        check(None, ANY, &[docker], Ok("172.17.0.1:2377"));
+    }
+
+    #[test]
+    fn an_address_that_reaches_the_cluster_is_taken_while_the_host_has_it() {
+        let on = [("eth0", "10.0.2.15"), ("eth1", "10.1.0.1"), ("eth1", "fd88::1")];
+        let on = machine(&[&on[..], &[("lo", "127.0.0.1")]].concat());
+        let chosen = |preferred: &[&str]| {
+            let preferred: Vec<IpAddr> = preferred.iter().map(|it| it.parse().unwrap()).collect();
+            choose(&preferred, &on).ok().map(|address| address.to_string())
+        };
+        assert_eq!(chosen(&["10.1.0.1", "10.0.2.15"]).as_deref(), Some("10.1.0.1"));
+        assert_eq!(chosen(&["10.7.0.1", "fd88::1", "10.0.2.15"]).as_deref(), Some("10.0.2.15"));
+        assert_eq!(chosen(&["127.0.0.1"]), None);
+    }
+
+    #[test]
+    fn several_addresses_are_the_users_choice() {
+        check(
+            None,
+            ANY,
+            &[("eth0", "10.0.0.1"), ("eth1", "10.1.0.1")],
+            Err("could not choose an IP address to advertise since this system has multiple \
+                 addresses (10.0.0.1 on eth0, 10.1.0.1 on eth1) - specify one with \
+                 --advertise-addr"),
+        );
+        check(
+            Some("eth1"),
+            ANY,
+            &[("eth0", "10.0.0.1"), ("eth1", "10.1.0.1")],
+            Ok("10.1.0.1:2377"),
+        );
+        check(Some("10.0.0.1:5"), ANY, &[("eth0", "10.0.0.1")], Ok("10.0.0.1:5"));
+        check(Some("127.0.0.1"), ANY, &[("lo", "127.0.0.1")], Ok("127.0.0.1:2377"));
+    }
+
+    #[test]
+    fn an_address_that_cannot_be_reached_is_refused() {
+        check(
+            None,
+            ANY,
+            &[],
+            Err("could not find the system's IP address - specify one with --advertise-addr"),
+        );
+        check(
+            Some("eth7"),
+            ANY,
+            &[],
+            Err("interface eth7 has no IP address: this machine has none"),
+        );
+        check(
+            Some("eth7"),
+            ANY,
+            &[("eth0", "10.0.0.1"), ("eth1", "10.1.0.1")],
+            Err(
+                "interface eth7 has no IP address: this machine has 10.0.0.1 on eth0, 10.1.0.1 on eth1",
+            ),
+        );
+        check(
+            Some("0.0.0.0"),
+            ANY,
+            &[],
+            Err("0.0.0.0 cannot be advertised: give the address that others reach this node at"),
+        );
+        check(
+            Some("10.9.9.9"),
+            ANY,
+            &[("lo", "127.0.0.1"), ("eth0", "10.0.0.1")],
+            Err(
+                "10.9.9.9 is not an address of this machine (10.0.0.1 on eth0): give one that is, \
+                 or an interface",
+            ),
+        );
+        let advertised = "10.0.0.1:2377".parse().unwrap();
+        let data_path = |wanted: &str| {
+            let on = machine(&[("eth0", "10.0.0.1"), ("eth1", "10.1.0.1")]);
+            data_path(Some(&wanted.parse().unwrap()), advertised, &on)
+        };
+        assert_eq!(data_path("eth1"), Ok("10.1.0.1".parse().unwrap()));
+        assert!(matches!(data_path("10.9.9.9"), Err(AddressError::NotHere { .. })));
+    }
+}
