@@ -7,7 +7,7 @@
 use shoal_tests::sim::{self, Report, Rules, Seen};
 
 /// In all parts together.
-const SEEDS: u64 = 104;
+const SEEDS: u64 = 208;
 const PARTS: u64 = 4;
 
 /// A part of the seeds, so that the parts run side by side.

@@ -15,7 +15,7 @@ pub fn shoal(release: bool) -> Result<PathBuf> {
     ebpf::build(&root())?;
     protos::build(&root())?;
     let mut build = cargo();
-    build.args(["build", "--quiet", "--bin", "shoal"]);
+    build.args(["build", "--bin", "shoal"]);
     match release {
         true => build.args(["--release", "--package", "shoal-node"]),
         // With the features that tests want of what both use, which would be made twice else.

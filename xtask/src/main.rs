@@ -6,7 +6,6 @@
 mod audit;
 mod bench;
 mod build;
-mod changed;
 mod ci;
 mod demo;
 mod dist;
@@ -15,7 +14,6 @@ mod ebpf;
 mod format;
 mod fuzz;
 mod guard;
-mod junit;
 mod lab;
 mod lints;
 mod made_from;
@@ -69,7 +67,7 @@ enum Chore {
     Vm(vm::Args),
     /// A cluster of three hosts, a service, two kills: the promises, shown on real packets.
     Demo(demo::Args),
-    /// Run every kind of test that this machine can run, and say what was skipped and why.
+    /// Run the tests of the check; with `--changed` fewer, with `--all` every one.
     Test(test::Args),
     /// Give the readers of strangers' bytes to cargo-fuzz.
     Fuzz(fuzz::Args),

@@ -53,6 +53,14 @@ fn told_by_cargo() -> impl Iterator<Item = OsString> {
     })
 }
 
+/// The lines that git prints in a checkout; a failure is an error.
+pub fn git(checkout: &Path, args: &[&str]) -> Result<Vec<String>> {
+    let output = Command::new("git").current_dir(checkout).args(args).output();
+    let output = output.context("cannot run git")?;
+    ensure!(output.status.success(), "git: {}", String::from_utf8_lossy(&output.stderr).trim());
+    Ok(String::from_utf8_lossy(&output.stdout).lines().map(str::to_owned).collect())
+}
+
 /// Finds a program as a shell would, cargo's own folder included.
 pub fn which(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();

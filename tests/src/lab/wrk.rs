@@ -114,11 +114,13 @@ impl Loads {
             // It stops as if its time were up.
             kill(Pid::from_raw(wrk.id().try_into()?), Signal::SIGINT)?;
         }
+        // The check must also pass on a machine that is slow or busy.
+        let least = if std::env::var_os("SHOAL_FULL_LOAD").is_some() { 100 } else { 10 };
         let mut failed = Vec::new();
         for (what, wrk) in self.0 {
             let report = Report::parse(&checked("wrk", &wrk.wait_with_output()?)?)?;
             println!("{what}: {report:?}");
-            ensure!(report.requests > 10, "{what}: hardly a load: {report:?}");
+            ensure!(report.requests > least, "{what}: hardly a load: {report:?}");
             if report.failed() > 0 {
                 failed.push(format!("{what}: {report:?}"));
             }

@@ -107,8 +107,8 @@ fn no_request_fails_in_a_stop_first_update_a_drain_and_a_paused_update() {
     update_drain_and_pause("sp", "stop-first");
 }
 
-/// The `shoal` of a former release. To build one takes as long as building this one, so whoever
-/// prepares a release says where it is.
+/// The `shoal` of a former release. `cargo xtask test --suites upgrade` builds each, and says
+/// where it is.
 fn former_release() -> Option<PathBuf> {
     let former = std::env::var_os("SHOAL_FORMER");
     if former.is_none() {

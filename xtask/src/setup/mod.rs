@@ -131,16 +131,6 @@ pub fn for_test() -> Result<()> {
     nextest()
 }
 
-/// What every kind of test needs that this machine can run.
-pub fn for_all_tests() -> Result<()> {
-    for_test()?;
-    // Tests that lack these say so when their turn comes.
-    if let Err(error) = for_package().and_then(|()| for_kernels()) {
-        eprintln!("setup: {error:#}");
-    }
-    Ok(())
-}
-
 /// What tests on other kernels need. Nothing of the kernels' packages is installed: that would
 /// change how this machine boots.
 pub fn for_kernels() -> Result<()> {

@@ -1,17 +1,32 @@
 //! Which tests a change can reach: those of the crates that use what was changed, test modules that
-//! were changed themselves, and a look at a whole cluster wherever the product was.
+//! were changed themselves, and the cluster tests of the part of the product that was.
 
 use std::collections::BTreeSet;
-use std::process::Command;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use serde_json::Value;
 
-use crate::shell::{cargo, root};
+use crate::shell::{cargo, git, root};
 
 /// Whole clusters that any change to the product may break.
 const WHOLE: &str = "test(=mesh::every_host_answers_for_every_task_and_scaling_is_followed) \
                      | test(=update::no_request_fails_in_a_start_first_update_a_drain_and_a_paused_update)";
+/// Parts of the product, and the modules of cluster tests that are about them.
+const PARTS: [(&[&str], &str); 4] = [
+    (
+        &["ebpf/", "mesh/routing/", "userspace/dataplane/"],
+        "mesh|networks|outside|sizes|senders|trace",
+    ),
+    (
+        &["mesh/control/", "mesh/identity/", "userspace/manager/", "userspace/transport/"],
+        "lifecycle|on_call|secrets",
+    ),
+    (
+        &["userspace/agent/", "userspace/shim/", "userspace/images/", "userspace/proxy/"],
+        "exec|files|images|logs|host_network",
+    ),
+    (&["userspace/cli/", "userspace/engine-api/", "userspace/stack/"], "engine_api|stack"),
+];
 /// The manual's commands.
 const MANUAL: &str = "test(/^manual::/)";
 /// The reference, beside what the binary says.
@@ -54,16 +69,9 @@ impl Reached {
 /// # Errors
 /// Git does not know the commit.
 pub fn reached_since(commit: &str) -> Result<Reached> {
-    let mut files = git(&["diff", "--name-only", commit])?;
-    files.extend(git(&["ls-files", "--others", "--exclude-standard"])?);
+    let mut files = git(&root(), &["diff", "--name-only", commit])?;
+    files.extend(git(&root(), &["ls-files", "--others", "--exclude-standard"])?);
     Ok(reached(&files, &packages()?))
-}
-
-fn git(args: &[&str]) -> Result<Vec<String>> {
-    let output = Command::new("git").current_dir(root()).args(args).output();
-    let output = output.context("cannot run git")?;
-    ensure!(output.status.success(), "git: {}", String::from_utf8_lossy(&output.stderr).trim());
-    Ok(String::from_utf8_lossy(&output.stdout).lines().map(str::to_owned).collect())
 }
 
 fn packages() -> Result<Vec<Package>> {
@@ -103,8 +111,14 @@ fn reached(files: &[String], packages: &[Package]) -> Reached {
         if PRODUCT.iter().any(|folder| file.starts_with(folder)) {
             reached.single.insert(WHOLE.to_owned());
         }
+        let parts = PARTS.iter().filter(|(paths, _)| paths.iter().any(|it| file.starts_with(it)));
+        reached.single.extend(parts.map(|(_, modules)| of_modules(modules)));
     }
     reached
+}
+
+fn of_modules(modules: &str) -> String {
+    format!("(binary(=e2e) & test(/^({modules})::/))")
 }
 
 /// * `path` - of a file in the package's folder of tests: `e2e/mesh.rs`.
@@ -138,6 +152,8 @@ mod tests {
         check(&["vagrant/README.md", "Cargo.lock"], &["all()"], &[WHOLE]);
         check(&["tests/src/lab/mod.rs"], &["rdeps(=tests)"], &[]);
         check(&["mesh/api/src/id.rs"], &["rdeps(=api)"], &[WHOLE]);
+        let of_agent = "(binary(=e2e) & test(/^(exec|files|images|logs|host_network)::/))";
+        check(&["userspace/agent/src/task.rs"], &["rdeps(=agent)"], &[WHOLE, of_agent]);
         let both = ["tests/tests/e2e/mesh.rs", "userspace/agent/tests/agent/common/mod.rs"];
         let mesh = "(package(=tests) & binary(=e2e) & test(/^mesh::/))";
         check(&both, &[], &[mesh, "(package(=agent) & binary(=agent))"]);

@@ -1,8 +1,6 @@
 //! What nextest wrote about a run: how many tests ran, which said why they cannot run here, and
 //! why others failed.
 
-use std::collections::BTreeSet;
-
 use anyhow::{Context as _, Result};
 use roxmltree::{Document, Node};
 
@@ -13,12 +11,14 @@ const LINES: usize = 12;
 /// How many of the longest tests are named.
 const LONGEST: usize = 5;
 
-/// What became of a kind's tests.
+/// What became of a suite's tests.
 #[derive(Debug, Default, PartialEq)]
 pub struct Report {
     ran: usize,
-    skipped: usize,
-    reasons: BTreeSet<String>,
+    /// Names of tests that skipped themselves, and their reasons.
+    skipped: Vec<(String, String)>,
+    /// Names of tests that passed at the second try, and what they said at the first.
+    flaky: Vec<(String, String)>,
     /// Names of tests, and what they said last.
     failures: Vec<(String, String)>,
     /// Seconds and names of tests, the longest first.
@@ -26,41 +26,53 @@ pub struct Report {
 }
 
 impl Report {
+    /// Adds a run.
+    ///
     /// * `text` - a file as nextest writes it, with the output of tests that passed.
     ///
     /// # Errors
     /// It is no XML.
-    pub fn parse(text: &str) -> Result<Self> {
+    pub fn add(&mut self, text: &str) -> Result<()> {
         let document = Document::parse(text).context("nextest's report cannot be read")?;
-        let mut report = Self::default();
         for test in document.descendants().filter(|node| node.has_tag_name("testcase")) {
+            let name = || test.attribute("name").unwrap_or_default().to_owned();
             let output = test.descendants().filter_map(|node| node.text());
             let reason = output.flat_map(str::lines).find_map(|line| line.split_once("SKIPPED: "));
-            if let Some((_, reason)) = reason {
-                report.skipped += 1;
-                report.reasons.insert(reason.to_owned());
-            } else {
-                report.ran += 1;
+            match reason {
+                Some((_, reason)) => self.skipped.push((name(), reason.to_owned())),
+                None => self.ran += 1,
             }
-            let name = || test.attribute("name").unwrap_or_default().to_owned();
             let seconds = test.attribute("time").and_then(|time| time.parse().ok());
-            report.times.extend(seconds.map(|seconds| (seconds, name())));
-            if let Some(failure) = test.children().find(|node| node.has_tag_name("failure")) {
-                report.failures.push((name(), cause(&failure)));
-            }
+            self.times.extend(seconds.map(|seconds| (seconds, name())));
+            let cause_of = |tag| {
+                let failure = test.children().find(|node| node.has_tag_name(tag))?;
+                Some((name(), cause(&failure)))
+            };
+            self.failures.extend(cause_of("failure"));
+            self.flaky.extend(cause_of("flakyFailure"));
         }
-        report.times.sort_by(|(one, _), (other, _)| other.total_cmp(one));
-        Ok(report)
+        self.times.sort_by(|(one, _), (other, _)| other.total_cmp(one));
+        Ok(())
+    }
+
+    /// Takes each skip for a failure unless its reason begins as an allowed one. Returns whether
+    /// there was any.
+    pub fn forbid_skips(&mut self, allowed: &[&str]) -> bool {
+        let before = self.failures.len();
+        let is_forbidden =
+            |(_, why): &mut (_, String)| !allowed.iter().any(|it| why.starts_with(it));
+        let forbidden = self.skipped.extract_if(.., is_forbidden);
+        self.failures.extend(forbidden.map(|(name, why)| (name, format!("    it skipped: {why}"))));
+        self.failures.len() > before
     }
 
     /// A few words for a table.
     pub fn counts(&self) -> String {
-        let Self { ran, skipped, reasons, .. } = self;
-        let reasons: Vec<&str> = reasons.iter().map(String::as_str).collect();
-        match skipped {
-            0 => format!("{ran} tests"),
-            _ => format!("{ran} tests; {skipped} SKIPPED: {}", reasons.join("; ")),
-        }
+        let others = [(self.skipped.len(), "skipped"), (self.flaky.len(), "flaky")];
+        let others = others.into_iter().filter(|(count, _)| *count > 0);
+        others.fold(format!("{} tests", self.ran), |all, (count, word)| {
+            format!("{all}, {count} {word}")
+        })
     }
 
     /// What takes longest: whoever has to keep the whole short begins there.
@@ -68,9 +80,12 @@ impl Report {
         self.times.iter().take(LONGEST).map(|(seconds, name)| (*seconds, name.as_str()))
     }
 
-    /// The tests that failed, each with its cause below it.
-    pub fn causes(&self) -> impl Iterator<Item = String> {
-        self.failures.iter().map(|(name, cause)| format!("FAILED {name}\n{cause}"))
+    /// The tests that were skipped, were flaky or failed, each with its cause.
+    pub fn notes(&self) -> impl Iterator<Item = String> {
+        let skipped = self.skipped.iter().map(|(name, why)| format!("SKIPPED {name}: {why}"));
+        let flaky = self.flaky.iter().map(|(name, cause)| format!("FLAKY {name}\n{cause}"));
+        let failed = self.failures.iter().map(|(name, cause)| format!("FAILED {name}\n{cause}"));
+        skipped.chain(flaky).chain(failed)
     }
 }
 
@@ -88,15 +103,21 @@ mod tests {
     use super::*;
 
     fn parse(cases: &str) -> Report {
-        Report::parse(&format!("<testsuites><testsuite>{cases}</testsuite></testsuites>")).unwrap()
+        let mut report = Report::default();
+        report.add(&format!("<testsuites><testsuite>{cases}</testsuite></testsuites>")).unwrap();
+        report
     }
 
     #[test]
     fn a_test_that_skips_itself_is_not_counted_as_passed() {
         let skipped =
             "<testcase name='a'><system-err>\nSKIPPED: needs root\n</system-err></testcase>";
-        let report = parse(&format!("{skipped}{skipped}<testcase name='b'/>"));
-        assert_eq!(report.counts(), "1 tests; 2 SKIPPED: needs root");
+        let mut report = parse(&format!("{skipped}{skipped}<testcase name='b'/>"));
+        assert_eq!(report.counts(), "1 tests, 2 skipped");
+        assert!(!report.forbid_skips(&["needs"]));
+        assert_eq!(report.notes().next().unwrap(), "SKIPPED a: needs root");
+        assert!(report.forbid_skips(&["another reason"]));
+        assert_eq!(report.notes().next().unwrap(), "FAILED a\n    it skipped: needs root");
         assert_eq!(parse("<testcase name='b'/>").counts(), "1 tests");
     }
 
@@ -108,7 +129,7 @@ mod tests {
              <testcase name='b'><failure type='test timeout'/></testcase>\
              <testcase name='c'/>",
         );
-        let causes: Vec<String> = report.causes().collect();
+        let causes: Vec<String> = report.notes().collect();
         assert_eq!(
             causes,
             [
@@ -120,6 +141,14 @@ mod tests {
     }
 
     #[test]
+    fn a_test_that_passed_at_the_second_try_is_named() {
+        let report =
+            parse("<testcase name='a'><flakyFailure type='x'>late</flakyFailure></testcase>");
+        assert_eq!(report.counts(), "1 tests, 1 flaky");
+        assert_eq!(report.notes().collect::<Vec<_>>(), ["FLAKY a\n    late"]);
+    }
+
+    #[test]
     fn the_longest_come_first() {
         let report = parse("<testcase name='a' time='1.5'/><testcase name='b' time='20.0'/>");
         assert_eq!(report.longest().collect::<Vec<_>>(), [(20.0, "b"), (1.5, "a")]);
@@ -127,6 +156,6 @@ mod tests {
 
     #[test]
     fn what_is_no_report_is_refused() {
-        assert!(Report::parse("").is_err());
+        assert!(Report::default().add("").is_err());
     }
 }

@@ -1,0 +1,82 @@
+//! Git history: which share of the rotating tests is due, and which suites a recent change reaches.
+//!
+//! The check knows no base commit and keeps no record of what has passed, so both follow from the
+//! commit alone.
+
+use std::path::Path;
+
+use anyhow::Result;
+
+use crate::shell::git;
+
+/// Parts into which the rotating tests are divided.
+pub const SHARES: u8 = 4;
+/// Commits for which a share stays, so that a fix meets the tests that failed.
+const COMMITS_PER_SHARE: u64 = 10;
+/// Changes land in batches. One is recent if it is this close to the newest commit, in seconds.
+const RECENT: u64 = 6 * 60 * 60;
+
+/// The share that is due, from 1. The first one where there is no history.
+pub fn share(checkout: &Path) -> u8 {
+    let commits = number(checkout, &["rev-list", "--count", "HEAD"]).unwrap_or(0);
+    let share = commits / COMMITS_PER_SHARE % u64::from(SHARES);
+    u8::try_from(share).expect("it is below SHARES") + 1
+}
+
+/// Whether one of the paths has changed recently, committed or not. Without a history it may have.
+pub fn has_changed(checkout: &Path, paths: &[&str]) -> bool {
+    let changes = || -> Result<bool> {
+        let newest = number(checkout, &["log", "-1", "--format=%ct"])?;
+        let since = format!("--max-age={}", newest.saturating_sub(RECENT));
+        let committed = git(checkout, &[&["rev-list", &since, "HEAD", "--"], paths].concat())?;
+        let uncommitted = git(checkout, &[&["status", "--porcelain", "--"], paths].concat())?;
+        Ok(!committed.is_empty() || !uncommitted.is_empty())
+    };
+    changes().unwrap_or(true)
+}
+
+fn number(checkout: &Path, args: &[&str]) -> Result<u64> {
+    Ok(git(checkout, args)?.concat().parse()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    fn commit(checkout: &Path, file: &str, hour: u64) {
+        std::fs::write(checkout.join(file), hour.to_string()).unwrap();
+        git(checkout, &["add", file]).unwrap();
+        let mut commit = Command::new("git");
+        commit.args(["-c", "user.name=a", "-c", "user.email=a@example.org", "commit", "-qm", "x"]);
+        commit.env("GIT_COMMITTER_DATE", format!("{} +0000", 1_700_000_000 + hour * 3_600));
+        assert!(commit.current_dir(checkout).status().unwrap().success());
+    }
+
+    #[test]
+    fn a_suite_joins_for_a_recent_or_uncommitted_change_and_without_a_history() {
+        let directory = tempfile::tempdir().unwrap();
+        let checkout = directory.path();
+        git(checkout, &["init", "-q"]).unwrap();
+        assert!(has_changed(checkout, &["unit"]));
+        commit(checkout, "unit", 0);
+        commit(checkout, "other", 5);
+        assert!(has_changed(checkout, &["unit"]));
+        commit(checkout, "other", 7);
+        assert!(!has_changed(checkout, &["unit"]));
+        std::fs::write(checkout.join("unit"), "edited").unwrap();
+        assert!(has_changed(checkout, &["unit"]));
+    }
+
+    #[test]
+    fn the_share_moves_on_every_ten_commits() {
+        let directory = tempfile::tempdir().unwrap();
+        git(directory.path(), &["init", "-q"]).unwrap();
+        let shares = (1..=40).map(|hour| {
+            commit(directory.path(), "file", hour);
+            share(directory.path()).to_string()
+        });
+        assert_eq!(shares.collect::<String>(), "1111111112222222222333333333344444444441");
+    }
+}

@@ -1,0 +1,237 @@
+//! Test suites: which tests each has, what it needs, and when it runs.
+//!
+//! CONTRIBUTING.md says what each suite finds.
+
+/// A suite, and how nextest finds its tests.
+pub struct Suite {
+    pub name: &'static str,
+    /// A nextest filter. No test is in two suites, except those that `containers` repeats.
+    pub tests: &'static str,
+    pub when: When,
+    pub needs: Needs,
+    pub needs_root: bool,
+    /// Seconds that it should take in the check, on two cores.
+    pub budget: u64,
+}
+
+/// When a suite is part of the check. `--all` runs every suite whole.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum When {
+    /// Always, whole.
+    Always,
+    /// Always, but of the tests of this filter only a share, and those in [`CORE`].
+    Rotating(&'static str),
+    /// If one of these paths has changed recently.
+    Changed(&'static [&'static str]),
+    /// Never.
+    OnRequest,
+}
+
+/// What must be prepared for a suite, beside the tools of all tests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Needs {
+    Nothing,
+    /// A Docker Engine on each host of a lab runs the tasks.
+    Containers,
+    /// The Debian package, and a root to install it in.
+    Package,
+    /// That, and virtual machines.
+    Machines {
+        /// Three managers that are emulated and not optimised hear each other too late.
+        release: bool,
+    },
+    /// The package, and other kernels.
+    Kernels,
+    /// The binaries of former releases. The suite runs once for each.
+    FormerReleases,
+}
+
+/// In the order from fast to slow.
+pub const SUITES: [Suite; 12] = [
+    Suite {
+        name: "unit",
+        tests: "not (binary(=datapath_kernel) | binary(=kernels) | binary(/^e2e/) \
+                | binary(=daemon) | binary(=package) | binary(=machines) \
+                | package(shoal-agent) & kind(test) | package(shoal-dataplane) & kind(test))",
+        when: When::Rotating("binary(=simulation) & test(/under_chaos_/)"),
+        needs: Needs::Nothing,
+        needs_root: false,
+        budget: 240,
+    },
+    Suite {
+        name: "packets",
+        tests: "binary(=datapath_kernel) - test(/^the_.*est_kernel/)",
+        when: When::Always,
+        needs: Needs::Nothing,
+        needs_root: true,
+        budget: 30,
+    },
+    Suite {
+        name: "node",
+        tests: "binary(=daemon) | package(shoal-agent) & kind(test) - test(/^docker::/) \
+                | package(shoal-dataplane) & kind(test) - test(/est_kernel/)",
+        when: When::Rotating("all()"),
+        needs: Needs::Nothing,
+        needs_root: true,
+        budget: 120,
+    },
+    Suite {
+        name: "cluster",
+        tests: "binary(/^e2e/) - test(/^docker::/) - test(/former_release/)",
+        when: When::Rotating("all()"),
+        needs: Needs::Nothing,
+        needs_root: true,
+        budget: 420,
+    },
+    Suite {
+        name: "docker",
+        tests: "(binary(=agent) | binary(=e2e)) & test(/^docker::/)",
+        when: When::Rotating("all()"),
+        needs: Needs::Nothing,
+        needs_root: true,
+        budget: 60,
+    },
+    Suite {
+        name: "package",
+        tests: "binary(=package)",
+        when: When::Changed(&["packaging", "xtask/src/dist", "tests/tests/package.rs"]),
+        needs: Needs::Package,
+        needs_root: true,
+        budget: 120,
+    },
+    Suite {
+        name: "kernels",
+        tests: "binary(=kernels) - test(/^the_newest_kernel/) \
+                | binary(=datapath_kernel) & test(/^the_oldest_kernel/) \
+                | binary(=dataplane) & test(/est_kernel/)",
+        when: When::Changed(&[
+            "ebpf/objects",
+            "userspace/dataplane/src",
+            "tests/src/qemu",
+            "tests/tests/kernels.rs",
+        ]),
+        needs: Needs::Kernels,
+        needs_root: false,
+        budget: 210,
+    },
+    Suite {
+        name: "vm",
+        tests: "binary(=machines) & test(/^a_machine/)",
+        when: When::Changed(&[
+            "packaging",
+            "xtask/src/dist",
+            "tests/src/machines",
+            "tests/tests/machines.rs",
+            "userspace/dataplane/src/drivers.rs",
+            "userspace/dataplane/src/uplinks.rs",
+            "userspace/dataplane/src/xdp.rs",
+        ]),
+        needs: Needs::Machines { release: false },
+        needs_root: true,
+        budget: 270,
+    },
+    Suite {
+        name: "upgrade",
+        tests: "binary(=e2e) & test(/former_release/)",
+        when: When::OnRequest,
+        needs: Needs::FormerReleases,
+        needs_root: true,
+        budget: 300,
+    },
+    Suite {
+        name: "latest-kernel",
+        tests: "binary(/^(kernels|datapath_kernel)$/) & test(/^the_newest_kernel/)",
+        when: When::OnRequest,
+        needs: Needs::Kernels,
+        needs_root: false,
+        budget: 120,
+    },
+    Suite {
+        name: "containers",
+        tests: "binary(/^e2e/) - test(/^docker::/) - test(/^lab::/) - test(/former_release/)",
+        when: When::OnRequest,
+        needs: Needs::Containers,
+        needs_root: true,
+        budget: 1_080,
+    },
+    Suite {
+        name: "tour",
+        tests: "binary(=machines) & test(/^the_tour/)",
+        when: When::OnRequest,
+        needs: Needs::Machines { release: true },
+        needs_root: true,
+        budget: 1_500,
+    },
+];
+
+/// Tests of rotating suites that run every time: the README, Docker's tutorial, and some for each
+/// section of `docs/guarantees.md`.
+pub const CORE: [&str; 15] = [
+    "the_readme_works_as_it_stands",
+    "dockers_tutorial_runs_word_for_word_on_three_hosts",
+    "init_and_join_need_no_flag_beside_docker0_and_a_second_network",
+    "every_host_answers_for_every_task_and_scaling_is_followed",
+    "only_allowed_clients_are_answered_and_others_hear_nothing",
+    "no_request_fails_in_a_stop_first_update_a_drain_and_a_paused_update",
+    "forwarding_outlives_all_daemons_and_their_return_changes_nothing",
+    "a_cut_host_is_replaced_and_welcome_again",
+    "tasks_find_a_service_by_its_name_and_reach_all_of_it_from_every_host",
+    "tasks_reach_the_outside_unless_they_are_on_internal_networks_alone",
+    "an_image_made_to_break_out_harms_neither_its_host_nor_its_neighbours",
+    "a_service_from_a_registry_answers_on_every_host",
+    "a_backup_of_a_running_manager_brings_the_cluster_back",
+    "tasks_read_their_secrets_on_every_host_and_no_other_host_has_them",
+    "no_request_fails_while_daemons_are_killed_and_upgraded_beside_tasks_of_both_kinds",
+];
+
+/// The only reasons for which a test may skip itself, by their beginning. Each is a property of the
+/// machine that no setup can change.
+pub const ALLOWED_SKIPS: [&str; 5] = [
+    // The verifier counts differently in each release.
+    "ebpf/sizes.toml is of Linux",
+    // Built without VLANs.
+    "this kernel has no tagged interfaces",
+    // `SO_PEERPIDFD` came with Linux 6.5.
+    "this kernel names no caller's process",
+    // A container was not delegated them.
+    "no cgroup controllers for limits",
+    // The checkout is in a private home directory.
+    "other users cannot enter",
+];
+
+/// [`CORE`] as a nextest filter.
+pub fn core() -> String {
+    format!("test(/(^|::)({})$/)", CORE.join("|"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+    use crate::shell::root;
+
+    #[test]
+    fn the_core_covers_each_section_of_the_guarantees() {
+        let page = std::fs::read_to_string(root().join("docs/guarantees.md")).unwrap();
+        let sections: Vec<&str> = page.split("\n## ").skip(1).collect();
+        assert!(sections.len() > 5);
+        for section in sections {
+            let is_covered = CORE.iter().any(|test| section.contains(&format!("::{test}`")));
+            assert!(is_covered, "no core test for {}", section.lines().next().unwrap());
+        }
+    }
+
+    #[test]
+    fn every_core_test_and_every_watched_path_exists() {
+        for test in CORE {
+            let mut grep = Command::new("grep");
+            grep.args(["-rqF", &format!("fn {test}("), "tests/tests", "userspace"]);
+            assert!(grep.current_dir(root()).status().unwrap().success(), "{test}");
+        }
+        for suite in &SUITES {
+            let When::Changed(paths) = suite.when else { continue };
+            paths.iter().for_each(|path| assert!(root().join(path).exists(), "{path}"));
+        }
+    }
+}
