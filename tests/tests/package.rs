@@ -105,6 +105,17 @@ fn the_package_starts_nothing_unasked_and_tasks_outlive_its_upgrade_and_removal(
     };
     wait_for("the service is known", Duration::from_secs(20), service).unwrap();
     assert_eq!(task(&machine).unwrap(), tasks);
+
+    // A task on the host's network has no interface of its own.
+    run("shoal service rm web");
+    run("shoal service create --name own --network host rootfs:/ /usr/bin/sleep infinity");
+    let no_interface = || machine.run("! grep '^shoal:' /sys/class/net/*/ifalias");
+    wait_for("the first task is gone", Duration::from_secs(30), no_interface).unwrap();
+    let said = run("dpkg --purge shoal");
+    assert!(said.contains("shoal: tasks still run, so /var/lib/shoal stays."), "{said}");
+    run(&install);
+    run("systemctl start shoal");
+
     run("shoal leave --force");
     run("dpkg --purge shoal");
     for path in ["/var/lib/shoal", "/etc/shoal", "/usr/bin/shoal"] {
