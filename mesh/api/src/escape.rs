@@ -101,6 +101,12 @@ pub fn terminal_lines(text: &str) -> Cow<'_, str> {
     visible(text, |c| c == '\n' || c == '\t')
 }
 
+/// The beginning of a text, of so many bytes at most, ending between two characters.
+#[must_use]
+pub fn truncated(text: &str, bytes: usize) -> &str {
+    &text[..text.floor_char_boundary(bytes)]
+}
+
 /// Whether a character acts on a terminal instead of being shown: C0 and C1 controls, line
 /// separators, and the bidirectional controls that reorder a line (CVE-2021-42574).
 #[must_use]

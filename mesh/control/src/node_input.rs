@@ -6,12 +6,12 @@
 //!
 //! `userspace/manager/tests/cluster/worker/entitlements.rs` lists every field with its decision.
 
-use shoal_api::escape::{terminal, terminal_lines};
+use shoal_api::escape::{terminal, terminal_lines, truncated};
 use shoal_api::generic_resource::Value;
 use shoal_api::validate::{self, Invalid, NAME_BYTES};
 use shoal_api::{
-    ContainerSpec, GenericResource, JoinRequest, NodeDescription, NodeSpec, SessionRequest,
-    TaskSpec, TaskStatus,
+    ContainerSpec, DnsConfig, GenericResource, JoinRequest, NodeDescription, NodeSpec,
+    SessionRequest, TaskSpec, TaskStatus,
 };
 
 /// Longest text in a task's status, in bytes. A batch must have room for some hundred reports.
@@ -63,13 +63,13 @@ fn description(stated: NodeDescription) -> Result<NodeDescription, Invalid> {
         no_ipv6: stated.no_ipv6,
         labels: stated.labels.iter().map(|(key, value)| (text(key), text(value))).collect(),
         generic: stated.generic.into_iter().map(resource).collect(),
-        subnets: stated.subnets.iter().map(|subnet| name(subnet)).collect(),
+        subnets: names(&stated.subnets),
     })
 }
 
 /// What a node says of one of its tasks. An image may have chosen the texts.
 pub(crate) fn task_status(stated: &TaskStatus) -> TaskStatus {
-    let text = |text: &str| truncated(&terminal_lines(text), TEXT_BYTES);
+    let text = |text: &str| truncated(&terminal_lines(text), TEXT_BYTES).to_owned();
     TaskStatus {
         state: stated.state().into(),
         timestamp_ns: stated.timestamp_ns,
@@ -87,7 +87,11 @@ pub(crate) fn task_status(stated: &TaskStatus) -> TaskStatus {
 pub(crate) fn attached_spec(stated: &TaskSpec) -> TaskSpec {
     let container = stated.container.as_ref().map(|stated| ContainerSpec {
         hostname: stated.hostname.clone(),
-        dns: stated.dns.clone(),
+        dns: stated.dns.as_ref().map(|DnsConfig { nameservers, search, options }| DnsConfig {
+            nameservers: names(nameservers),
+            search: names(search),
+            options: names(options),
+        }),
         ..ContainerSpec::default()
     });
     TaskSpec {
@@ -98,10 +102,10 @@ pub(crate) fn attached_spec(stated: &TaskSpec) -> TaskSpec {
     }
 }
 
-fn name(text: &str) -> String {
-    truncated(&terminal(text), NAME_BYTES)
+fn names(texts: &[String]) -> Vec<String> {
+    texts.iter().map(|text| name(text)).collect()
 }
 
-fn truncated(text: &str, bytes: usize) -> String {
-    text[..text.floor_char_boundary(bytes)].to_owned()
+fn name(text: &str) -> String {
+    truncated(&terminal(text), NAME_BYTES).to_owned()
 }

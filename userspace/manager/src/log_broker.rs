@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use futures::{Stream, StreamExt as _};
 use parking_lot::Mutex;
-use shoal_api::escape::terminal;
+use shoal_api::escape::{terminal, truncated};
 use shoal_api::id::from_bits;
 use shoal_api::{
     LogContext, LogMessage, LogOptions, LogSelector, SubscribeLogsResponse, Subscription, Task,
@@ -186,7 +186,7 @@ impl Publishing {
     pub async fn pass(&self, messages: Vec<LogMessage>, warning: String) -> Result<(), Status> {
         let own = messages.into_iter().map(|message| self.own(message));
         let messages = own.collect::<Result<Vec<_>, _>>()?;
-        let warning = terminal(&warning[..warning.floor_char_boundary(WARNING_BYTES)]).into_owned();
+        let warning = terminal(truncated(&warning, WARNING_BYTES)).into_owned();
         // What waits here may be broken off: only what is sure to arrive counts as seen.
         let place = self.reader.lines.reserve().await.map_err(|_| nobody_reads())?;
         {
@@ -280,7 +280,7 @@ impl Turn {
                 () = reader.wake.notified() => {
                     let news = std::mem::take(&mut *reader.news.lock());
                     for (node_id, news) in news {
-                        self.hear(node_id, news).await;
+                        self.hear(store, node_id, news).await;
                     }
                 }
                 newer = stores.next() => latest = newer,
@@ -349,7 +349,7 @@ impl Turn {
         parts.into_iter().map(|(newest, task_ids)| (options(newest), task_ids)).collect()
     }
 
-    async fn hear(&mut self, node_id: String, news: News) {
+    async fn hear(&mut self, store: &Store, node_id: String, news: News) {
         let mut is_incomplete = news.broken && !self.gone.contains(&node_id);
         self.end_pieces(&node_id, news.ended);
         if news.gone {
@@ -363,7 +363,7 @@ impl Turn {
             }
         }
         if is_incomplete {
-            self.say(incomplete(&node_id)).await;
+            self.say(about(store, &node_id, "could not send all of its output")).await;
         }
     }
 
@@ -380,8 +380,7 @@ impl Turn {
         if !self.warned.insert(node_id.to_owned()) {
             return true;
         }
-        let name = store.node(node_id).map_or(node_id, |node| node.hostname()).to_owned();
-        self.say(format!("node {name} {what}")).await
+        self.say(about(store, node_id, what)).await
     }
 
     async fn say(&self, warning: String) -> bool {
@@ -390,8 +389,9 @@ impl Turn {
     }
 }
 
-fn incomplete(node_id: &str) -> String {
-    format!("node {node_id} could not send all of its output")
+/// A warning about a node, by its host name.
+fn about(store: &Store, node_id: &str, what: &str) -> String {
+    format!("node {} {what}", store.node(node_id).map_or(node_id, |node| node.hostname()))
 }
 
 /// The tasks that a subscription is about and that a node has.

@@ -169,9 +169,7 @@ impl Reading {
     fn warn(&mut self, warning: &str) {
         let room = WARNINGS_MAX.saturating_sub(self.warnings.len());
         if room > 0 {
-            let warning = escape::terminal(warning);
-            let end = (0..=room.min(warning.len())).rfind(|at| warning.is_char_boundary(*at));
-            self.warnings.extend([&warning[..end.unwrap_or(0)], "\n"]);
+            self.warnings.extend([escape::truncated(&escape::terminal(warning), room), "\n"]);
         }
     }
 

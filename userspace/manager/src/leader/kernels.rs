@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use prost::Message as _;
+use shoal_api::escape::terminal;
 use shoal_api::{KernelReport, NodeProgress};
 
 /// Bytes of one report: some words of the data plane and ten sentences.
@@ -17,8 +18,12 @@ pub struct Kernels(BTreeMap<String, KernelReport>);
 
 impl Kernels {
     /// A node said how its kernel is. Passed over where it says more than anybody needs to.
-    pub fn heard(&mut self, node_id: &str, report: KernelReport) {
+    pub fn heard(&mut self, node_id: &str, mut report: KernelReport) {
         if report.encoded_len() <= REPORT_BYTES {
+            let KernelReport { dataplane, troubles, silent_nodes, narrow_nodes, .. } = &mut report;
+            for text in [dataplane, troubles, silent_nodes, narrow_nodes].into_iter().flatten() {
+                *text = terminal(text).into_owned();
+            }
             self.0.insert(node_id.to_owned(), report);
         }
     }
@@ -53,5 +58,7 @@ mod tests {
         let nodes = kernels.join(nodes.into());
         assert_eq!((nodes[0].kernel.clone(), nodes[1].kernel.clone()), (Some(report(2)), None));
         assert_eq!(kernels.0.len(), 1);
+        kernels.heard("a", KernelReport { troubles: vec!["\u{1b}".into()], ..report(4) });
+        assert_eq!(kernels.0["a"].troubles, [r"\u{1b}"]);
     }
 }

@@ -115,7 +115,7 @@ async fn a_node_that_does_not_listen_or_breaks_off_is_told() {
     assert_eq!(warning, "node host-b is not available");
     drop(broker.publish(&id, "a").unwrap());
     let warning = piece(&mut lines).await.unwrap().1;
-    assert_eq!(warning, "node a could not send all of its output");
+    assert_eq!(warning, "node host-a could not send all of its output");
     assert_eq!(piece(&mut lines).await, None);
 }
 
@@ -128,7 +128,7 @@ async fn a_node_that_goes_away_before_it_answers_ends_its_part_and_is_told() {
     wanted(&mut of_a).await;
     drop((a, of_a));
     let warning = piece(&mut lines).await.unwrap().1;
-    assert_eq!(warning, "node a could not send all of its output");
+    assert_eq!(warning, "node host-a could not send all of its output");
     assert_eq!(piece(&mut lines).await, None);
 }
 

@@ -127,15 +127,15 @@ impl LogBroker for LogsRpc {
     ) -> Result<Response<PublishResponse>, Status> {
         let Caller { node_id, .. } = caller::member(&self.0, &request)?;
         let still_member = caller::still_member(&self.0, &request, &node_id);
-        let lift_size_limit = quota::lift_size_limit(&request);
+        let taken = quota::taken(&request);
         let mut pieces = request.into_inner();
         let Some(mut piece) = pieces.message().await? else {
             return Err(Status::invalid_argument("a publication names its subscription first"));
         };
         let publishing = self.0.logs.publish(&piece.subscription_id, &node_id);
         let publishing = publishing.ok_or_else(log_broker::nobody_reads)?;
-        lift_size_limit();
         loop {
+            taken();
             still_member()?;
             if !piece.messages.is_empty() || !piece.warning.is_empty() {
                 publishing.pass(piece.messages, piece.warning).await?;

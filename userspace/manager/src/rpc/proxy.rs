@@ -104,12 +104,14 @@ impl ProxyBroker for ProxyRpc {
     ) -> Result<Response<Pieces>, Status> {
         let Caller { node_id, .. } = caller::member(&self.0, &request)?;
         let still_member = caller::still_member(&self.0, &request, &node_id);
-        let lift_size_limit = quota::lift_size_limit(&request);
+        let taken = quota::taken(&request);
         let (first, pieces) = begun(request.into_inner()).await?;
-        let data = |ProxyPiece { data, done, .. }| ProxyPiece { data, done, ..<_>::default() };
-        let user =
-            self.0.proxy.accept(&first.connection_id, &node_id, pieces.map_ok(data).boxed())?;
-        lift_size_limit();
+        // Only a user reads them.
+        let pieces = pieces.map_ok(move |ProxyPiece { data, done, .. }| {
+            taken();
+            ProxyPiece { data, done, ..ProxyPiece::default() }
+        });
+        let user = self.0.proxy.accept(&first.connection_id, &node_id, pieces.boxed())?;
         Ok(Response::new(user.map(move |piece| still_member().and(piece)).boxed()))
     }
 }

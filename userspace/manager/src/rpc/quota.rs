@@ -5,11 +5,11 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::TryStreamExt as _;
 use futures::future::ready;
 use http_body_util::{BodyStream, StreamBody};
+use hyper::body::Bytes;
 use parking_lot::Mutex;
 use tonic::body::Body;
 use tonic::{Request, Status};
@@ -22,12 +22,16 @@ pub struct Quota {
     path: &'static str,
     /// Calls at a time.
     calls: usize,
-    /// Bytes of the request; of a stream, until [`lift_size_limit`].
+    /// Bytes of the request; of a stream, until its first message is [`taken`].
     bytes: usize,
 }
 
 /// A stream's first message, and the rest of the HTTP/2 frame in which it ends.
 const OPENING: usize = 32 << 10;
+
+/// Buffers of one node's streams of one method, together. A buffer stays as large as its stream's
+/// largest message, and an agent's have 128 KiB unless a container writes very long lines.
+const STREAM_BUFFERS: usize = 256 << 20;
 
 /// Every method that a worker may call.
 const QUOTAS: [Quota; 10] = [
@@ -60,16 +64,35 @@ impl Quota {
     }
 }
 
-/// The open calls of all nodes, by node id and method.
+/// What the open calls of all nodes take, by node id and method.
 #[derive(Clone, Default)]
-pub struct OpenCalls(Arc<Mutex<HashMap<(String, &'static str), usize>>>);
+pub struct OpenCalls(Arc<Mutex<HashMap<Key, Usage>>>);
+
+type Key = (String, &'static str);
+
+#[derive(Default)]
+struct Usage {
+    calls: usize,
+    /// Bytes of their buffers.
+    buffers: usize,
+}
 
 /// One open call. It counts until it is dropped.
 pub struct Call {
     all: OpenCalls,
-    node_id: String,
+    key: Key,
     quota: &'static Quota,
-    is_unlimited: AtomicBool,
+    received: Mutex<Received>,
+}
+
+#[derive(Default)]
+struct Received {
+    /// Bytes since the last message was taken.
+    pending: usize,
+    /// The most that were ever pending.
+    buffer: usize,
+    /// A message was taken.
+    is_wanted: bool,
 }
 
 impl OpenCalls {
@@ -78,14 +101,13 @@ impl OpenCalls {
     /// # Errors
     /// The node has used up its quota.
     pub fn begin(&self, node_id: &str, quota: &'static Quota) -> Result<Arc<Call>, Status> {
-        let mut all = self.0.lock();
-        let open = all.entry((node_id.to_owned(), quota.path)).or_default();
-        if *open == quota.calls {
+        let (mut all, key) = (self.0.lock(), (node_id.to_owned(), quota.path));
+        let usage = all.entry(key.clone()).or_default();
+        if usage.calls == quota.calls {
             return Err(status::too_many_calls(node_id, quota.path, quota.calls));
         }
-        *open += 1;
-        let (node_id, is_unlimited) = (node_id.to_owned(), AtomicBool::new(false));
-        Ok(Arc::new(Call { all: self.clone(), node_id, quota, is_unlimited }))
+        usage.calls += 1;
+        Ok(Arc::new(Call { all: self.clone(), key, quota, received: Mutex::default() }))
     }
 }
 
@@ -97,33 +119,56 @@ impl Call {
 
     /// The request's body, which fails once it exceeds the quota.
     pub fn limit(self: Arc<Self>, body: Body) -> Body {
-        let mut bytes = 0_usize;
         let frames = BodyStream::new(body).and_then(move |frame| {
-            bytes = bytes.saturating_add(frame.data_ref().map_or(0, |data| data.len()));
-            let Quota { path, bytes: most, .. } = *self.quota;
-            let fits = bytes <= most || self.is_unlimited.load(Ordering::Relaxed);
-            ready(if fits { Ok(frame) } else { Err(status::request_too_large(path, most)) })
+            ready(self.receive(frame.data_ref().map_or(0, Bytes::len)).map(|()| frame))
         });
         Body::new(StreamBody::new(frames))
+    }
+
+    fn receive(&self, bytes: usize) -> Result<(), Status> {
+        let Quota { path, bytes: most, .. } = *self.quota;
+        let mut received = self.received.lock();
+        received.pending += bytes;
+        if !received.is_wanted && received.pending > most {
+            return Err(status::request_too_large(path, most));
+        }
+        let growth = received.pending.saturating_sub(received.buffer);
+        if growth > 0 {
+            let mut all = self.all.0.lock();
+            let usage = all.get_mut(&self.key).expect("an open call is counted");
+            if usage.buffers + growth > STREAM_BUFFERS {
+                return Err(status::buffers_full(&self.key.0, path, STREAM_BUFFERS));
+            }
+            usage.buffers += growth;
+            received.buffer += growth;
+        }
+        Ok(())
+    }
+
+    fn take_message(&self) {
+        let mut received = self.received.lock();
+        (received.pending, received.is_wanted) = (0, true);
     }
 }
 
 impl Drop for Call {
     fn drop(&mut self) {
-        let key = (std::mem::take(&mut self.node_id), self.quota.path);
         let mut all = self.all.0.lock();
-        match all.get_mut(&key) {
-            Some(open) if *open > 1 => *open -= 1,
-            _ => drop(all.remove(&key)),
+        match all.get_mut(&self.key) {
+            Some(usage) if usage.calls > 1 => {
+                usage.calls -= 1;
+                usage.buffers -= self.received.get_mut().buffer;
+            }
+            _ => drop(all.remove(&self.key)),
         }
     }
 }
 
-/// Gives the function that lets a stream go on past its first message. It is called when that
-/// message has shown that a user waits for the stream.
-pub fn lift_size_limit<T>(request: &Request<T>) -> impl FnOnce() + use<T> {
+/// Gives the function that a stream's handler calls for each message that it takes; for the first,
+/// only once that has shown that a user waits for the stream.
+pub fn taken<T>(request: &Request<T>) -> impl Fn() + use<T> {
     let call = request.extensions().get::<Arc<Call>>().cloned();
-    move || call.iter().for_each(|call| call.is_unlimited.store(true, Ordering::Relaxed))
+    move || call.iter().for_each(|call| call.take_message())
 }
 
 #[cfg(test)]
@@ -142,5 +187,23 @@ mod tests {
         assert!(calls.begin("a", renew).is_ok());
         drop(open);
         assert!(calls.0.lock().is_empty());
+    }
+
+    #[test]
+    fn the_streams_of_a_node_share_a_budget_for_their_largest_messages() {
+        let (calls, publish) = (OpenCalls::default(), Quota::of("/shoal.v1.LogBroker/Publish"));
+        let stream = |node_id| {
+            let call = calls.begin(node_id, publish.unwrap()).unwrap();
+            call.take_message();
+            call.receive(4 << 20).ok()?;
+            call.take_message();
+            Some(call)
+        };
+        let mut open: Vec<_> = (0..100).map_while(|_| stream("a")).collect();
+        assert_eq!(open.len(), 64);
+        assert!(open[0].receive(4 << 20).is_ok(), "its buffer has room");
+        assert!(stream("b").is_some());
+        open.pop();
+        assert!(stream("a").is_some());
     }
 }

@@ -120,6 +120,13 @@ pub fn request_too_large(path: &str, most: usize) -> Status {
     Status::out_of_range(format!("a request of {path} may have {most} bytes at most"))
 }
 
+/// A node's streams hold as many bytes as they may.
+pub fn buffers_full(node_id: &str, path: &str, most: usize) -> Status {
+    Status::resource_exhausted(format!(
+        "the streams of {path} of node {node_id} take {most} bytes, the most that they may"
+    ))
+}
+
 /// A node's report is longer than an agent's ever is.
 pub fn too_many_statuses(count: usize, most: usize) -> Status {
     Status::out_of_range(format!("a report has {count} statuses, the most is {most}"))

@@ -62,7 +62,6 @@ const DECISIONS: &[(&str, Decision, &str)] = &[
     ("ContainerSpec", Ignored, "groups labels mounts hosts tty read_only init ulimits sysctls"),
     ("ContainerSpec", Ignored, "stop_grace_period_ns stop_signal cap_add cap_drop"),
     ("ContainerSpec", Ignored, "oom_score_adj healthcheck"),
-    // Only the same node gets these back.
     ("DnsConfig", Stated, "nameservers search options"),
     // LogBroker
     ("ListenRequest", Ignored, "session_id"),
@@ -92,9 +91,10 @@ fn decision(field: &Field) -> Decision {
     *decision
 }
 
-/// The decision about a scalar: that of the first field on its path that is not nested.
-pub fn of(path: &[Field]) -> Decision {
-    path.iter().map(decision).find(|it| *it != Nested).expect("a scalar is not nested")
+/// The first field on a scalar's path that is not nested, as the path to it, and its decision.
+pub fn of(path: &[Field]) -> (Vec<&'static str>, Decision) {
+    let at = path.iter().position(|it| decision(it) != Nested).expect("a scalar is not nested");
+    (path[..=at].iter().map(|field| field.name).collect(), decision(&path[at]))
 }
 
 #[test]

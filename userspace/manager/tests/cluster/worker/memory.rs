@@ -6,6 +6,8 @@ use futures::future::{join_all, ready};
 use futures::stream::{self, FuturesUnordered, StreamExt as _};
 use http_body_util::StreamBody;
 use hyper::body::{Bytes, Frame};
+use prost::Message as _;
+use shoal_api::PublishRequest;
 use shoal_api::dispatcher_client::DispatcherClient;
 use tokio::time::timeout;
 use tonic::body::Body;
@@ -24,13 +26,16 @@ fn peak_mib() -> usize {
     line.trim().trim_end_matches(" kB").parse::<usize>().unwrap() >> 10
 }
 
-/// Sends a message; gives the code of a refusal.
+/// Sends messages; gives the code of a refusal.
 ///
-/// * `stalls` - the message's last byte never comes.
-async fn send(channel: Channel, method: &str, message: Bytes, stalls: bool) -> Option<Code> {
-    let length = u32::try_from(message.len()).unwrap() + u32::from(stalls);
-    let head = Bytes::from([&[0][..], &length.to_be_bytes()].concat());
-    let frames = stream::iter([head, message].map(|bytes| Ok::<_, Status>(Frame::data(bytes))));
+/// * `stalls` - the last message's last byte never comes.
+async fn send(channel: Channel, method: &str, messages: Vec<Bytes>, stalls: bool) -> Option<Code> {
+    let count = messages.len();
+    let frames = (1..).zip(messages).flat_map(move |(number, message)| {
+        let length = u32::try_from(message.len()).unwrap() + u32::from(stalls && number == count);
+        [Bytes::from([&[0][..], &length.to_be_bytes()].concat()), message]
+    });
+    let frames = stream::iter(frames.map(|bytes| Ok::<_, Status>(Frame::data(bytes))));
     let body = StreamBody::new(frames.chain(stream::pending().take(stalls.into())));
     let request = hyper::Request::post(format!("http://manager/shoal.v1.{method}"))
         .header("content-type", "application/grpc")
@@ -51,7 +56,7 @@ async fn a_worker_that_floods_a_manager_takes_bounded_memory_and_holds_up_nobody
 
     // 720 MiB in messages that never end.
     for (method, _) in methods() {
-        let calls = channels().take(24).map(|it| send(it, &method, large.clone(), true));
+        let calls = channels().take(24).map(|it| send(it, &method, vec![large.clone()], true));
         let refused = timeout(PATIENCE, join_all(calls)).await;
         assert!(refused.expect(&method).iter().all(Option::is_some), "{method}");
     }
@@ -73,15 +78,23 @@ async fn a_worker_that_floods_a_manager_takes_bounded_memory_and_holds_up_nobody
     assert!(refused_sessions > 50, "{refused_sessions}");
 
     // Short ones that never end, and far too many.
-    let stalled = |it| send(it, "Dispatcher/Attach", large.slice(..15 << 10), true);
+    let stalled = |it| send(it, "Dispatcher/Attach", vec![large.slice(..15 << 10)], true);
     let stalled: FuturesUnordered<_> = channels().take(1_000).map(stalled).collect();
     let mut refused = stalled.filter(|code| ready(*code == Some(Code::ResourceExhausted)));
     timeout(PATIENCE, refused.by_ref().take(700).count()).await.unwrap();
 
+    // Log streams that a user waits for, each with a second message that never ends.
+    let (subscription_id, _) = scene.follow_logs(attacker).await;
+    let first = PublishRequest { subscription_id, ..PublishRequest::default() };
+    let first = Bytes::from(first.encode_to_vec());
+    let publish = |it| send(it, "LogBroker/Publish", vec![first.clone(), large.clone()], true);
+    let mut streams: FuturesUnordered<_> = channels().take(100).map(publish).collect();
+    timeout(PATIENCE, streams.by_ref().take(96).count()).await.unwrap();
+
     // Empty statuses take two bytes on the wire and a hundred in memory. Their sender gives up.
     let statuses = Bytes::from([0x12, 0].repeat(200 << 10));
     let reports = channels().take(32).map(|channel| {
-        let report = send(channel, "Dispatcher/UpdateTaskStatus", statuses.clone(), false);
+        let report = send(channel, "Dispatcher/UpdateTaskStatus", vec![statuses.clone()], false);
         timeout(Duration::from_secs(1), report)
     });
     join_all(reports).await;

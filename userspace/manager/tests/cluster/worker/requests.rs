@@ -16,7 +16,7 @@ use tonic::{Request, Status};
 
 use super::entitlements::{self, Decision};
 use super::scene::{Inbox, Scene, attach, has};
-use super::schema::{Value, leaves, methods, with};
+use super::schema::{Field, Value, leaves, methods, with};
 use crate::harness::{data_path, eventually};
 
 /// Only ignored fields ever have it.
@@ -150,21 +150,20 @@ impl Attack {
         }
     }
 
-    /// Sets all ignored fields at once, and then each of the others alone.
+    /// Sets one field after the other to each value; of an ignored message, all fields at once.
     async fn try_all(&mut self, method: &str, request: &'static str, values: &[Value]) {
-        let is_ignored = |path: &Vec<_>| entitlements::of(path) == Decision::Ignored;
-        let (ignored, others): (Vec<_>, Vec<_>) = leaves(request).into_iter().partition(is_ignored);
-        for value in values.iter().chain([&Value::Text(NOT_ENTITLED.into())]) {
-            let paths = || ignored.iter().filter(|path| path.last().unwrap().takes(value));
-            // One long text is as good as fifty.
-            let is_long = matches!(value, Value::Text(text) if text.len() > 100);
-            let paths = || paths().take(if is_long { 1 } else { usize::MAX });
-            let edit = |valid: Vec<u8>| paths().fold(valid, |it, path| with(&it, path, value));
-            assert!(self.send(method, edit).await || is_long, "{method} with {value:?} ignored");
-        }
-        for path in others {
-            for value in values.iter().filter(|value| path.last().unwrap().takes(value)) {
-                self.send(method, |valid| with(&valid, &path, value)).await;
+        let (leaves, marker) = (leaves(request), Value::Text(NOT_ENTITLED.into()));
+        let decider = |path: &[Field]| entitlements::of(path).0;
+        for paths in leaves.chunk_by(|one, other| decider(one) == decider(other)) {
+            let is_ignored = entitlements::of(&paths[0]).1 == Decision::Ignored;
+            for value in values.iter().chain(is_ignored.then_some(&marker)) {
+                let paths = || paths.iter().filter(|path| path.last().unwrap().takes(value));
+                let is_long = matches!(value, Value::Text(text) if text.len() > 100);
+                let edit = |valid: Vec<u8>| paths().fold(valid, |it, path| with(&it, path, value));
+                if paths().count() > 0 {
+                    let is_accepted = self.send(method, edit).await;
+                    assert!(is_accepted || !is_ignored || is_long, "{:?}", paths().next());
+                }
             }
         }
     }
@@ -190,7 +189,7 @@ async fn a_compromised_worker_gets_and_changes_nothing_that_is_not_its_own() {
         format!("{ESCAPE}:1"),
         format!("host:{}1", "0".repeat(30 << 10)),
         "x".repeat(7 << 10),
-        "x".repeat(3 << 20),
+        "x".repeat(600 << 10),
     ];
     let mut values = Vec::from(texts.map(Value::Text));
     values.extend([1, u64::MAX].map(Value::Number));
@@ -200,6 +199,7 @@ async fn a_compromised_worker_gets_and_changes_nothing_that_is_not_its_own() {
     let mut attack = Attack { scene, token, subscription_id, shown, attached, sent: 0 };
     for (method, request) in methods() {
         attack.scene.attacker.open_session().await;
+        assert!(attack.send(&method, |valid| valid).await, "{method}");
         attack.try_all(&method, request, &values).await;
     }
 
@@ -230,7 +230,8 @@ async fn a_compromised_worker_gets_and_changes_nothing_that_is_not_its_own() {
     let [got, victim_got] = [&scene.attacker, &scene.victim].map(|it| it.inbox.lock().clone());
     assert!(has(&got, "attacker-private") && has(&victim_got, "victim-private"));
     assert!(!has(&got, "victim-private"));
-    assert!(!has(&got, NOT_ENTITLED));
+    // No list shows the tasks of containers, but their node gets them whole.
+    assert!(!has(&got, NOT_ENTITLED) && !has(&got, ESCAPE));
     eventually("the user has the logs", || async {
         has(&shown.lock(), &scene.attacker.task.id).then_some(())
     })
