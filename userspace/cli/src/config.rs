@@ -53,7 +53,7 @@ pub struct Config {
     pub cgroup_root: Option<PathBuf>,
     /// Where a manager's gRPC server listens.
     pub listen_addr: SocketAddr,
-    /// `None`: the only usable address.
+    /// `None`: it is detected.
     pub advertise_addr: Option<Advertise>,
     /// `None`: the advertised one.
     pub data_path_addr: Option<IpOrInterface>,

@@ -63,7 +63,10 @@ fn docker_asks_from_another_machine_with_a_certificate_and_not_without() {
     let log = || fs::read_to_string(cluster.lab.log("n1"));
     cluster.wait("the log to say who came", 10, || {
         let log = log()?;
-        ensure!(log.contains("subject=\"CN=alice\"") && log.contains("that of node w1"), "{log}");
+        ensure!(
+            log.contains("subject=\"CN=alice\"") && log.contains("subject of node w1"),
+            "{log}"
+        );
         Ok(())
     });
 

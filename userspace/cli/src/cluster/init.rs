@@ -12,7 +12,7 @@ use crate::{Usage, say};
 #[derive(clap::Args)]
 pub struct Args {
     /// Address that the other nodes reach this one at [default: the daemon's --advertise-addr, or
-    /// the only usable address].
+    /// detected].
     #[arg(long, value_name = "IP|INTERFACE[:PORT]", value_parser = addrs::advertise)]
     advertise_addr: Option<String>,
     /// Address that managers listen on here [default: the daemon's --listen-addr].

@@ -14,7 +14,7 @@ pub struct Args {
     #[arg(long, value_name = "TOKEN", default_value = "", hide_default_value = true)]
     token: String,
     /// Address that the other nodes reach this one at [default: the daemon's --advertise-addr, or
-    /// the only usable address].
+    /// detected].
     #[arg(long, value_name = "IP|INTERFACE[:PORT]", value_parser = addrs::advertise)]
     advertise_addr: Option<String>,
     /// Address that a manager listens on here [default: the daemon's --listen-addr].

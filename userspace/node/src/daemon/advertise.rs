@@ -110,16 +110,31 @@ pub fn source_towards(peer: SocketAddr) -> Option<IpAddr> {
     Some(socket.local_addr().ok()?.ip())
 }
 
+/// What is known of the address that a node needs.
+#[derive(Clone, Copy, Debug)]
+pub enum Hint<'a> {
+    /// A new node: the source addresses towards its managers, if it joins.
+    New(&'a [IpAddr]),
+    /// A member: the address by which the others know it, and what [`interface_among_several`]
+    /// said of that.
+    Member(IpAddr, Option<&'a str>),
+}
+
+/// The interface that has an address, if another one could be chosen by mistake while it is down.
+pub fn interface_among_several(address: IpAddr, addresses: &[Address]) -> Option<String> {
+    let own = addresses.iter().find(|it| it.address == address)?;
+    let mut others = addresses.iter().filter(|it| it.interface != own.interface);
+    others.any(|it| it.is_usable() && it.kind != Kind::LocalBridge).then(|| own.interface.clone())
+}
+
 /// The address that this node has the others use, with its port.
-///
-/// * `preferred` - addresses that are known to reach the cluster, the best first.
 ///
 /// # Errors
 /// None or several could be meant.
 pub fn advertise(
     wanted: Option<&Advertise>,
     listen: SocketAddr,
-    preferred: &[IpAddr],
+    hint: Hint<'_>,
     addresses: &[Address],
 ) -> Result<SocketAddr, AddressError> {
     let port = wanted.and_then(|wanted| wanted.port).unwrap_or_else(|| listen.port());
@@ -127,7 +142,7 @@ pub fn advertise(
         Some(wanted) => lookup(&wanted.host, addresses)?,
         // Who listens on one address only can be reached at no other.
         None if !listen.ip().is_unspecified() => listen.ip(),
-        None => choose(preferred, addresses)?,
+        None => detect(hint, addresses)?,
     };
     if address.is_unspecified() {
         return Err(AddressError::Unspecified { address });
@@ -193,11 +208,24 @@ fn lookup(wanted: &IpOrInterface, addresses: &[Address]) -> Result<IpAddr, Addre
     }
 }
 
+fn detect(hint: Hint<'_>, addresses: &[Address]) -> Result<IpAddr, AddressError> {
+    match hint {
+        Hint::New(sources) => choose(sources, addresses),
+        // At a boot its interface may have no address yet, while another has.
+        Hint::Member(had, interface) => {
+            let may_be = |it: &&Address| match interface {
+                Some(interface) => it.interface == interface,
+                None => it.kind != Kind::LocalBridge || it.address == had,
+            };
+            choose(&[had], &addresses.iter().filter(may_be).cloned().collect::<Vec<_>>())
+        }
+    }
+}
+
 /// IPv4 goes before IPv6, and a NIC before a tunnel. Two equals are a choice that is not ours.
 fn choose(preferred: &[IpAddr], addresses: &[Address]) -> Result<IpAddr, AddressError> {
     let usable = || addresses.iter().filter(|it| it.is_usable());
-    let rank =
-        |it: &Address| (it.kind == Kind::LocalBridge, it.address.is_ipv6(), it.kind != Kind::Nic);
+    let rank = |it: &Address| (it.kind == Kind::LocalBridge, it.address.is_ipv6(), it.kind);
     let best = usable().min_by_key(|it| rank(it)).ok_or(AddressError::None)?;
     // A manager's name may lead to IPv6 first, and the data path needs IPv4.
     let may_be = |ip: &&IpAddr| {
@@ -234,7 +262,7 @@ mod tests {
         expected: Result<&str, &str>,
     ) {
         let wanted = wanted.map(|wanted| wanted.parse().unwrap());
-        let got = advertise(wanted.as_ref(), listen.parse().unwrap(), &[], &machine(on));
+        let got = advertise(wanted.as_ref(), listen.parse().unwrap(), Hint::New(&[]), &machine(on));
         let got = got.map(|got| got.to_string()).map_err(|error| error.to_string());
         assert_eq!(got, expected.map(str::to_owned).map_err(str::to_owned));
     }
@@ -272,6 +300,24 @@ mod tests {
         assert_eq!(chosen(&["10.1.0.1", "10.0.2.15"]).as_deref(), Some("10.1.0.1"));
         assert_eq!(chosen(&["10.7.0.1", "fd88::1", "10.0.2.15"]).as_deref(), Some("10.0.2.15"));
         assert_eq!(chosen(&["127.0.0.1"]), None);
+    }
+
+    #[test]
+    fn a_member_follows_its_interface_and_moves_to_no_other_while_that_is_down() {
+        let (docker, nat) = (("docker0", "172.17.0.1"), ("eth0", "10.0.2.15"));
+        let had = "10.9.0.1".parse().unwrap();
+        let check = |before: &[_], now: &[_], expected: Option<&str>| {
+            let interface = interface_among_several(had, &machine(before));
+            let detected = detect(Hint::Member(had, interface.as_deref()), &machine(now));
+            assert_eq!(detected.ok().map(|it| it.to_string()).as_deref(), expected, "{now:?}");
+        };
+        let by_vpn = [docker, nat, ("wg0", "10.9.0.1")];
+        check(&by_vpn, &by_vpn, Some("10.9.0.1"));
+        check(&by_vpn, &[docker, nat], None);
+        check(&by_vpn, &[docker, nat, ("wg0", "10.9.0.2")], Some("10.9.0.2"));
+        let by_its_only_nic = [docker, ("eth0", "10.9.0.1")];
+        check(&by_its_only_nic, &[docker], None);
+        check(&by_its_only_nic, &[docker, ("ens3", "10.7.0.1")], Some("10.7.0.1"));
     }
 
     #[test]

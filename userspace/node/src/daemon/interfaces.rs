@@ -7,12 +7,14 @@ use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkInfo, LinkMessa
 
 use super::netlink;
 
-/// What an interface is.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// What an interface is, the likeliest first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// A NIC; or a bond, a VLAN or a bridge on top of one.
     Nic,
-    /// A tunnel, a VPN, or a container's end of a veth.
+    /// What a host that is itself a container has for a NIC: a veth, a macvlan or an ipvlan.
+    ContainerNic,
+    /// A tunnel, a VPN, or anything else.
     #[default]
     Virtual,
     /// A bridge without a NIC, as for the host's own containers and VMs: `docker0`, `virbr0`.
@@ -70,6 +72,7 @@ fn classify(links: &[Link]) -> BTreeMap<String, Kind> {
     let kind = |link: &Link| match link.driver {
         _ if is_nic(link) || on_nics.contains(&link.index) => Kind::Nic,
         Some(InfoKind::Bridge) => Kind::LocalBridge,
+        Some(InfoKind::Veth | InfoKind::MacVlan | InfoKind::IpVlan) => Kind::ContainerNic,
         _ => Kind::Virtual,
     };
     links.iter().map(|link| (link.name.clone(), kind(link))).collect()
@@ -87,7 +90,7 @@ mod tests {
             ("docker0", Some(InfoKind::Bridge), None, Kind::LocalBridge),
             ("bond0", Some(InfoKind::Bond), Some(1), Kind::Nic),
             ("eno1", None, Some(3), Kind::Nic),
-            ("veth1a", Some(InfoKind::Veth), Some(2), Kind::Virtual),
+            ("veth1a", Some(InfoKind::Veth), Some(2), Kind::ContainerNic),
             ("wg0", Some(InfoKind::Wireguard), None, Kind::Virtual),
         ];
         let link = |(index, (name, driver, controller, _)): (u32, (&str, _, _, _))| Link {

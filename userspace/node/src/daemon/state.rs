@@ -87,6 +87,10 @@ pub struct Record {
     /// Address or interface that was to be advertised; empty leaves the choice to the daemon.
     #[serde(default)]
     pub advertise_wish: String,
+    /// The interface of the advertised address, if the host had other candidates: a detected
+    /// address never moves to one of those.
+    #[serde(default)]
+    pub advertise_interface: Option<String>,
     /// Address that carries packets between nodes.
     pub data_path_addr: IpAddr,
     /// Address or interface that was to carry them; empty means the advertised address.
@@ -342,6 +346,7 @@ mod tests {
             listen_wish: String::new(),
             advertise_addr: "10.0.0.1:2377".into(),
             advertise_wish: "eth0".into(),
+            advertise_interface: None,
             data_path_addr: "10.0.0.1".parse().unwrap(),
             data_path_wish: String::new(),
             data_path_port: 4789,

@@ -183,6 +183,8 @@ fn init_and_join_need_no_flag_beside_docker0_and_a_second_network() {
     }
     ip(hosts.netns('b'), "link add eth1 up type veth peer name far");
     ip(hosts.netns('b'), "addr add 10.0.2.15/24 dev eth1");
+    ip(hosts.netns('a'), "link add tunnel up type vxlan id 9 dstport 8472");
+    ip(hosts.netns('a'), "addr add 100.64.0.5/24 dev tunnel");
     hosts.set_names("10.77.0.1 manager\n");
     hosts.start('a');
     hosts.start('b');
@@ -194,8 +196,19 @@ fn init_and_join_need_no_flag_beside_docker0_and_a_second_network() {
     let addresses = |hosts: &Hosts| ['a', 'b'].map(|host| hosts.swarm(host)["NodeAddr"].clone());
     assert_eq!(addresses(&hosts), ["10.77.0.1", "10.77.0.2"]);
 
+    // A boot at which DHCP is late on the interface that leads to the cluster: systemd tries again.
     hosts.stop('b', Signal::SIGKILL);
+    ip(hosts.netns('b'), "addr del 10.77.0.2/24 dev eth0");
+    let ended = hosts.fails('b', &["daemon"]);
+    assert!(ended.contains("keeps the address it had"), "{ended}");
+    ip(hosts.netns('b'), "addr add 10.77.0.2/24 dev eth0");
     hosts.start('b');
     until("it takes part", || hosts.is('b', "active").then_some(()));
     assert_eq!(addresses(&hosts), ["10.77.0.1", "10.77.0.2"]);
+
+    // Nor does a recovery need a flag once a manager has a second network.
+    ip(hosts.netns('a'), "link add eth1 up type veth peer name far");
+    ip(hosts.netns('a'), "addr add 10.0.2.15/24 dev eth1");
+    hosts.ok('a', &["init", "--force-new-cluster"]);
+    assert_eq!(hosts.swarm('a')["NodeAddr"], "10.77.0.1");
 }

@@ -1,6 +1,6 @@
 //! The addresses of a new membership, and of an old one on a machine whose addresses changed.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 use anyhow::Context as _;
 use shoal_api::NodeAvailability;
@@ -8,7 +8,7 @@ use shoal_cli::config::{Advertise, IpOrInterface};
 use tracing::{info, warn};
 
 use super::Cluster;
-use crate::daemon::advertise;
+use crate::daemon::advertise::{self, Hint};
 use crate::daemon::state::{Availability, FORMAT, Phase, Record, Role, Token};
 
 /// Ports that VXLAN may use.
@@ -60,14 +60,6 @@ impl Cluster {
         wishes: &Wishes,
     ) -> anyhow::Result<Record> {
         let config = &self.0.config;
-        let data_path_port = match wishes.data_path_port {
-            0 => config.data_path_port,
-            port => {
-                u16::try_from(port).ok().filter(|_| DATA_PATH_PORTS.contains(&port)).with_context(
-                    || format!("Datapath port number is not in valid range (1024-49151) : {port}"),
-                )?
-            }
-        };
         let record = Record {
             format: FORMAT,
             phase,
@@ -77,9 +69,10 @@ impl Cluster {
             listen_wish: wishes.listen_addr.clone(),
             advertise_addr: String::new(),
             advertise_wish: wishes.advertise_addr.clone(),
+            advertise_interface: None,
             data_path_addr: config.listen_addr.ip(),
             data_path_wish: wishes.data_path_addr.clone(),
-            data_path_port,
+            data_path_port: self.data_path_port(wishes)?,
             availability: wishes.availability,
             cluster_id: String::new(),
             raft_id: 0,
@@ -88,6 +81,18 @@ impl Cluster {
             token: Token::default(),
         };
         self.addressed(record)
+    }
+
+    /// The port that is wished for, else the configured one.
+    pub(super) fn data_path_port(&self, wishes: &Wishes) -> anyhow::Result<u16> {
+        match wishes.data_path_port {
+            0 => Ok(self.0.config.data_path_port),
+            port => {
+                u16::try_from(port).ok().filter(|_| DATA_PATH_PORTS.contains(&port)).with_context(
+                    || format!("Datapath port number is not in valid range (1024-49151) : {port}"),
+                )
+            }
+        }
     }
 
     /// The membership with the addresses that it has on this machine now.
@@ -103,17 +108,19 @@ impl Cluster {
         };
         let wanted = parsed::<Advertise>(&record.advertise_wish, "advertise address")?;
         let wanted = wanted.as_ref().or(config.advertise_addr.as_ref());
-        // The others know this node by the address that it has had.
-        let had = record.advertise_addr.parse().map(|addr: SocketAddr| addr.ip());
         let managers = record.managers.iter().filter_map(|addr| addr.parse().ok());
-        let sources = managers.filter_map(advertise::source_towards);
-        let preferred: Vec<IpAddr> = had.into_iter().chain(sources).collect();
-        let advertised = advertise::advertise(wanted, listen_addr, &preferred, &addresses)?;
+        let sources: Vec<_> = managers.filter_map(advertise::source_towards).collect();
+        let hint = match record.advertise_addr.parse::<SocketAddr>() {
+            Ok(had) => Hint::Member(had.ip(), record.advertise_interface.as_deref()),
+            Err(_none_yet) => Hint::New(&sources),
+        };
+        let advertised = advertise::advertise(wanted, listen_addr, hint, &addresses)?;
+        let advertise_interface = advertise::interface_among_several(advertised.ip(), &addresses);
         let data_path = parsed::<IpOrInterface>(&record.data_path_wish, "data path address")?;
         let data_path = data_path.as_ref().or(config.data_path_addr.as_ref());
         let data_path_addr = advertise::data_path(data_path, advertised, &addresses)?;
         let advertise_addr = advertised.to_string();
-        Ok(Record { listen_addr, advertise_addr, data_path_addr, ..record })
+        Ok(Record { listen_addr, advertise_addr, advertise_interface, data_path_addr, ..record })
     }
 
     /// The membership of a daemon that starts again: its machine may have other addresses by now.
@@ -121,11 +128,10 @@ impl Cluster {
         match self.addressed(record.clone()) {
             Ok(new) if new == record => Ok(record),
             Ok(new) => {
-                info!(
-                    before = record.advertise_addr,
-                    now = new.advertise_addr,
-                    "this machine's address is another one"
-                );
+                let (before, now) = (&record.advertise_addr, &new.advertise_addr);
+                if before != now {
+                    info!(before, now, "this machine's address is another one");
+                }
                 self.save(&new)?;
                 Ok(new)
             }

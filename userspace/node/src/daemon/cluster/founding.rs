@@ -139,7 +139,7 @@ impl Cluster {
 
     /// A membership that goes on, with what the operator says about its addresses now.
     fn with_wishes(&self, record: Record, wishes: Wishes) -> anyhow::Result<Record> {
-        let fresh = self.record(record.phase, record.role, &wishes)?;
+        let wished_port = self.data_path_port(&wishes)?;
         let kept = record.phase != Phase::Restored;
         anyhow::ensure!(
             !kept || [0, record.data_path_port.into()].contains(&wishes.data_path_port),
@@ -151,7 +151,7 @@ impl Cluster {
             advertise_wish: keep(wishes.advertise_addr, record.advertise_wish.clone()),
             data_path_wish: keep(wishes.data_path_addr, record.data_path_wish.clone()),
             listen_wish: keep(wishes.listen_addr, record.listen_wish.clone()),
-            data_path_port: if kept { record.data_path_port } else { fresh.data_path_port },
+            data_path_port: if kept { record.data_path_port } else { wished_port },
             ..record
         };
         self.addressed(record)

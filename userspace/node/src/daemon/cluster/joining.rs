@@ -29,8 +29,6 @@ use crate::daemon::state::{Phase, Record, Role, Token};
 
 /// How long `shoal join` tries to reach a manager that may be starting too.
 const REACH: Duration = Duration::from_secs(10);
-/// How long the choice of this node's address waits for DNS.
-const LOOKUP: Duration = Duration::from_secs(2);
 /// How long `shoal join` waits to be let in, as long as Docker does.
 const JOIN: Duration = Duration::from_secs(20);
 /// Between two tries to be let in while the command line waits.
@@ -52,9 +50,9 @@ struct Ready {
     vault: Option<Vault>,
 }
 
-/// The managers' IP addresses, as far as DNS tells them soon. Why it does not, the join reports.
+/// The managers' IP addresses, as far as DNS tells them. Why it does not, the join reports.
 async fn resolved(managers: &[String]) -> Vec<SocketAddr> {
-    let (mut found, late) = (Vec::new(), tokio::time::Instant::now() + LOOKUP);
+    let (mut found, late) = (Vec::new(), tokio::time::Instant::now() + REACH);
     for addr in managers {
         if let Ok(Ok(addrs)) = tokio::time::timeout_at(late, lookup_host(addr)).await {
             found.extend(addrs);

@@ -104,7 +104,7 @@ impl Refusals {
     fn log(&mut self, client: SocketAddr, error: impl Display) {
         match self.count(Instant::now()) {
             Some(unlogged) => {
-                warn!(%client, %error, unlogged, "refused a client of the Engine API")
+                warn!(%client, %error, unlogged, "refused a client of the Engine API");
             }
             None => debug!(%client, %error, "refused a client of the Engine API"),
         }
@@ -130,8 +130,8 @@ fn admit(client: SocketAddr, stream: TlsStream<TcpStream>) -> anyhow::Result<Tls
     let der = der.context("it has shown no certificate")?;
     if let Ok(node) = Certificate::from_der(der) {
         bail!(
-            "its certificate is that of node {}: give clients an authority of their own, and take \
-             the cluster's root out of ca.pem",
+            "its certificate has the subject of node {}: give clients a CA of their own, not the \
+             cluster's root, and other subjects",
             node.identity.node_id
         );
     }
