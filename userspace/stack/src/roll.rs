@@ -31,8 +31,10 @@ impl File {
     #[must_use]
     pub fn as_stored(&self, stored: &FileSpec) -> Option<FileSpec> {
         let spec = self.with_suffix(stored.name.rsplit('.').next()?);
+        // `docker stack deploy` drops the label. It tells apart names that were truncated.
+        let has_label = spec.labels.get(FILE_LABEL) == stored.labels.get(FILE_LABEL);
         let is_version = spec.name == stored.name
-            && spec.labels.get(FILE_LABEL) == stored.labels.get(FILE_LABEL)
+            && (has_label || self.origin == Origin::Named)
             && spec.template_driver == stored.template_driver;
         is_version.then_some(spec)
     }
@@ -74,6 +76,13 @@ mod tests {
         assert_eq!(key.as_stored(&templated), None);
         let made_by_hand = FileSpec { name: stored.name, ..FileSpec::default() };
         assert_eq!(key.as_stored(&made_by_hand), None);
+    }
+
+    #[test]
+    fn one_whose_name_the_file_gives_is_known_without_the_label() {
+        let stored = FileSpec { name: "fixed".into(), ..FileSpec::default() };
+        let key = file("fixed", "one", Origin::Named);
+        assert_eq!(key.as_stored(&stored), Some(key.new_version(0)));
     }
 
     #[test]
