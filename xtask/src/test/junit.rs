@@ -66,6 +66,11 @@ impl Report {
         self.failures.len() > before
     }
 
+    /// Whether nextest found no test.
+    pub fn is_empty(&self) -> bool {
+        self.ran == 0 && self.skipped.is_empty()
+    }
+
     /// A few words for a table.
     pub fn counts(&self) -> String {
         let others = [(self.skipped.len(), "skipped"), (self.flaky.len(), "flaky")];

@@ -186,11 +186,12 @@ pub const CORE: [&str; 15] = [
 
 /// The only reasons for which a test may skip itself, by their beginning. Each is a property of the
 /// machine that no setup can change.
-pub const ALLOWED_SKIPS: [&str; 5] = [
+pub const ALLOWED_SKIPS: [&str; 6] = [
     // The verifier counts differently in each release.
     "ebpf/sizes.toml is of Linux",
-    // Built without VLANs.
+    // Built without these drivers.
     "this kernel has no tagged interfaces",
+    "this kernel has no dummy interfaces",
     // `SO_PEERPIDFD` came with Linux 6.5.
     "this kernel names no caller's process",
     // A container was not delegated them.

@@ -443,7 +443,7 @@ fn an_address_on_no_link_serves_as_cloud_balancers_and_anycast_have_it() {
     second.sh(&format!("ip route add to local {by_route}/32 dev eth0 proto 66"));
     let mut parked = vec![(on_loopback, 1), (by_route, 2)];
     if first.sh("ip link add parked type dummy && echo yes || true").is_empty() {
-        eprintln!("SKIPPED in part: this kernel has no dummy interfaces");
+        eprintln!("SKIPPED: this kernel has no dummy interfaces, for a part of the test");
     } else {
         first.sh(&format!("ip link set parked up; ip addr add {on_dummy}/32 dev parked"));
         parked.push((on_dummy, 1));
