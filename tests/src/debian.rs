@@ -38,7 +38,9 @@ pub fn package() -> Result<PathBuf> {
     let entries = fs::read_dir(packages()).into_iter().flatten().flatten();
     let mut packages = entries.map(|entry| entry.path()).filter(|path| path.is_file());
     let package = packages.next().filter(|_| base().exists());
-    package.context("no Debian to install the package in: `cargo xtask test --suites package` makes both")
+    package.context(
+        "no Debian to install the package in: `cargo xtask test --suites package` makes both",
+    )
 }
 
 /// A machine that runs. It ends with its owner, also when that is killed.
