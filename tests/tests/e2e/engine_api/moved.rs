@@ -66,6 +66,8 @@ docker service create --detach --name each --mode global --endpoint-mode dnsrr -
 docker service create --detach --name job --mode replicated-job --replicas 3 --max-concurrent 2 \
     $IMAGE true
 docker service create --detach --name once --mode global-job $IMAGE true
+docker service create --detach --name pinned --update-monitor 1s \
+    --constraint node.id==$(docker node inspect --format '{{.ID}}' self) $IMAGE sleep 1000
 "#;
 
 /// A script on a host, in a folder.
@@ -101,28 +103,45 @@ fn a_stock_swarm_is_made_anew_by_what_migrate_writes() {
     let folder = dir.join("moved");
     let [from, to] = [&engine, &folder].map(|path| path.display().to_string());
     let said = cluster.shoal(&["migrate", "--docker-socket", &from, &to]);
-    assert!(said.starts_with("9 services are described in "), "{said}");
+    assert!(said.starts_with("10 services are described in "), "{said}");
     let again = cluster.lab.shoal("n1", &["migrate", "--docker-socket", &from, &to]);
     assert!(again.unwrap_err().to_string().contains("is there already"));
 
     let script = fs::read_to_string(folder.join("commands.sh")).unwrap();
     // The stock ingress network needs no note, and nothing is refused.
     assert!(!script.contains("ingress") && !script.contains("before you run"), "{script}");
+    assert!(script.contains("replace it with node.hostname==n2 in others.yml"), "{script}");
+    let api = cluster.lab.api_socket("n1");
+    let commands = || run(&cluster, "n1", &api, &folder, "sh commands.sh 2>&1");
+    let refusal = run(&cluster, "n1", &api, &folder, "! sh commands.sh 2>&1");
+    assert!(cluster.must(refusal).contains("missing or empty: ./secrets/key\n"));
+    assert_eq!(cluster.shoal(&["config", "ls", "--quiet"]), "");
     let secrets = folder.join("secrets");
-    fs::create_dir(&secrets).unwrap();
     for line in script.lines().filter_map(|line| line.strip_prefix("#   n2: ")) {
         cluster.must(run(&cluster, "n2", &engine, &secrets, line));
     }
-    cluster.must(run(&cluster, "n1", &cluster.lab.api_socket("n1"), &folder, "sh commands.sh"));
-
-    cluster.must(specs::compare(&engine, &cluster.lab.api_socket("n1"), &script));
+    // No node meets the constraint of `pinned`, whose stack comes first.
+    cluster.must(commands());
+    cluster.must(specs::compare(&engine, &api, &script));
+    let again = cluster.must(commands());
+    for object in ["secret key", "config motd", "network back"] {
+        assert!(again.contains(&format!("{object} exists already: skipped\n")), "{again}");
+    }
+    assert!(!again.contains("Creating"), "{again}");
+    let updated = again.lines().filter_map(|line| line.strip_prefix("Updating service "));
+    let updated: Vec<_> = updated.filter_map(|rest| rest.split(' ').next()).collect();
+    assert_eq!(updated, ["others_job", "others_once"], "only jobs run again");
 
     let columns = ["service", "ls", "--format", "{{.Name}} {{.Replicas}} {{.Ports}}"];
     let expected = "others_each 1/1 \nothers_full 0/0 (max 2 per node) *:8082->80/tcp\n\
                     others_job 0/2 (3/3 completed) \nothers_odd 0/0 *:8083->80/tcp\n\
-                    others_once 0/0 (1/1 completed) \nothers_onhost 1/1 \nothers_proxy 1/1 \n\
-                    others_solo 1/1 *:8080->80/tcp\nshop_web 2/2 *:8081->80/tcp\n";
-    assert_eq!(cluster.shoal(&columns), expected);
+                    others_once 0/0 (1/1 completed) \nothers_onhost 1/1 \nothers_pinned 0/1 \n\
+                    others_proxy 1/1 \nothers_solo 1/1 *:8080->80/tcp\nshop_web 2/2 *:8081->80/tcp\n";
+    cluster.wait("the tasks", 60, || {
+        let listed = cluster.lab.shoal("n1", &columns)?;
+        ensure!(listed == expected, "{listed}");
+        Ok(())
+    });
     let attached = ["service", "inspect", "--format"];
     let attached = [&attached[..], &["{{json .Spec.TaskTemplate.Networks}}", "others_onhost"]];
     assert!(cluster.shoal(&attached.concat()).contains("\"host\""));

@@ -6,8 +6,8 @@ use super::fields::{Fields, compact, duration};
 use super::sections::{Sections, labels};
 use super::swarm::text;
 
-/// * `service` - its name in the Swarm.
-pub fn container(mut it: Fields<'_>, service: &str, sections: &mut Sections<'_>) -> Value {
+/// * `it` - the `ContainerSpec`.
+pub fn container(mut it: Fields<'_>, sections: &mut Sections<'_>) -> Value {
     it.skip("Isolation", "default");
     it.skip("Privileges.NoNewPrivileges", false);
     let ulimits = it.each("Ulimits", |mut it| {
@@ -38,7 +38,7 @@ pub fn container(mut it: Fields<'_>, service: &str, sections: &mut Sections<'_>)
         "cap_drop": it.take("CapabilityDrop"),
         "ulimits": Map::from_iter(ulimits),
         "oom_score_adj": it.unless("OomScoreAdj", 0),
-        "volumes": it.each("Mounts", |it| mount(it, service, sections)),
+        "volumes": it.each("Mounts", |it| mount(it, sections)),
         "secrets": it.each("Secrets", |it| file(it, "Secret", sections)),
         "configs": it.each("Configs", |it| file(it, "Config", sections)),
     }))
@@ -70,12 +70,12 @@ fn octal(mode: &Value) -> Option<String> {
 
 /// A type that Shoal lacks is kept, so that the service is refused and does not start without its
 /// data.
-fn mount(mut it: Fields<'_>, service: &str, sections: &mut Sections<'_>) -> Option<Value> {
+fn mount(mut it: Fields<'_>, sections: &mut Sections<'_>) -> Option<Value> {
     // A Compose file would take a leading placeholder for a relative path.
     if it.peek("Type") == "bind" && !text(it.peek("Source")).starts_with('/') {
         return None;
     }
-    let (kind, mut source) = (it.text("Type"), with_service_name(&it.text("Source"), service));
+    let (kind, mut source) = (it.text("Type"), it.text("Source"));
     if kind == "volume" && !source.is_empty() {
         let volume = compact(json!({
             "name": source,
@@ -106,15 +106,6 @@ fn mount(mut it: Fields<'_>, service: &str, sections: &mut Sections<'_>) -> Opti
             "mode": it.convert("TmpfsOptions.Mode", octal),
         })),
     })))
-}
-
-/// Fills in `{{.Service.Name}}`, so that a service with a new name still finds its data.
-fn with_service_name(source: &str, service: &str) -> String {
-    let fill = |piece: &str| match piece.strip_suffix("}}").and_then(|it| it.split_once("{{")) {
-        Some((before, inner)) if inner.trim() == ".Service.Name" => format!("{before}{service}"),
-        _ => piece.to_owned(),
-    };
-    source.split_inclusive("}}").map(fill).collect()
 }
 
 /// A reference to a `Secret` or a `Config`. One for the runtime has no file, and is left.

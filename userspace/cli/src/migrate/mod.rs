@@ -6,6 +6,7 @@
 //! 1. `swarm` asks the engine.
 //! 2. `names` sorts the services into stacks, and `objects` describes what they refer to.
 //! 3. `stack` makes a file of each stack, with `service`, `container`, `deploy` and `sections`.
+//!    `placeholders` keeps the old name in the templates of a renamed service.
 //! 4. `script` makes the commands, and `output` writes the directory.
 //!
 //! Objects are read through `fields`, so each field is either carried over or named in `notes`.
@@ -17,6 +18,7 @@ mod names;
 mod notes;
 mod objects;
 mod output;
+mod placeholders;
 mod script;
 mod sections;
 mod service;
@@ -76,6 +78,7 @@ fn describe(swarm: &Swarm) -> Result<(Vec<File>, Notes)> {
             notes.add(script::NAME, format!("{why}: change its line before you run the script"));
         }
     }
+    script::note_labels(swarm, &objects, &mut notes);
     let stacks = stacks.iter().map(|it| stack::file(swarm, it, &objects, &mut notes));
     let stacks = stacks.collect::<Result<Vec<_>>>()?;
     files.push((script::NAME.to_owned(), script::script(swarm, &objects, &stacks, &notes).into()));

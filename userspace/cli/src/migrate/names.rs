@@ -6,7 +6,7 @@ use serde_json::Value;
 use shoal_stack::check_name;
 
 use super::notes::Notes;
-use super::swarm::{Swarm, name_of, stack_of};
+use super::swarm::{Swarm, attachments, is_predefined, name_of, stack_of};
 
 /// The stack for services that belonged to none.
 const OTHERS: &str = "others";
@@ -51,8 +51,10 @@ pub fn stacks<'s>(swarm: &'s Swarm, notes: &mut Notes) -> Vec<Stack<'s>> {
             if format!("{name}_{key}") != old {
                 let room = SERVICE_NAME_MAX.saturating_sub(name.len() + 1);
                 key = free(&plain(&key, room), |it| service_names.insert(format!("{name}_{it}")));
-                let note =
-                    format!("it is {name}_{key} now; its networks still resolve the old name");
+                let mut note = format!("it is {name}_{key} now");
+                if has_aliases(swarm, service) {
+                    note += "; its networks still resolve the old name";
+                }
                 notes.add(format!("service {old}"), note);
             }
             services.push((key, service));
@@ -60,6 +62,12 @@ pub fn stacks<'s>(swarm: &'s Swarm, notes: &mut Notes) -> Vec<Stack<'s>> {
         stacks.push(Stack { label, name, services });
     }
     stacks
+}
+
+/// Whether the service is on a network that resolves names.
+fn has_aliases(swarm: &Swarm, service: &Value) -> bool {
+    let mut networks = swarm.networks.iter().filter(|it| !is_predefined(it));
+    networks.any(|network| attachments(service).iter().any(|to| to["Target"] == network["Id"]))
 }
 
 /// What an object of a stack is called in the stack's own file.

@@ -13,6 +13,8 @@ use super::fields::{Fields, compact};
 use super::notes::Notes;
 use super::swarm::{Swarm, attachments, is_predefined, items, name_of, stack_of, text};
 
+/// The directory where the user puts the data of secrets.
+pub const SECRETS: &str = "secrets";
 /// The option in which a Swarm records a network's VXLAN ids.
 const VXLAN_IDS: &str = "com.docker.network.driver.overlay.vxlanid_list";
 /// The subnet of an ingress network that nobody has replaced.
@@ -41,7 +43,7 @@ pub fn objects<'s>(swarm: &'s Swarm, files: &mut Vec<File>, notes: &mut Notes) -
         add("network", it, owner(swarm, it, uses), Fields::read(it, network));
     }
     for it in &swarm.secrets {
-        add("secret", it, None, Fields::read(it, |fields| file(fields, "secrets")));
+        add("secret", it, None, Fields::read(it, |fields| file(fields, SECRETS)));
     }
     for it in &swarm.configs {
         let uses = |service: &Value| {

@@ -8,8 +8,9 @@ use std::path::Path;
 use anyhow::{Context as _, Result, bail};
 
 use super::File;
+use super::objects::SECRETS;
 
-/// Creates the directory and its files.
+/// Creates the directory, its files, and the directory for the user's copies of the secrets.
 ///
 /// # Errors
 /// Something has that name already, or a file cannot be written.
@@ -24,6 +25,7 @@ pub fn write(directory: &Path, files: &[File]) -> Result<()> {
         }
         created => created.with_context(failed)?,
     }
+    DirBuilder::new().mode(0o700).create(directory.join(SECRETS)).with_context(failed)?;
     for (name, bytes) in files {
         let path = directory.join(name);
         write_file(&path, bytes).with_context(|| format!("cannot write {}", path.display()))?;

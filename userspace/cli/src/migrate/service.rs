@@ -6,8 +6,9 @@ use super::container::container;
 use super::deploy::deploy;
 use super::fields::{Fields, compact};
 use super::notes::Notes;
+use super::placeholders::{note_files, with_old_name};
 use super::sections::Sections;
-use super::swarm::{Swarm, is_predefined, items, name_of};
+use super::swarm::{Swarm, is_predefined, items, name_of, text};
 
 /// With any other one a service would be refused, though it runs well without.
 const LOG_DRIVERS: [&str; 3] = ["json-file", "local", "none"];
@@ -17,6 +18,8 @@ pub struct Describer<'d, 's> {
     pub swarm: &'s Swarm,
     /// The stack's name in the new cluster.
     pub stack: &'s str,
+    /// The stack's file.
+    pub path: &'d str,
     /// Gets what the services refer to.
     pub sections: &'d mut Sections<'s>,
     pub notes: &'d mut Notes,
@@ -25,6 +28,9 @@ pub struct Describer<'d, 's> {
 impl Describer<'_, '_> {
     /// The entry of a service below `key`.
     pub fn describe(&mut self, key: &str, service: &Value) -> Value {
+        let is_renamed = format!("{}_{key}", self.stack) != name_of(service);
+        let renamed = is_renamed.then(|| with_old_name(service));
+        let service = renamed.as_ref().unwrap_or(service);
         let (description, left) = Fields::read(service, |mut it| {
             it.state(&["ID", "Version", "CreatedAt", "UpdatedAt", "PreviousSpec", "Endpoint"]);
             it.state(&["UpdateStatus", "ServiceStatus", "JobStatus"]);
@@ -38,9 +44,41 @@ impl Describer<'_, '_> {
             self.notes.add(&object, note);
         }
         if description["deploy"]["mode"].as_str().is_some_and(|mode| mode.ends_with("-job")) {
-            self.notes.add(&object, "it is a job, and runs again when its stack is deployed");
+            self.notes.add(&object, "it is a job, and runs again whenever its stack is deployed");
+        }
+        for constraint in items(&description["deploy"]["placement"]["constraints"]) {
+            if let Some(note) = self.on_node_id(text(constraint)) {
+                self.notes.add(&object, note);
+            }
+        }
+        if is_renamed {
+            note_files(self.swarm, service, self.notes);
         }
         description
+    }
+
+    /// The note for a constraint on `node.id`. It is kept, since only the user knows which new node
+    /// has the role, and the data, of the old one.
+    fn on_node_id(&self, constraint: &str) -> Option<String> {
+        let operators = [("==", "matches"), ("!=", "excludes")];
+        let (operator, verb) = operators.into_iter().find(|(it, _)| constraint.contains(it))?;
+        let (key, id) = constraint.split_once(operator)?;
+        if !key.trim().eq_ignore_ascii_case("node.id") {
+            return None;
+        }
+        let (fault, path) = (format!("constraint {constraint} {verb} no node"), self.path);
+        let is_meant = |node: &&Value| text(&node["ID"]).eq_ignore_ascii_case(id.trim());
+        Some(match self.swarm.nodes.iter().find(is_meant) {
+            Some(node) => format!(
+                "{fault}, since nodes get new ids: replace it with node.hostname{operator}{} in \
+                 {path}",
+                text(&node["Description"]["Hostname"])
+            ),
+            None => format!(
+                "{fault}, and the Swarm has none with that id: remove it from {path}, or use \
+                 node.hostname"
+            ),
+        })
     }
 
     fn spec(&mut self, key: &str, mut spec: Fields<'_>) -> Value {
@@ -58,7 +96,7 @@ impl Describer<'_, '_> {
             "logging": logging(&mut spec.part("TaskTemplate")),
             "deploy": deploy(&mut spec),
         }));
-        let keys = container(spec.part("TaskTemplate.ContainerSpec"), &name, self.sections);
+        let keys = container(spec.part("TaskTemplate.ContainerSpec"), self.sections);
         for (key, value) in keys.as_object().into_iter().flatten() {
             description[key] = value.clone();
         }

@@ -36,7 +36,9 @@ pub fn file(
     notes: &mut Notes,
 ) -> Result<StackFile> {
     let mut sections = Sections::new(stack.label, objects);
-    let mut describer = Describer { swarm, stack: &stack.name, sections: &mut sections, notes };
+    let path = file_name(&stack.name).context("a stack has no name")? + ".yml";
+    let mut describer =
+        Describer { swarm, stack: &stack.name, path: &path, sections: &mut sections, notes };
     let services =
         stack.services.iter().map(|(key, it)| (key.clone(), describer.describe(key, it)));
     let services: serde_json::Map<_, _> = services.collect();
@@ -45,7 +47,6 @@ pub fn file(
     let empty = pairs.filter(|(name, value)| !name.is_empty() && value.is_empty());
     let empty_variables = empty.map(|(name, _)| name.to_owned()).collect();
 
-    let path = file_name(&stack.name).context("a stack has no name")? + ".yml";
     // The reader lays it out as a user would, and then judges the very text that is deployed.
     let project = read(&path, flow(&sections.with(services)));
     let yaml = project.map_err(|error| anyhow!("{}", terminal(&error.to_string())))?.to_yaml();

@@ -6,9 +6,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use shoal_api::escape::is_control;
-use shoal_api::{ContainerSpec, ServiceSpec};
+use shoal_api::{ContainerSpec, ServiceSpec, Task, template};
 use shoal_stack::{NAMESPACE_LABEL, Outside, Project, Stack, Text};
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
@@ -18,14 +20,42 @@ use super::{Args, run};
 
 mod fidelity;
 mod layout;
+mod notes;
 mod output;
+mod script;
 mod text;
 
-/// Records its arguments, and what it sees of the variable `EMPTY`. It knows no node.
-const SHOAL: &str = "#!/bin/sh
-printf '%s\\000' \"$@\" ${EMPTY:+\"EMPTY=$EMPTY\"} '' >> \"$CALLS\"
-[ \"$1\" != node ]
-";
+/// Lists what it has created, and refuses to create that again. Records the arguments of other
+/// calls, and what it sees of the variable `EMPTY`. It knows no node, and fails for `FAIL`: a name,
+/// or `ls`.
+const SHOAL: &str = r#"#!/bin/sh
+list="$CLUSTER/$1"
+touch "$list"
+if [ "$2" = ls ]; then [ "$FAIL" != ls ] && cat "$list"; exit; fi
+printf '%s\000' "$@" ${EMPTY:+"EMPTY=$EMPTY"} '' >> "$CLUSTER/calls"
+[ "$1" != node ] || exit
+[ "$2" = create ] || exit 0
+while [ "$1" != -- ]; do shift; done
+[ "$2" != "$FAIL" ] && ! grep -Fqx -e "$2" "$list" && printf '%s\n' "$2" >> "$list"
+"#;
+
+/// One run of the script.
+#[derive(Debug)]
+struct Run {
+    succeeded: bool,
+    /// Its standard error.
+    said: String,
+    /// The arguments of each call of `shoal` but those that list.
+    calls: Vec<Vec<String>>,
+}
+
+impl Run {
+    /// The first operand of each call.
+    fn names(&self) -> Vec<&str> {
+        let names = self.calls.iter().map(|call| call.iter().skip_while(|it| *it != "--").nth(1));
+        names.map(|name| name.unwrap().as_str()).collect()
+    }
+}
 
 /// A temporary directory, with the output of `migrate` in `out`.
 struct Moved(TempDir);
@@ -61,9 +91,28 @@ impl Moved {
         script.lines().filter_map(|line| line.strip_prefix("# - ")).map(str::to_owned).collect()
     }
 
-    /// Runs the script, and returns the arguments of each call of `shoal`.
+    /// Writes the files of the secrets, as the user would.
+    fn fetch_secrets(&self) {
+        let script = self.script();
+        let needs = script.lines().filter_map(|line| line.strip_prefix("need ./secrets/"));
+        for file in needs.filter_map(|rest| rest.split(' ').next()) {
+            fs::write(self.out().join("secrets").join(file), "hidden").unwrap();
+        }
+    }
+
+    /// Runs the script on an empty cluster, and returns its calls of `shoal`.
     fn calls(&self) -> Vec<Vec<String>> {
+        self.fetch_secrets();
+        let run = self.run(&tempfile::tempdir().unwrap(), "");
+        assert!(run.succeeded, "{run:?}\n{}", self.script());
+        run.calls
+    }
+
+    /// * `cluster` - where `shoal` keeps what it has created.
+    /// * `fail` - what `shoal` fails for.
+    fn run(&self, cluster: &TempDir, fail: &str) -> Run {
         let bin = tempfile::tempdir().unwrap();
+        fs::write(cluster.path().join("calls"), "").unwrap();
         // Not written by this process: another thread's child could inherit the descriptor, and
         // then the file cannot be executed.
         let prepare = "printf %s \"$1\" > \"$2/shoal\"; chmod +x \"$2/shoal\"; exec sh \"$3\"";
@@ -71,13 +120,14 @@ impl Moved {
         shell.args(["-c", prepare, "sh", SHOAL]).arg(bin.path());
         shell.arg(self.out().join("commands.sh")).env("EMPTY", "of root");
         shell.env("PATH", format!("{}:/usr/bin:/bin", bin.path().display()));
-        let output = shell.env("CALLS", bin.path().join("calls")).output().unwrap();
-        assert!(output.status.success(), "{output:?}\n{}", self.script());
+        let output = shell.env("CLUSTER", cluster.path()).env("FAIL", fail).output().unwrap();
         assert_eq!(String::from_utf8_lossy(&output.stdout), "");
-        assert_printable(&String::from_utf8_lossy(&output.stderr));
-        let calls = fs::read_to_string(bin.path().join("calls")).unwrap();
+        let said = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert_printable(&said);
+        let calls = fs::read_to_string(cluster.path().join("calls")).unwrap();
         let words = |call: &str| call.split('\0').map(str::to_owned).collect();
-        calls.split_terminator("\0\0").map(words).collect()
+        let calls = calls.split_terminator("\0\0").map(words).collect();
+        Run { succeeded: output.status.success(), said, calls }
     }
 
     /// The stacks that the script deploys.

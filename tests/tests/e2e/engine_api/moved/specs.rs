@@ -62,7 +62,7 @@ pub fn compare(old: &Path, new: &Path, script: &str) -> Result<()> {
                     not_carried.push(path);
                 }
             } else if let Some((now, _)) =
-                note.strip_prefix("it is ").and_then(|note| note.split_once(" now;"))
+                note.strip_prefix("it is ").and_then(|note| note.split_once(" now"))
             {
                 name = format!("service {now}");
                 rename(&mut expected, now);

@@ -141,15 +141,22 @@ fn a_swarm_becomes_commands_in_their_order() {
     }));
     assert_eq!(fs::read(moved.out().join("configs/motd")).unwrap(), b"hello");
     let script = moved.script();
-    let is_step = |line: &&str| ["# - ", "#   ", "shoal"].iter().any(|it| line.starts_with(it));
+    let is_step = |line: &&str| {
+        ["# - ", "#   ", "need ", "skip ", "shoal "].iter().any(|it| line.starts_with(it))
+    };
     let expected = [
-        "# - service web: it is others_web now; its networks still resolve the old name",
+        "# - service web: it is others_web now",
+        "need ./secrets/key secret key",
+        "need ./configs/motd config motd",
+        "need others.yml",
         "#   host1: docker exec -- 0123456789ab cat /run/secrets/key > key",
-        "shoal secret create --label=for=web --template-driver=golang -- key ./secrets/key",
-        "shoal config create -- motd ./configs/motd",
-        "shoal network create --subnet=10.0.1.0/24 --attachable --internal -- back",
+        "skip secret key || \
+         shoal secret create --label=for=web --template-driver=golang -- key ./secrets/key",
+        "skip config motd || shoal config create -- motd ./configs/motd",
+        "skip network back || \
+         shoal network create --subnet=10.0.1.0/24 --attachable --internal -- back",
         "shoal node update '--label-add=disk=very fast' -- host1 || later host1",
-        "shoal stack deploy --resolve-image=never --compose-file=others.yml -- others",
+        "shoal stack deploy --detach --resolve-image=never --compose-file=others.yml -- others",
     ];
     assert_eq!(script.lines().filter(is_step).collect::<Vec<_>>(), expected);
 }

@@ -11,7 +11,8 @@ fn only_the_owner_can_read_the_output() {
         "configs": [{ "Spec": { "Name": "motd", "Data": "aGVsbG8=" } }],
     }));
     let paths = tree(moved.0.path());
-    assert_eq!(paths.len(), 5, "{paths:?}");
+    assert_eq!(paths.len(), 6, "{paths:?}");
+    assert!(moved.out().join("secrets").is_dir());
     for path in paths {
         let mode = fs::metadata(&path).unwrap().permissions().mode() & 0o777;
         assert_eq!(mode, if path.is_dir() { 0o700 } else { 0o600 }, "{}", path.display());
