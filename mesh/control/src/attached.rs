@@ -16,6 +16,7 @@ use crate::answer::WriteAnswer;
 use crate::draft::Draft;
 use crate::networks::check_beside;
 use crate::node_input;
+use crate::pool::Subnet;
 use crate::refusal::Refusal;
 
 /// Stages the task of a container that begins, or other networks for one that runs.
@@ -52,6 +53,12 @@ pub(crate) fn attach(
         if !is_its_own {
             return Err(missing("task", &request.task_id));
         }
+        let held = draft.task(&request.task_id).map_or(&[][..], |task| &task.attachments);
+        for network in &networks {
+            if held.iter().all(|attachment| attachment.network_id != network.id) {
+                check_room(draft, network)?;
+            }
+        }
         let networks: Vec<String> = networks.iter().map(|network| network.id.clone()).collect();
         // The allocator adds what is missing.
         draft.edit_task(&request.task_id, |task| {
@@ -64,6 +71,7 @@ pub(crate) fn attach(
     if attached.count() >= MOST_ATTACHED {
         return Err(Refusal::TooManyAttached { name: node.hostname().to_owned() });
     }
+    networks.iter().try_for_each(|network| check_room(draft, network))?;
     let id = draft.fresh_id(ids);
     let status = TaskStatus {
         state: TaskState::New.into(),
@@ -81,6 +89,22 @@ pub(crate) fn attach(
         ..Task::default()
     });
     Ok(WriteAnswer::Task(id))
+}
+
+/// Refuses a network on which the container would wait in vain. The address of a task that has
+/// ended, or is to end, is worth waiting for.
+fn check_room(draft: &Draft<'_>, network: &Network) -> Result<(), Refusal> {
+    let Some(subnet) = Subnet::of(network) else { return Ok(()) };
+    let is_ending = |id: &str| {
+        draft.task(id).is_some_and(|task| {
+            task.state().is_terminal() || task.desired_state() > TaskState::Complete
+        })
+    };
+    if subnet.holders(draft).any(|holder| holder.is_none_or(is_ending)) {
+        return Ok(());
+    }
+    let (name, subnet) = (network.name().to_owned(), subnet.cidr().to_string());
+    Err(Refusal::NoAddressForContainer { name, subnet })
 }
 
 fn is_attachable(network: &Network) -> bool {

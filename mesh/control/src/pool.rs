@@ -115,6 +115,12 @@ impl Subnet {
         next_free(last, *self.given.start(), *self.given.end(), free)
     }
 
+    /// For each address to give out, the id of the task or service that has it, if one has.
+    pub(crate) fn holders<'a>(&self, store: &'a Store) -> impl Iterator<Item = Option<&'a str>> {
+        let given = self.given.clone().filter(|offset| !self.reserved.contains(offset));
+        given.map(move |offset| store.holder(&Claim::Address(self.network, self.host(offset))))
+    }
+
     /// How many addresses there are to give out.
     pub(crate) fn size(&self) -> u32 {
         let reserved = self.reserved.iter().filter(|offset| self.given.contains(offset)).count();

@@ -290,6 +290,13 @@ pub enum Refusal {
         /// Its subnet.
         subnet: String,
     },
+    /// The same for a container of a user. Its node knows this refusal by the first four words.
+    #[error("no address is free in network {name} ({subnet}) for the container")]
+    NoAddressForContainer {
+        name: String,
+        /// Its subnet.
+        subnet: String,
+    },
     /// Another secret or config has this name.
     #[error("{what} {name} already exists")]
     FileExists {
@@ -415,6 +422,7 @@ impl Refusal {
             | Self::NodeTakesNothing { .. }
             | Self::TooManyAttached { .. }
             | Self::NoSubnetFree { .. }
+            | Self::NoAddressForContainer { .. }
             | Self::NoAddressFree { .. } => RefusalKind::FailedPrecondition,
             Self::OutOfSequence => RefusalKind::OutOfSequence,
             Self::Rename | Self::ModeChange => RefusalKind::Unimplemented,

@@ -164,6 +164,19 @@ fn a_container_of_a_user_is_on_the_clusters_networks_each_time_it_starts() {
     fails(&run("--network back", "nothing"), "nothing");
     fails("network connect back shell", "is on network back already");
 
+    // Its first instruction finds its own address. The only one passes from container to container.
+    let tiny = "network create --attachable --subnet 10.77.0.0/29 --ip-range 10.77.0.4/32 tiny";
+    cluster.shoal(&tiny.split(' ').collect::<Vec<_>>());
+    let knows = "network inspect tiny";
+    cluster.wait("the network", 10, || docker("n1", knows));
+    for _ in 0..3 {
+        let own = cluster.must(docker("n1", &run("--network tiny", "/bin/busybox hostname -i")));
+        assert_eq!(own.trim(), "10.77.0.4");
+    }
+    cluster.must(docker("n1", "network connect tiny shell"));
+    let full = "no address is free in network tiny (10.77.0.0/29) for the container";
+    fails(&run("--network tiny", "true"), full);
+
     // As Compose makes one on two networks.
     cluster.shoal(&["network", "create", "--attachable", "side"]);
     let create = format!("create --name both --network back {IMAGE} {BINARY} responder --port 80");
@@ -236,12 +249,20 @@ fn a_running_container_is_connected_with_networks_and_disconnected() {
     answers("cache", "twin");
     assert_eq!(interfaces(), "eth0 eth1 eth2");
     let before = index();
+    let own_lines = || {
+        let hostname = cluster.must(docker("exec app /bin/cat /etc/hostname"));
+        let hosts = cluster.must(docker("exec app /bin/cat /etc/hosts"));
+        assert!(hosts.contains("127.0.0.1\tlocalhost"), "{hosts}");
+        hosts.lines().filter(|line| line.ends_with(hostname.trim())).count()
+    };
+    assert_eq!(own_lines(), 2);
 
     cluster.must(cluster.lab.kill("n1"));
     cluster.must(cluster.lab.start("n1"));
     answers("app", "cache");
     cluster.must(docker("network disconnect back app"));
     assert_eq!(interfaces(), "eth1 eth2");
+    assert_eq!(own_lines(), 1);
     assert_eq!(index(), before, "the other network's interface is the same one");
     cluster.must(get("app", "cache"));
     let refused = docker("network disconnect back app").unwrap_err().to_string();
@@ -249,6 +270,7 @@ fn a_running_container_is_connected_with_networks_and_disconnected() {
 
     cluster.must(docker("restart --time 0 app"));
     answers("cache", "twin");
+    assert_eq!(own_lines(), 1);
     cluster.must(docker("rm --force db"));
     cluster
         .wait("the network to be free", 30, || cluster.lab.shoal("n1", &["network", "rm", "back"]));

@@ -392,12 +392,11 @@ impl TaskLoop {
 
     /// The task has its interfaces: names follow them.
     fn attached(&mut self, name_server: Option<Serving>) {
-        let networks = network::overlays(&self.task);
         match &self.name_server {
-            Some(serving) => serving.set_networks(networks.clone()),
+            Some(serving) => serving.set_networks(network::overlays(&self.task)),
             None => self.name_server = name_server,
         }
-        self.controller.attached(&networks);
+        self.controller.attached(&self.task);
     }
 
     /// Takes away what an ended task left in the kernel; does not give up.

@@ -431,6 +431,25 @@ fn a_container_of_a_user_has_a_task_while_it_runs() {
 }
 
 #[test]
+fn a_container_is_refused_by_a_full_network_until_a_task_there_ends() {
+    let mut bed = with(&[]);
+    bed.write(creation(NetworkSpec { attachable: true, ..network("open") })).unwrap();
+    let small = NetworkSpec { attachable: true, subnet: "10.9.0.0/29".into(), ..network("small") };
+    bed.write(creation(small)).unwrap();
+    let ids: Vec<_> = (0..5).map(|_| attach(&mut bed, "n2", &["small"]).unwrap()).collect();
+    let other = attach(&mut bed, "n2", &["open"]).unwrap();
+    let full = "no address is free in network small (10.9.0.0/29) for the container";
+    for task in ["", &other] {
+        let refused = connect(&mut bed, "n2", task, &["open", "small"]).unwrap_err();
+        assert_eq!(refused.to_string(), full);
+    }
+    connect(&mut bed, "n2", &ids[0], &["small", "open"]).expect("it keeps its address");
+    let task = Task::clone(bed.store.task(&ids[1]).unwrap());
+    bed.report(&task, TaskState::Complete);
+    attach(&mut bed, "n2", &["small"]).expect("an address is about to be free");
+}
+
+#[test]
 fn a_running_container_changes_its_networks_and_keeps_its_other_addresses() {
     let mut bed = with(&[]);
     for name in ["one", "two", "three"] {

@@ -143,8 +143,8 @@ pub trait Controller: Send {
     /// The task's network namespace, which exists from [`prepare`](Self::prepare) to the end.
     async fn netns(&mut self) -> Result<OwnedFd, ExecutorError>;
 
-    /// Hears that the task has its interfaces, on the overlay networks with these VNIs.
-    fn attached(&self, _networks: &[u32]) {}
+    /// Hears that the task has an interface for each of its attachments.
+    fn attached(&mut self, _task: &Task) {}
 
     /// Runs the command; returns its process id once it runs.
     async fn start(&mut self) -> Result<u32, ExecutorError>;

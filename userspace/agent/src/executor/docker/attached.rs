@@ -37,8 +37,10 @@ use super::{Node, spec};
 use crate::dial::connect;
 use crate::executor::{Controller, ExecutorError, Exit, MemoryFile, Standing};
 use crate::kernel::Kernel;
+use crate::network;
 
 mod connect;
+mod hosts;
 
 pub(super) use connect::Connections;
 
@@ -55,6 +57,10 @@ const SHORT_ID: usize = 12;
 
 /// How long the network of a container that begins may take, as in Docker.
 const PATIENCE: Duration = Duration::from_secs(20);
+/// How the managers begin to say that a network is full.
+const FULL: &str = "no address is free";
+/// How long they are asked again then: they may not know yet that a container there has ended.
+const FULL_PATIENCE: Duration = Duration::from_secs(2);
 /// After a call that could not be taken.
 const RETRY: Duration = Duration::from_millis(100);
 /// How often folders are looked for whose container was removed.
@@ -330,8 +336,21 @@ impl Shared {
         has_begun.await.map_err(|_| "the container is gone".to_owned())
     }
 
-    /// Any manager hands it to the leader.
+    /// Asks the managers for a container's networks.
     async fn ask(&self, request: AttachRequest) -> Result<(), String> {
+        let begun = Instant::now();
+        loop {
+            match self.ask_once(request.clone()).await {
+                Err(why) if why.starts_with(FULL) && begun.elapsed() < FULL_PATIENCE => {
+                    sleep(RETRY).await;
+                }
+                answer => return answer,
+            }
+        }
+    }
+
+    /// Any manager hands it to the leader.
+    async fn ask_once(&self, request: AttachRequest) -> Result<(), String> {
         let managers = self.managers.borrow().clone();
         let mut reason = "no manager is known".to_owned();
         for addr in managers {
@@ -392,6 +411,10 @@ pub(super) struct AttachedController {
     dir: PathBuf,
     /// The networks are to go. The container is its user's and stays.
     released: bool,
+    /// The container's `/etc/hosts` on this host, if it is the engine's own.
+    hosts_file: Option<PathBuf>,
+    /// The lines there with its addresses.
+    hosts_lines: Vec<String>,
 }
 
 impl AttachedController {
@@ -403,6 +426,8 @@ impl AttachedController {
             task_id: task.id.clone(),
             dir,
             released: false,
+            hosts_file: None,
+            hosts_lines: hosts::lines(task),
         }
     }
 
@@ -440,12 +465,20 @@ impl Controller for AttachedController {
             None => self.pid().await?,
         };
         let pid = pid.ok_or_else(|| ExecutorError("the container has ended".into()))?;
+        let shown = self.node.engine.inspect(&self.container).await?.and_then(|it| it.hosts_path);
+        self.hosts_file = shown.and_then(|shown| hosts::file(&shown, &self.container));
         let file = fs::File::open(format!("/proc/{pid}/ns/net"));
         file.map(Into::into).map_err(|error| ExecutorError(format!("its namespace: {error}")))
     }
 
-    fn attached(&self, networks: &[u32]) {
-        self.node.connections.put(&self.container, &self.task_id, networks);
+    fn attached(&mut self, task: &Task) {
+        let old = std::mem::replace(&mut self.hosts_lines, hosts::lines(task));
+        if let Some(file) = &self.hosts_file
+            && let Err(error) = hosts::update(file, &old, &self.hosts_lines)
+        {
+            tracing::warn!(task.id = %task.id, %error, "cannot update a container's /etc/hosts");
+        }
+        self.node.connections.put(&self.container, &self.task_id, &network::overlays(task));
     }
 
     async fn start(&mut self) -> Result<u32, ExecutorError> {
