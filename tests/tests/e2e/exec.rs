@@ -75,7 +75,13 @@ fn converse(cluster: &Cluster, host: &str) {
         // And it lets a command run on whose caller is killed.
         return;
     }
-    check("$EXEC web.1 nothing", (126, "", &format!("{words}\n")));
+    let words = format!("{words}\n");
+    check("$EXEC web.1 nothing", (126, "", &words));
+    let line =
+        "script -qec 'stty rows 33 cols 77; $EXEC -it web.1 stty size' /dev/null | tr -d '^@'";
+    for _ in 0..10 {
+        check(line, (0, "33 77\r\n", ""));
+    }
     // A caller that is killed leaves nothing running.
     for exec in ["$EXEC web.1", "$EXEC -i web.1"] {
         let line = format!(
@@ -124,4 +130,17 @@ fn a_command_reaches_tasks_of_other_nodes_through_any_manager() {
     // A worker knows no other node's tasks.
     let refused = shell(&cluster, "n3", "$EXEC web.2 true");
     assert_eq!(refused.status.code(), Some(1), "{refused:?}");
+
+    // The worker's daemon is killed once the command has spoken.
+    let daemon = cluster.lab.daemon_pid("n3").unwrap();
+    let line = format!(
+        "{{ $EXEC web.1 sh -c 'echo runs; exec sleep 60'; echo $? >&2; }} \
+         | {{ read -r _; kill -9 {daemon}; }}"
+    );
+    let node = String::from_utf8_lossy(&node.stdout);
+    let lost = format!(
+        "the connection to node {} was lost: see `shoal node ls` for its state\n1\n",
+        node.trim()
+    );
+    check(&cluster, "n1", &line, (0, "", &lost));
 }

@@ -26,6 +26,8 @@ pub struct Exec {
     pub user: String,
     /// Whether it gets a terminal.
     pub terminal: bool,
+    /// Rows and columns with which that terminal begins.
+    pub size: Option<[u16; 2]>,
     /// Whether it hears what the client says.
     pub stdin: bool,
 }

@@ -92,7 +92,12 @@ impl Relay {
             }
             Self::Terminal { there, .. } => {
                 setsid()?;
+                let callers = io::stdout().as_fd().try_clone_to_owned();
                 let terminal = terminal::take()?;
+                // The command may ask for the size before the other process has the terminal.
+                if let Ok(callers) = callers {
+                    let _ = sys::copy_window_size(callers.as_fd(), terminal.as_fd());
+                }
                 terminal::hand_over(&terminal, &there, READY)
             }
         }

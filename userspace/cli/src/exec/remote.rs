@@ -2,7 +2,7 @@
 
 use std::io::{self, IsTerminal as _, Write};
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, anyhow};
 use hyper::Request;
 use hyper::header::{CONNECTION, CONTENT_TYPE, UPGRADE};
 use hyper_util::rt::TokioIo;
@@ -31,7 +31,10 @@ pub async fn run(client: &Client, task: &Task, exec: &Exec) -> Result<i32> {
         Streams::Terminal { stdin } => (true, stdin),
     };
     let mut node = NodeApi::connect(client, &task.node_id).await?;
+    // Nodes and engines that do not know this field get the size from `fit`, a moment later.
+    let size = tcgetwinsize(io::stdout()).ok().filter(|_| terminal);
     let wish = json!({
+        "ConsoleSize": size.map(|size| [size.ws_row, size.ws_col]),
         "AttachStdin": stdin, "AttachStdout": true, "AttachStderr": true, "Tty": terminal,
         "Cmd": exec.argv, "Env": exec.env, "User": exec.user, "WorkingDir": exec.dir,
     });
@@ -47,12 +50,16 @@ pub async fn run(client: &Client, task: &Task, exec: &Exec) -> Result<i32> {
     let (said, hears) = split(TokioIo::new(streams));
     // Whatever else is asked gets a connection of its own: nobody keeps an idle one for hours.
     let again = || NodeApi::connect(client, &task.node_id);
+    let lost = || {
+        let node = &task.node_id;
+        anyhow!("the connection to node {node} was lost: see `shoal node ls` for its state")
+    };
     {
         let _raw = (terminal && stdin).then(Raw::new);
         let passing = async {
             match terminal {
-                true => pass_all(said).await,
-                false => pass_frames(said).await,
+                true => pass_all(said, &lost).await,
+                false => pass_frames(said, &lost).await,
             }
         };
         tokio::select! {
@@ -61,7 +68,8 @@ pub async fn run(client: &Client, task: &Task, exec: &Exec) -> Result<i32> {
             never = fit(again, id, terminal) => match never {},
         }
     }
-    let ended = again().await?.get(&format!("/exec/{id}/json")).await?;
+    let ended = async { again().await?.get(&format!("/exec/{id}/json")).await }.await;
+    let ended = ended.with_context(lost)?;
     let code = ended["ExitCode"].as_i64().and_then(|code| i32::try_from(code).ok());
     code.context("the node went away before the command had ended")
 }
@@ -101,10 +109,13 @@ async fn fit(
 }
 
 /// What a terminal shows.
-async fn pass_all(mut said: impl AsyncRead + Unpin) -> Result<()> {
+async fn pass_all(
+    mut said: impl AsyncRead + Unpin,
+    lost: impl Fn() -> anyhow::Error,
+) -> Result<()> {
     let mut piece = vec![0; PIECE];
     loop {
-        match said.read(&mut piece).await? {
+        match said.read(&mut piece).await.map_err(|_| lost())? {
             0 => return Ok(()),
             length => write(&mut io::stdout(), &piece[..length])?,
         }
@@ -112,21 +123,24 @@ async fn pass_all(mut said: impl AsyncRead + Unpin) -> Result<()> {
 }
 
 /// Both streams of a command without a terminal: each piece has its stream and its length in front.
-async fn pass_frames(mut said: impl AsyncRead + Unpin) -> Result<()> {
+async fn pass_frames(
+    mut said: impl AsyncRead + Unpin,
+    lost: impl Fn() -> anyhow::Error,
+) -> Result<()> {
     let mut piece = vec![0; PIECE];
     loop {
         let mut header = [0; 8];
         match said.read_exact(&mut header).await {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(()),
-            read => read?,
+            read => read.map_err(|_| lost())?,
         };
         let [stream, _, _, _, length @ ..] = header;
         let mut left = u32::from_be_bytes(length) as usize;
         while left > 0 {
             let end = left.min(PIECE);
-            let length = said.read(&mut piece[..end]).await?;
+            let length = said.read(&mut piece[..end]).await.map_err(|_| lost())?;
             match (length, stream) {
-                (0, _) => bail!("the node went away while the command spoke"),
+                (0, _) => return Err(lost()),
                 (_, 2) => write(&mut io::stderr(), &piece[..length])?,
                 _ => write(&mut io::stdout(), &piece[..length])?,
             }

@@ -45,11 +45,15 @@ object! {
         dir: String = "WorkingDir",
         user: String = "User",
         terminal: bool = "Tty",
+        size: Option<[u16; 2]> = "ConsoleSize",
         stdin: bool = "AttachStdin",
     }
 
     /// How a client wants to run it.
-    Start { detach: bool = "Detach", }
+    Start {
+        detach: bool = "Detach",
+        size: Option<[u16; 2]> = "ConsoleSize",
+    }
 }
 
 /// Remembers a command for a task of this node.
@@ -73,6 +77,7 @@ pub async fn create(
         dir: wish.dir,
         user: wish.user,
         terminal: wish.terminal,
+        size: wish.size,
         stdin: wish.stdin,
     };
     let id = daemon.execs.add(Kept::Here(Here { container, exec, ..Here::default() }));
@@ -95,7 +100,8 @@ pub async fn start(
     }
     let hears = exec.stdin && !start.detach;
     let refused = |error| Error::bad(format!("cannot run {:?}: {error}", exec.argv[0]));
-    let (command, terminal) = run((daemon.enter)(&exec), exec.terminal, hears).map_err(refused)?;
+    let size = exec.terminal.then(|| start.size.or(exec.size).unwrap_or_default());
+    let (command, terminal) = run((daemon.enter)(&exec), size, hears).map_err(refused)?;
     daemon.execs.note(&id, |here| here.terminal = terminal);
     let execs = daemon.execs.clone();
     let ended = move |code| {
@@ -127,22 +133,23 @@ struct Running {
     stderr: Option<Reads>,
 }
 
+/// * `size` - rows and columns of its terminal, if it gets one.
 fn run(
     command: std::process::Command,
-    is_terminal: bool,
+    size: Option<[u16; 2]>,
     hears: bool,
 ) -> io::Result<(Running, Option<Arc<Terminal>>)> {
     let mut command = Command::from(command);
     command.kill_on_drop(true);
-    if !is_terminal {
+    let Some([height, width]) = size else {
         command.stdin(if hears { Stdio::piped() } else { Stdio::null() });
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
         let stdin = child.stdin.take().map(|it| Box::new(it) as Writes);
         let stdout = child.stdout.take().map(|it| Box::new(it) as Reads);
         let stderr = child.stderr.take().map(|it| Box::new(it) as Reads);
         return Ok((Running { child, stdin, stdout, stderr }, None));
-    }
-    let sides = Sides::new()?;
+    };
+    let sides = Sides::new(width, height)?;
     command.stdin(if hears { sides.stream()? } else { Stdio::null() });
     let child = command.stdout(sides.stream()?).stderr(sides.stream()?).spawn()?;
     // Its copies of the process's side would keep the terminal open for ever.

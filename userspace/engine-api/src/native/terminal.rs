@@ -30,7 +30,7 @@ pub struct Sides {
 
 impl Sides {
     /// A new terminal, which passes on everything as it is: the command has one of its own.
-    pub fn new() -> io::Result<Self> {
+    pub fn new(width: u16, height: u16) -> io::Result<Self> {
         let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
         let ours = openpt(flags)?;
         unlockpt(&ours)?;
@@ -38,6 +38,7 @@ impl Sides {
         let mut settings = tcgetattr(&theirs)?;
         settings.make_raw();
         tcsetattr(&theirs, OptionalActions::Now, &settings)?;
+        set_size(&ours, width, height)?;
         ioctl_fionbio(&ours, true)?;
         Ok(Self { ours, theirs })
     }
@@ -69,11 +70,15 @@ impl Terminal {
 
     /// Makes it as large as the client's.
     pub fn resize(&self, width: u16, height: u16) -> io::Result<()> {
-        let size = Winsize { ws_row: height, ws_col: width, ws_xpixel: 0, ws_ypixel: 0 };
-        tcsetwinsize(&self.ours, size)?;
+        set_size(&self.ours, width, height)?;
         // It is not the terminal of the process's session, so the kernel does not say.
         Ok(pidfd_send_signal(&self.process, Signal::WINCH)?)
     }
+}
+
+fn set_size(terminal: &OwnedFd, width: u16, height: u16) -> io::Result<()> {
+    let size = Winsize { ws_row: height, ws_col: width, ws_xpixel: 0, ws_ypixel: 0 };
+    Ok(tcsetwinsize(terminal, size)?)
 }
 
 /// What is shown, and what is typed, without a thread for either.

@@ -134,6 +134,18 @@ async fn the_terminal_of_a_command_follows_the_clients_size() {
 }
 
 #[tokio::test]
+async fn a_size_that_comes_with_a_command_is_set_before_it_runs() {
+    let wish =
+        json!({ "AttachStdin": true, "Tty": true, "ConsoleSize": [5, 9], "Cmd": ["stty", "size"] });
+    for (start, expected) in [("{}", "5 9\n"), (r#"{"ConsoleSize":[6,8]}"#, "6 8\n")] {
+        let (_fake, _dir, client) = with_a_task().await;
+        let id = client.make(&wish).await;
+        let said = client.talk(post(&format!("/exec/{id}/start"), start, UPGRADE), "").await;
+        assert!(said.ends_with(expected), "{said:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_command_in_a_task_hears_and_speaks_and_its_code_is_kept() {
     let (fake, _dir, client) = with_a_task().await;
     let wish = json!({ "AttachStdin": true, "Cmd": ["sh", "-c", "cat; echo no >&2; exit 7"] });
