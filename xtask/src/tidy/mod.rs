@@ -5,7 +5,7 @@
 //! * [`source`]: every file has a header and a bearable size; what decides never acts.
 //! * [`abi`]: whoever changes what kernel and user share also changes its version.
 //! * [`ebpf`], [`protos`]: what is generated and comes with the source is made from it.
-//! * [`patched`]: the stand-in for an outside crate is still in use.
+//! * [`patched`]: the replacement for an outside crate is still in use.
 //! * [`documents`]: the files and functions that documents name exist.
 //! * [`promises`]: each promise of `docs/guarantees.md` names a test that exists.
 //!

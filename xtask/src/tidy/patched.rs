@@ -1,4 +1,4 @@
-//! Keeps the workspace's stand-in for `base2histogram` in use.
+//! Keeps the workspace's replacement for `base2histogram` in use.
 //!
 //! Once openraft asks for a newer version, Cargo takes the original and only warns that the patch
 //! is unused. Each manager then needs 19 MB more.
