@@ -284,8 +284,10 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
             let delay = restart::delay(self.draft, &self.service, head);
             let delay = if goes_on { Duration::ZERO } else { delay };
             self.want(slot, head, TaskState::Shutdown);
-            // A task that its node refused never began: another takes its part in the update.
-            let by_update = head.by_update && (goes_on || restart::is_refused(head));
+            // A task that its node refused never began: another takes its part in the update, but
+            // not in a later one, which has its own pace.
+            let is_of_update = head.by_update && head.spec_version == spec_version;
+            let by_update = is_of_update && (goes_on || restart::is_refused(head));
             self.create(slot, Entry::After(delay), by_update);
         } else {
             self.want(slot, head, TaskState::Shutdown);

@@ -403,6 +403,9 @@ fn keeps_what_it_found(seed: u64, looks: bool, vault: &Vault, owner: &Identity) 
     (&found.entries, found.vote, found.purged) == (&entries, vote, purged)
 }
 
+/// Enough that a log without its guard loses something under some of them.
+const SEEDS: u64 = 60;
+
 /// Of that many logs, those that lost something; redb panics on some that were torn.
 fn lost(seeds: u64, looks: bool, keeps: fn(u64, bool, &Vault, &Identity) -> bool) -> usize {
     let folder = tempfile::tempdir().unwrap();
@@ -417,17 +420,17 @@ fn lost(seeds: u64, looks: bool, keeps: fn(u64, bool, &Vault, &Identity) -> bool
 
 #[test]
 fn a_flush_that_failed_is_not_trusted_and_nothing_acknowledged_is_lost() {
-    assert_eq!(lost(20, true, keeps), 0);
+    assert_eq!(lost(SEEDS, true, keeps), 0);
 }
 
 #[test]
 fn a_manager_that_starts_after_an_unclean_end_keeps_what_it_finds() {
-    assert_eq!(lost(20, true, keeps_what_it_found), 0);
+    assert_eq!(lost(SEEDS, true, keeps_what_it_found), 0);
 }
 
 /// The model is worth something: who only tries again loses what was acknowledged.
 #[test]
 fn the_disk_of_these_tests_does_forget_what_a_failed_flush_was_to_keep() {
-    assert!(lost(20, false, keeps) > 0);
-    assert!(lost(20, false, keeps_what_it_found) > 0);
+    assert!(lost(SEEDS, false, keeps) > 0);
+    assert!(lost(SEEDS, false, keeps_what_it_found) > 0);
 }

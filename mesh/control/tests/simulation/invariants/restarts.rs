@@ -20,6 +20,14 @@ pub struct Memory {
 
 pub fn check(commit: &Commit<'_>, told: &super::Told, memory: &mut Memory) {
     let store = commit.after;
+    // Ended tasks of a slot that is scaled away are gone in the same commit.
+    for (before, service) in &commit.services {
+        if before.as_ref().is_some_and(|before| before.replicas() > service.replicas()) {
+            let is_gone =
+                |slot: &SlotTuple| slot.service == service.id && slot.tasks(store).is_empty();
+            memory.ended.retain(|(slot, _), _| !is_gone(slot));
+        }
+    }
     for (before, task) in &commit.tasks {
         let Some(before) = before else { continue };
         if !is_wanted(before) || is_wanted(task) {
@@ -45,8 +53,10 @@ pub fn check(commit: &Commit<'_>, told: &super::Told, memory: &mut Memory) {
             continue;
         }
         let Some(service) = store.service(&task.service_id) else { continue };
+        // One that is withdrawn in the same commit never starts.
         let successor = commit.created().find(|new| {
             !new.by_update
+                && is_wanted(new)
                 && SlotTuple::of(store, new) == slot
                 && new.spec_version >= task.spec_version
         });
