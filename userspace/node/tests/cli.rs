@@ -281,7 +281,7 @@ fn a_wrong_spec_is_told_without_a_daemon() {
 #[test]
 fn help_version_and_completions_need_nothing() {
     for (arguments, expected) in [
-        (&["--version"][..], "shoal 0.1.0\n"),
+        (&["--version"][..], concat!("shoal ", env!("CARGO_PKG_VERSION"), "\n")),
         (&["service", "create", "--help"], "Usage: shoal service create [OPTIONS] IMAGE"),
         (&["service", "create", "--help"], "--update-parallelism <N>"),
         (&["service", "update", "--help"], "--env-rm <NAME>"),
