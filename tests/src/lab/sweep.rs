@@ -132,11 +132,11 @@ fn processes_in(inodes: &HashSet<u64>, cgroups: &[PathBuf]) -> Result<Vec<i32>> 
     Ok(found)
 }
 
-/// Whether a process runs; a zombie does not, it only waits for its parent.
+/// Whether a process runs; a zombie does not, it only waits for its parent. Its main thread may be
+/// one while another thread still ends, and holds its files and locks.
 pub(crate) fn is_alive(pid: i32) -> bool {
-    fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| {
-        !stat.rsplit(')').next().unwrap_or_default().trim_start().starts_with('Z')
-    })
+    fs::read_to_string(format!("/proc/{pid}/status"))
+        .is_ok_and(|status| !(status.contains("\nState:\tZ") && status.contains("\nThreads:\t1\n")))
 }
 
 /// Mounts at or below a folder, the innermost first.
