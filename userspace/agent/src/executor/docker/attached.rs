@@ -60,7 +60,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 /// How the managers begin to say that a network is full.
 const FULL: &str = "no address is free";
 /// How long they are asked again then: they may not know yet that a container there has ended.
-const FULL_PATIENCE: Duration = Duration::from_secs(2);
+const FULL_TIMEOUT: Duration = Duration::from_secs(2);
 /// After a call that could not be taken.
 const RETRY: Duration = Duration::from_millis(100);
 /// How often folders are looked for whose container was removed.
@@ -341,7 +341,7 @@ impl Shared {
         let begun = Instant::now();
         loop {
             match self.ask_once(request.clone()).await {
-                Err(why) if why.starts_with(FULL) && begun.elapsed() < FULL_PATIENCE => {
+                Err(why) if why.starts_with(FULL) && begun.elapsed() < FULL_TIMEOUT => {
                     sleep(RETRY).await;
                 }
                 answer => return answer,
