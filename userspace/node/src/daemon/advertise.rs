@@ -1,8 +1,9 @@
 //! The advertise address, and the others that a node listens at and sends from.
 //!
 //! Without a flag the choice is Docker's: the address by which a joining node reaches its manager,
-//! else the host's only one, not counting bridges of containers and VMs.
+//! else the host's only one, not counting secondary addresses and bridges of containers and VMs.
 
+use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use nix::ifaddrs::getifaddrs;
@@ -64,6 +65,8 @@ pub struct Address {
     interface: String,
     address: IpAddr,
     kind: Kind,
+    /// Its interface has an earlier IPv4 address in its subnet, from which the kernel sends.
+    is_secondary: bool,
 }
 
 impl Address {
@@ -86,6 +89,7 @@ impl Address {
 /// The system refuses to list them.
 pub fn addresses() -> anyhow::Result<Vec<Address>> {
     let (kinds, mut found) = (interfaces::kinds()?, Vec::new());
+    let mut subnets = HashSet::new();
     for entry in getifaddrs()? {
         let up = entry.flags.contains(InterfaceFlags::IFF_UP);
         let Some(storage) = entry.address.filter(|_| up) else { continue };
@@ -95,7 +99,13 @@ pub fn addresses() -> anyhow::Result<Vec<Address>> {
             // An alias is listed as `eth0:1`.
             let link = entry.interface_name.split(':').next().unwrap_or_default();
             let kind = kinds.get(link).copied().unwrap_or_default();
-            found.push(Address { interface: entry.interface_name, address, kind });
+            let mask = entry.netmask.and_then(|mask| Some(mask.as_sockaddr_in()?.ip()));
+            // The kernel lists primary addresses first.
+            let is_secondary = match (address, mask) {
+                (IpAddr::V4(v4), Some(mask)) => !subnets.insert((link.to_owned(), v4 & mask, mask)),
+                _ => false,
+            };
+            found.push(Address { interface: entry.interface_name, address, kind, is_secondary });
         }
     }
     Ok(found)
@@ -222,10 +232,13 @@ fn detect(hint: Hint<'_>, addresses: &[Address]) -> Result<IpAddr, AddressError>
     }
 }
 
-/// IPv4 goes before IPv6, and a NIC before a tunnel. Two equals are a choice that is not ours.
+/// IPv4 goes before IPv6, a NIC before a tunnel, a primary address before a secondary one. Two
+/// equals are a choice that is not ours.
 fn choose(preferred: &[IpAddr], addresses: &[Address]) -> Result<IpAddr, AddressError> {
     let usable = || addresses.iter().filter(|it| it.is_usable());
-    let rank = |it: &Address| (it.kind == Kind::LocalBridge, it.address.is_ipv6(), it.kind);
+    let rank = |it: &Address| {
+        (it.kind == Kind::LocalBridge, it.address.is_ipv6(), it.kind, it.is_secondary)
+    };
     let best = usable().min_by_key(|it| rank(it)).ok_or(AddressError::None)?;
     // A manager's name may lead to IPv6 first, and the data path needs IPv4.
     let may_be = |ip: &&IpAddr| {
@@ -251,6 +264,7 @@ mod tests {
                 "lo" | "wg0" => Kind::Virtual,
                 _ => Kind::Nic,
             },
+            is_secondary: false,
         };
         addresses.iter().map(address).collect()
     }
