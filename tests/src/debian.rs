@@ -30,6 +30,11 @@ pub fn packages() -> PathBuf {
     crate::root().join("target/debian/packages")
 }
 
+/// Where it puts Debian's Docker Engine and the packages that the root lacks for it.
+pub fn engine_packages() -> PathBuf {
+    crate::root().join("target/debian/engine")
+}
+
 /// The package that is there.
 ///
 /// # Errors
@@ -71,7 +76,8 @@ impl Machine {
         boot.args(["setpriv", "--pdeathsig", "KILL", "systemd-nspawn", "--quiet", "--boot"]);
         boot.args(["--register=no", "--keep-unit", "--private-network", "--console=pipe"]);
         // A daemon may do here what it may on a host.
-        boot.args(["--capability=all", "--system-call-filter=bpf perf_event_open @mount"]);
+        boot.arg("--capability=all");
+        boot.arg("--system-call-filter=bpf perf_event_open @mount @keyring");
         boot.arg(format!("--machine={NAME}")).arg("--directory").arg(&root);
         boot.env("SYSTEMD_NSPAWN_API_VFS_WRITABLE", "yes");
         boot.env("SYSTEMD_NSPAWN_UNIFIED_HIERARCHY", "1");
@@ -83,6 +89,17 @@ impl Machine {
         // On a host, the first systemd does this.
         machine.run("mkdir -p /sys/fs/bpf && mount -t bpf bpf /sys/fs/bpf")?;
         Ok(machine)
+    }
+
+    /// Installs Debian's Docker Engine, which then runs with its default settings.
+    ///
+    /// # Errors
+    /// Its packages were not fetched, or it does not start.
+    pub fn install_engine(&self) -> Result<()> {
+        let mut copy = Command::new("cp");
+        copy.arg("--archive").arg(engine_packages()).arg(self.root.join("root/engine"));
+        checked("cp", &copy.output()?)?;
+        self.run("dpkg --force-unsafe-io --install /root/engine/*.deb && docker version").map(drop)
     }
 
     /// Runs a line of shell as root and gives all that it says.

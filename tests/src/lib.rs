@@ -1,9 +1,8 @@
 //! What tests, demo and benchmarks stand on: hosts in namespaces, and the packet test bed.
 //!
 //! The lab needs nothing but the kernel and the `shoal` binary; the packet test bed loads programs
-//! and comes with the feature `testbed`; the cluster under a seed comes with `sim`, the large one
-//! with `scale`, images and a registry with `images`. `xtask` leaves them out to stay quick to
-//! compile.
+//! and comes with the feature `testbed`; images and a registry come with `images`. `xtask` leaves
+//! them out to stay quick to compile.
 
 pub mod cluster;
 pub mod debian;
@@ -12,10 +11,6 @@ pub mod images;
 pub mod lab;
 pub mod machines;
 pub mod qemu;
-#[cfg(feature = "scale")]
-pub mod scale;
-#[cfg(feature = "sim")]
-pub mod sim;
 #[cfg(feature = "testbed")]
 pub mod testbed;
 

@@ -17,7 +17,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use shoal_tests::lab::asker::{Ask, Asker, TIMEOUT, last_failure};
 use shoal_tests::lab::tasks::Task;
-use shoal_tests::lab::{CLIENT, CLIENT_ADDR, Lab, http, wait_for};
+use shoal_tests::lab::wait::{PAUSE_MIN, poll};
+use shoal_tests::lab::{CLIENT, CLIENT_ADDR, Lab, http};
 
 use crate::shell::{need_root, root};
 use crate::table::Table;
@@ -160,7 +161,7 @@ impl Demo {
     /// Waits until all replicas run among the tasks that `counts`.
     fn wait_for_tasks(&self, counts: impl Fn(&Task) -> bool) -> Result<Duration> {
         let started = Instant::now();
-        wait_for("the tasks to be replaced", REPLACED, || {
+        poll("the tasks to be replaced", REPLACED, PAUSE_MIN, || {
             let names: BTreeSet<String> =
                 self.lab.tasks().into_iter().filter(&counts).map(|task| task.name).collect();
             ensure!(names.len() == REPLICAS, "only {names:?} run");

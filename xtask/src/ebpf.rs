@@ -130,7 +130,7 @@ fn dumped(compiler: &Compiler, object: &Path, section: &str) -> Result<Vec<u8>> 
 /// # Errors
 /// A program that grew by more than a fifth, or does not load.
 pub fn sizes() -> Result<()> {
-    run(cargo().args(["run", "--quiet", "--package", "shoal-tests", "--bin", "programs", "sizes"]))
+    run(cargo().args(["run", "--package", "shoal-tests", "--bin", "programs", "sizes"]))
 }
 
 impl Compiler {

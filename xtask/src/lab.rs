@@ -2,15 +2,22 @@
 
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Subcommand;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use nix::sys::signal::{SigSet, Signal};
+use shoal_tests::lab::faults::Traffic;
+use shoal_tests::lab::underlay::Underlay;
 use shoal_tests::lab::{DEFAULT_PREFIX, Lab, registry};
 use shoal_tests::machines;
 
 use crate::shell::{need_root, root, target};
 use crate::table::Table;
 use crate::{build, setup};
+
+const STAYS_UP: &str = "the hosts are up and stay so: `cargo xtask lab down` removes them";
 
 /// Hosts on one switch.
 #[derive(clap::Args)]
@@ -36,9 +43,12 @@ enum Verb {
         /// of up to 6, 5 of more].
         #[arg(long, conflicts_with = "bare")]
         managers: Option<usize>,
-        /// Make only the hosts and their links.
+        /// Make only the hosts and their links: no daemon, no docker0, no secondary address.
         #[arg(long)]
         bare: bool,
+        /// The network between the nodes; CONTRIBUTING.md describes each.
+        #[arg(long, default_value = "lan", value_parser = underlays())]
+        underlay: Underlay,
     },
     /// Show hosts, links, daemons and nodes.
     Status,
@@ -59,6 +69,35 @@ enum Verb {
     Heal {
         /// `n1`, `n2`, … or `client`.
         host: String,
+    },
+    /// Drop what one host sends to another, and not what comes back.
+    Block {
+        /// The sender: `n1`, `n2`, … or `client`.
+        from: String,
+        /// The receiver.
+        to: String,
+        /// Only the tunnels between nodes.
+        #[arg(long, conflicts_with = "control")]
+        data_path: bool,
+        /// Only connections with managers.
+        #[arg(long)]
+        control: bool,
+    },
+    /// End a block.
+    Unblock {
+        /// The sender.
+        from: String,
+        /// The receiver.
+        to: String,
+    },
+    /// Add latency between each two of these nodes, until Ctrl-C.
+    Delay {
+        /// The round-trip time in milliseconds.
+        #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(1..=10_000))]
+        rtt: u64,
+        /// `n1`, `n2`, …
+        #[arg(num_args = 2.., required = true)]
+        nodes: Vec<String>,
     },
     /// Kill a host's daemon; its tasks live on.
     Kill {
@@ -92,15 +131,26 @@ pub fn run(args: Args) -> Result<ExitCode> {
         Lab::open(&root(), &args.prefix).map(|lab| lab.with_binary(binary))
     };
     match args.verb {
-        Verb::Up { nodes, bare: true, .. } => bare(&args.prefix, nodes)?,
-        Verb::Up { nodes, managers, bare: false } => {
+        Verb::Up { nodes, bare: true, underlay, .. } => bare(&args.prefix, nodes, underlay)?,
+        Verb::Up { nodes, managers, bare: false, underlay } => {
             let managers = managers.unwrap_or_else(|| managers_of(nodes));
-            up(&args.prefix, nodes, managers, given)?;
+            up(&args.prefix, (nodes, managers), underlay, given)?;
         }
         Verb::Status => print!("{}", status(&open()?)),
         Verb::Exec { host, command } => return exec(&open()?, &host, &command),
         Verb::Cut { host } => open()?.cut(&host)?,
         Verb::Heal { host } => open()?.heal(&host)?,
+        Verb::Block { from, to, data_path, control } => {
+            setup::for_faults()?;
+            let traffic = match (data_path, control) {
+                (true, _) => Traffic::DataPath,
+                (_, true) => Traffic::Control,
+                _ => Traffic::All,
+            };
+            open()?.block(&from, &to, traffic)?;
+        }
+        Verb::Unblock { from, to } => open()?.unblock(&from, &to)?,
+        Verb::Delay { rtt, nodes } => delay(&open()?, &nodes, Duration::from_millis(rtt))?,
         Verb::Kill { host: true, name } => open()?.kill_host(&name)?,
         Verb::Kill { host: false, name } => open()?.kill(&name)?,
         Verb::Start { host } => open()?.start(&host)?,
@@ -132,28 +182,49 @@ fn managers_of(nodes: usize) -> usize {
     }
 }
 
-fn bare(prefix: &str, nodes: usize) -> Result<()> {
+fn underlays() -> impl TypedValueParser<Value = Underlay> {
+    PossibleValuesParser::new(Underlay::ALL.map(Underlay::name)).try_map(|name| name.parse())
+}
+
+fn delay(lab: &Lab, nodes: &[String], round_trip: Duration) -> Result<()> {
+    setup::for_faults()?;
+    let ends: SigSet = [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP].into_iter().collect();
+    // Before any thread starts: each would take the signal and end the process at once.
+    ends.thread_block()?;
+    let _latency = lab.delay(&nodes.iter().map(String::as_str).collect::<Vec<_>>(), round_trip)?;
+    eprintln!("lab: {round_trip:?} of round trip between {}; Ctrl-C ends it", nodes.join(", "));
+    ends.wait()?;
+    Ok(())
+}
+
+fn bare(prefix: &str, nodes: usize, underlay: Underlay) -> Result<()> {
     need_root("a lab")?;
-    setup::for_lab()?;
-    let lab = Lab::new(&root(), prefix, nodes)?;
+    setup::for_underlay(underlay)?;
+    let mut lab = Lab::new(&root(), prefix, nodes)?;
     lab.up()?;
+    lab.use_underlay(underlay).context(STAYS_UP)?;
     print!("{}", status(&lab));
     Ok(())
 }
 
-fn up(prefix: &str, nodes: usize, managers: usize, binary: Option<PathBuf>) -> Result<()> {
+fn up(
+    prefix: &str,
+    (nodes, managers): (usize, usize),
+    underlay: Underlay,
+    binary: Option<PathBuf>,
+) -> Result<()> {
     need_root("a lab")?;
     // Said before anything is built or made.
     ensure!(
         (1..=nodes).contains(&managers),
         "{managers} of {nodes} hosts cannot be managers: give --managers from 1 to {nodes}"
     );
-    setup::for_lab()?;
+    setup::for_underlay(underlay)?;
     let binary = binary.map_or_else(|| build::shoal(false), Ok)?;
-    let lab = Lab::new(&root(), prefix, nodes)?.with_binary(binary);
+    let mut lab = Lab::new(&root(), prefix, nodes)?.with_binary(binary);
     lab.up()?;
-    lab.form_with(managers, nodes - managers)
-        .context("the hosts are up and stay so: `cargo xtask lab down` removes them")?;
+    lab.furnish().and_then(|()| lab.use_underlay(underlay)).context(STAYS_UP)?;
+    lab.form_with(managers, nodes - managers).context(STAYS_UP)?;
     print!("{}", status(&lab));
     Ok(())
 }
@@ -172,7 +243,10 @@ fn status(lab: &Lab) -> String {
         Table::new(&["HOST", "ADDRESSES", "LINK", "DAEMON", "NODE", "MANAGER", "TASKS"]);
     let tasks = lab.tasks();
     for host in lab.hosts() {
-        let [v4, v6] = lab.addrs(&host);
+        let addresses = match lab.cluster_addr(&host) {
+            own if own == lab.addr(&host) => format!("{own} {}", lab.addr6(&host)),
+            other => other.to_string(),
+        };
         let link = match lab.is_linked(&host) {
             Ok(true) => "up",
             Ok(false) => "cut",
@@ -188,7 +262,7 @@ fn status(lab: &Lab) -> String {
             tasks.iter().filter(|task| task.host == host).map(|task| &*task.name).collect();
         table.row(vec![
             host.clone(),
-            format!("{v4} {v6}"),
+            addresses,
             link.to_owned(),
             daemon,
             field("Status"),

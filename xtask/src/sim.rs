@@ -1,6 +1,6 @@
 //! Runs the simulated cluster under many seeds, optimised, or under one with all that happens.
 //!
-//! The simulation is a library with a small program around it (`tests/src/sim`); this builds and
+//! The simulation is a library with a small program around it (`tests/simulation`); this builds and
 //! starts it, so that `xtask` itself stays quick to compile.
 
 use std::process::ExitCode;
@@ -29,8 +29,7 @@ pub struct Args {
 /// Runs the seeds; those that broke a promise are printed, each with the line that repeats it.
 pub fn run(args: &Args) -> Result<ExitCode> {
     let mut sim = cargo();
-    sim.args(["run", "--quiet", "--package", "shoal-tests", "--bin", "sim"]);
-    sim.args(["--no-default-features", "--features", "sim"]);
+    sim.args(["run", "--package", "shoal-simulation", "--bin", "sim"]);
     if !args.debug {
         sim.arg("--release");
     }

@@ -51,7 +51,9 @@ impl Asker {
                 let netns = lab.netns(CLIENT);
                 lanes.push(std::thread::spawn(move || {
                     let first = Instant::now() + every * lane;
-                    super::net::inside(&netns, || ask_on(&host, addr, first, every * LANES, &stop))
+                    super::netns::inside(&netns, || {
+                        ask_on(&host, addr, first, every * LANES, &stop)
+                    })
                 }));
             }
         }

@@ -1,16 +1,16 @@
-//! The daemons of a lab: start, kill, and the way from hosts to a cluster.
+//! The daemons of a lab: start, stop, kill, and commands against them.
 //!
 //! Each daemon runs in its host's network namespace and in the cgroup `<prefix>-n<i>/daemon`, so
 //! that ending the subtree `<prefix>-n<i>` ends it with its shims and tasks. It is detached: it
-//! outlives whoever started it, as a real host's daemon does.
+//! outlives whoever started it, as a real host's daemon does. It is told where its files are and
+//! nothing else: address, name, runtime and XDP mode are what it finds, as on a user's host.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write as _;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::process::{Command, ExitStatus, Output, Stdio};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -22,21 +22,19 @@ use super::{Lab, checked, sweep::is_alive, wait_for};
 
 /// Port of the managers' services on each host.
 pub const MANAGER_PORT: u16 = 2377;
-/// How long a daemon may take until it answers on its socket.
-const START_DEADLINE: Duration = Duration::from_secs(15);
+/// Port of the tunnels between nodes.
+pub const DATA_PATH_PORT: u16 = 4789;
+/// How long a daemon may take until it answers on its socket, or until it has ended.
+const DEADLINE: Duration = Duration::from_secs(20);
 
-/// Does the same for several hosts, by their places among them.
-fn at_once(hosts: &[String], work: impl Fn(usize, &str) -> Result<()> + Sync) -> Result<()> {
-    std::thread::scope(|scope| {
-        let work = &work;
-        let begun = hosts.iter().enumerate();
-        let begun: Vec<_> =
-            begun.map(|(number, host)| scope.spawn(move || work(number, host))).collect();
-        begun.into_iter().try_for_each(|thread| {
-            thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-        })
-    })
-}
+/// Enters cgroup `$1`, calls the host `$2`, and becomes the rest: all in one process.
+const ENTER: &str = "[ -z \"$1\" ] || echo $$ >\"$1\"; echo \"$2\" >/proc/sys/kernel/hostname; \
+    shift 2; exec setsid \"$@\"";
+/// Has the file `$0` for `/etc/hosts`, and becomes the rest.
+const WITH_NAMES: &str = "mount --bind \"$0\" /etc/hosts; exec \"$@\"";
+
+/// How a daemon ended, once it has.
+pub(super) type Exit = Arc<OnceLock<ExitStatus>>;
 
 impl Lab {
     /// The unix socket of a host's daemon.
@@ -47,6 +45,19 @@ impl Lab {
     /// Where a host's daemon answers Docker's clients.
     pub fn api_socket(&self, host: &str) -> PathBuf {
         self.host_dir(host).join("api.sock")
+    }
+
+    /// The state directory of a host's daemon.
+    pub fn state_dir(&self, host: &str) -> PathBuf {
+        self.host_dir(host).join("state")
+    }
+
+    /// Gives the daemons that start from now on this `/etc/hosts`.
+    ///
+    /// # Errors
+    /// The lab is not up.
+    pub fn set_names(&self, text: &str) -> Result<()> {
+        Ok(fs::write(self.names_file(), text)?)
     }
 
     /// The log of a host's daemon, appended to by every start.
@@ -66,6 +77,14 @@ impl Lab {
     /// There is no `shoal` binary, the daemon runs already, or it ends before it answers; the text
     /// then holds the end of its log.
     pub fn start(&self, host: &str) -> Result<()> {
+        self.start_with(host, &[])
+    }
+
+    /// The same with further settings, by their variables.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub fn start_with(&self, host: &str, settings: &[(&str, &str)]) -> Result<()> {
         self.check_host(host)?;
         if let Some(pid) = self.daemon_pid(host) {
             bail!("the daemon of {host} runs already as process {pid}");
@@ -76,6 +95,7 @@ impl Lab {
         }
         let log = OpenOptions::new().create(true).append(true).open(self.log(host))?;
         let mut command = self.daemon_command(host);
+        command.envs(settings.iter().copied());
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         let mut child = self
             .inside(host, || command.spawn())?
@@ -83,15 +103,13 @@ impl Lab {
         let pid = i32::try_from(child.id()).context("a process id is an int")?;
         fs::write(self.pid_file(host), format!("{pid}\n"))?;
         // Whoever starts a daemon must also reap it, or it stays a zombie once it is killed.
-        let ended = Arc::new(AtomicBool::new(false));
-        let mark = Arc::clone(&ended);
-        std::thread::spawn(move || {
-            let _ = child.wait();
-            mark.store(true, Ordering::Relaxed);
-        });
-        wait_for(&format!("the daemon of {host} to answer"), START_DEADLINE, || {
+        let exit = Exit::default();
+        self.exits.lock().expect("nothing panics with it").insert(host.to_owned(), exit.clone());
+        let reaped = exit.clone();
+        std::thread::spawn(move || child.wait().map(|status| reaped.set(status)));
+        wait_for(&format!("the daemon of {host} to answer"), DEADLINE, || {
             let connected = UnixStream::connect(self.socket(host));
-            if connected.is_err() && ended.load(Ordering::Relaxed) {
+            if connected.is_err() && exit.get().is_some() {
                 return Ok(Err(anyhow::anyhow!("the daemon of {host} ended before it answered")));
             }
             // A killed daemon's socket may take connections until its last thread is gone.
@@ -108,13 +126,31 @@ impl Lab {
     /// # Errors
     /// No daemon runs there.
     pub fn kill(&self, host: &str) -> Result<()> {
+        self.stop(host, Signal::SIGKILL)
+    }
+
+    /// Ends a host's daemon by a signal.
+    ///
+    /// # Errors
+    /// No daemon runs there, or it does not end.
+    pub fn stop(&self, host: &str, signal: Signal) -> Result<()> {
         self.check_host(host)?;
         let pid = self.daemon_pid(host).with_context(|| format!("no daemon runs on {host}"))?;
-        kill(Pid::from_raw(pid), Signal::SIGKILL)?;
-        wait_for("the daemon to end", Duration::from_secs(5), || {
+        kill(Pid::from_raw(pid), signal)?;
+        wait_for("the daemon to end", DEADLINE, || {
             ensure!(!is_alive(pid), "process {pid} still runs");
             Ok(())
         })
+    }
+
+    /// Waits until the daemon that this process started last on a host has ended.
+    ///
+    /// # Errors
+    /// It started none, or that one runs on.
+    pub fn exit_status(&self, host: &str) -> Result<ExitStatus> {
+        let exit = self.exits.lock().expect("nothing panics with it").get(host).cloned();
+        let exit = exit.with_context(|| format!("no daemon was started on {host}"))?;
+        wait_for("the daemon to end", DEADLINE, || exit.get().copied().context("it runs"))
     }
 
     /// Kills a whole host: its link goes and so does every process on it.
@@ -158,87 +194,6 @@ impl Lab {
         let socket = socket.as_os_str().as_encoded_bytes();
         let ours = cmdline.split(|byte| *byte == 0).any(|arg| arg == socket);
         (ours && is_alive(pid)).then_some(pid)
-    }
-
-    /// Starts every daemon and makes one cluster of them, all of them managers.
-    ///
-    /// # Errors
-    /// A daemon does not start or a step of the cluster's making fails.
-    pub fn form(&self) -> Result<()> {
-        self.form_with(self.nodes, 0)
-    }
-
-    /// Starts the daemons of the first `managers + workers` hosts and makes one cluster of them;
-    /// `n1` begins it.
-    ///
-    /// # Errors
-    /// A daemon does not start or a step of the cluster's making fails.
-    pub fn form_with(&self, managers: usize, workers: usize) -> Result<()> {
-        let hosts = self.nodes();
-        ensure!(
-            managers > 0 && managers + workers <= hosts.len(),
-            "{managers} managers and {workers} workers do not fit on {} hosts",
-            hosts.len()
-        );
-        self.form_among(&hosts[..managers + workers], managers)
-    }
-
-    /// Starts the daemons of these hosts and makes one cluster of them; the first begins it, and as
-    /// many as it needs are managers. Other hosts of the lab may be another cluster.
-    ///
-    /// # Errors
-    /// A daemon does not start or a step of the cluster's making fails.
-    pub fn form_among(&self, hosts: &[String], managers: usize) -> Result<()> {
-        at_once(hosts, |_, host| self.start(host))?;
-        self.shoal(&hosts[0], &["init"])?;
-        // Each loads its programs first, which takes most of the time.
-        at_once(&hosts[1..], |number, host| {
-            let role = if number + 1 < managers { "manager" } else { "worker" };
-            self.join_among(hosts, host, role)
-        })?;
-        wait_for("all nodes to be ready", Duration::from_secs(20), || {
-            let listed = self.shoal_json(&hosts[0], &["node", "ls", "--format", "json"])?;
-            let ready = listed.iter().filter(|node| node["Status"] == "Ready").count();
-            ensure!(ready == hosts.len(), "{ready} of {} nodes are ready", hosts.len());
-            Ok(())
-        })
-    }
-
-    /// The token that lets a host in as `worker` or `manager`, from any manager that answers.
-    ///
-    /// # Errors
-    /// None answers.
-    pub fn token(&self, role: &str) -> Result<String> {
-        self.token_among(&self.nodes(), role)
-    }
-
-    fn token_among(&self, hosts: &[String], role: &str) -> Result<String> {
-        let mut last = None;
-        for host in hosts {
-            match self.shoal(host, &["join-token", "--quiet", role]) {
-                Ok(token) => return Ok(token.trim().to_owned()),
-                Err(error) => last = Some(error),
-            }
-        }
-        Err(last.context("a lab has hosts")?)
-    }
-
-    /// Makes a host, whose daemon runs, a member; any other host may be the manager it asks.
-    ///
-    /// # Errors
-    /// It is refused.
-    pub fn join(&self, host: &str, role: &str) -> Result<()> {
-        self.join_among(&self.nodes(), host, role)
-    }
-
-    fn join_among(&self, hosts: &[String], host: &str, role: &str) -> Result<()> {
-        let token = self.token_among(hosts, role)?;
-        let others = hosts.iter().filter(|other| *other != host);
-        let addrs: Vec<String> =
-            others.map(|other| format!("{}:{MANAGER_PORT}", self.addr(other))).collect();
-        let mut args = vec!["join", "--token", &token];
-        args.extend(addrs.iter().map(String::as_str));
-        self.shoal(host, &args).map(drop)
     }
 
     /// Runs the CLI against a host's daemon and gives what it printed.
@@ -305,33 +260,26 @@ impl Lab {
         self.host_dir(host).join("daemon.pid")
     }
 
-    /// The shell puts itself into the host's cgroup, then becomes the daemon: one process.
-    fn daemon_command(&self, host: &str) -> Command {
-        let dir = self.host_dir(host);
-        let addr = self.addr(host).to_string();
-        let mut command = Command::new("sh");
-        command.arg("-c").arg("[ -z \"$1\" ] || echo $$ >\"$1\"; shift; exec setsid \"$@\"");
-        command.arg("sh");
+    fn names_file(&self) -> PathBuf {
+        self.dir().join("hosts")
+    }
+
+    /// What starts a host's daemon, to be run on that host.
+    pub fn daemon_command(&self, host: &str) -> Command {
         let cgroup = self.cgroup(host);
-        match &cgroup {
-            Some(cgroup) => command.arg(cgroup.join("daemon/cgroup.procs")),
-            None => command.arg(""),
-        };
-        command.arg(&self.shoal).arg("daemon");
-        command.arg("--socket").arg(self.socket(host));
-        command.arg("--state-dir").arg(dir.join("state"));
-        command.arg("--pin-dir").arg(dir.join("bpf"));
-        if let Some(cgroup) = cgroup {
-            command.arg("--cgroup-root").arg(cgroup);
+        let mut command = Command::new("unshare");
+        command.arg("--uts");
+        if self.names_file().exists() {
+            command.args(["--mount", "sh", "-c", WITH_NAMES]).arg(self.names_file());
         }
-        command.args(["--listen-addr", &format!("{addr}:{MANAGER_PORT}")]);
-        command.args(["--advertise-addr", &addr, "--data-path-addr", &addr]);
-        command.args(["--name", host]);
-        command.arg("--docker-socket").arg(self.engine_socket(host));
+        command.args(["sh", "-c", ENTER, "sh"]);
+        command.arg(cgroup.as_ref().map(|it| it.join("daemon/cgroup.procs")).unwrap_or_default());
+        command.arg(host).arg(&self.shoal).args(["daemon", "--socket"]).arg(self.socket(host));
+        command.env("SHOAL_STATE_DIR", self.state_dir(host));
+        command.env("SHOAL_PIN_DIR", self.host_dir(host).join("bpf"));
+        command.envs(cgroup.map(|cgroup| ("SHOAL_CGROUP_ROOT", cgroup)));
+        command.env("SHOAL_DOCKER_SOCKET", self.engine_socket(host));
         command.env("SHOAL_API_SOCKET", self.api_socket(host));
-        command.env("SHOAL_RUNTIME", if self.has_engines() { "docker" } else { "native" });
-        // The switch has XDP at the far end of each uplink, which no daemon could know of a veth.
-        command.env("SHOAL_XDP", std::env::var_os("SHOAL_XDP").unwrap_or_else(|| "native".into()));
         command.envs(self.settings.iter().map(|(variable, value)| (variable, value)));
         command
     }
@@ -339,7 +287,8 @@ impl Lab {
 
 /// The last lines of a log, and where it is.
 pub(super) fn tail(log: &Path) -> String {
-    let text = fs::read_to_string(log).unwrap_or_default();
+    // A device in its place has no end.
+    let text = log.is_file().then(|| fs::read_to_string(log).ok()).flatten().unwrap_or_default();
     let lines: Vec<&str> = text.lines().collect();
     let tail = lines[lines.len().saturating_sub(20)..].join("\n  ");
     format!("the end of {}:\n  {tail}", log.display())

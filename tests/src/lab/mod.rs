@@ -5,8 +5,9 @@
 //! can be found again by that prefix: [`Lab::down`] needs no memory of what was made and works
 //! after a crash at any moment.
 //!
-//! * [`net`] makes namespaces, links and the switch; [`wire`] makes the links behave as a wire.
-//! * [`daemon`] starts and kills the daemons and forms the cluster.
+//! * [`netns`] and [`switch`] are what hosts are made of, also by tests that need no daemon.
+//! * [`underlay`] has other networks than a LAN, [`faults`] partitions and latency.
+//! * [`daemon`] starts and kills the daemons.
 //! * [`engine`] runs a Docker Engine on a host.
 //! * [`sweep`] takes everything away; [`registry`] knows which labs exist and who owns them.
 //! * [`capture`] listens on the switch.
@@ -16,25 +17,38 @@
 pub mod asker;
 pub mod capture;
 pub mod daemon;
+mod delay_line;
 pub mod engine;
+pub mod faults;
+mod form;
+mod hosts;
 pub mod http;
-pub mod net;
+pub mod netns;
 pub mod ping;
 pub mod plain;
 pub mod registry;
 pub mod roots;
 pub mod sweep;
+pub mod switch;
 pub mod tasks;
-pub mod wire;
+pub mod underlay;
+pub mod wait;
 pub mod wrk;
+mod xdp_pass;
 
+use std::collections::HashMap;
 use std::fs::File;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
+use std::sync::Mutex;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use nix::fcntl::Flock;
+
+use self::netns::Netns;
+use self::underlay::Underlay;
+pub use self::wait::wait_for;
 
 /// Prefix of the lab that a user brings up by hand.
 pub const DEFAULT_PREFIX: &str = "shoal";
@@ -49,6 +63,8 @@ pub const NODES_MAX: usize = 64;
 
 /// The switch's name; it is not a host, but it has a namespace and state like one.
 const SWITCH: &str = "sw";
+/// Likewise the NAT router's, where there is one.
+const ROUTER: &str = "router";
 
 /// Hosts on one switch, by prefix.
 #[derive(Debug)]
@@ -60,6 +76,9 @@ pub struct Lab {
     shoal: PathBuf,
     /// What its daemons find in their environment.
     settings: Vec<(&'static str, String)>,
+    underlay: Underlay,
+    /// Of the daemons that this process started, by host.
+    exits: Mutex<HashMap<String, daemon::Exit>>,
     /// Held by labs that end with their process; `None` for a user's lab, which stays.
     owner: Option<Flock<File>>,
 }
@@ -90,6 +109,8 @@ impl Lab {
             nodes,
             shoal: root.join("target/debug/shoal"),
             settings: Vec::new(),
+            underlay: Underlay::Lan,
+            exits: Mutex::default(),
             owner: None,
         })
     }
@@ -106,6 +127,7 @@ impl Lab {
             "no lab is up{}: start one with `cargo xtask lab up`",
             if prefix == DEFAULT_PREFIX { String::new() } else { format!(" as {prefix:?}") }
         );
+        lab.underlay = lab.stored_underlay()?;
         Ok(lab)
     }
 
@@ -118,6 +140,7 @@ impl Lab {
         lab.sweep().context("cannot take away what an earlier lab of this name left")?;
         registry::add(&lab)?;
         lab.build()?;
+        lab.furnish()?;
         Ok(lab)
     }
 
@@ -131,7 +154,7 @@ impl Lab {
         Ok(lab)
     }
 
-    /// Makes the hosts of a lab that stays when this process ends.
+    /// Makes the hosts of a lab that stays when this process ends, bare: see [`Self::furnish`].
     ///
     /// # Errors
     /// A lab with this prefix is up already, or the kernel refuses something.
@@ -218,16 +241,26 @@ impl Lab {
         Ok(())
     }
 
+    /// Refuses a name that is no node of this lab.
+    fn check_node(&self, host: &str) -> Result<()> {
+        ensure!(host != CLIENT, "the client is no node: name hosts that run a daemon");
+        self.check_host(host)
+    }
+
     /// A host's IPv4 address.
     pub fn addr(&self, host: &str) -> Ipv4Addr {
         let number = host.strip_prefix('n').and_then(|i| i.parse().ok()).unwrap_or(100);
         Ipv4Addr::new(10, 88, 0, number)
     }
 
+    /// The second IPv4 address of a node's `eth0`, 128 above the first.
+    pub fn secondary_addr(&self, host: &str) -> Ipv4Addr {
+        self.addr(host) | Ipv4Addr::new(0, 0, 0, 128)
+    }
+
     /// A host's IPv6 address; it ends in the digits of the IPv4 one.
     pub fn addr6(&self, host: &str) -> Ipv6Addr {
-        let [.., last] = self.addr(host).octets();
-        format!("fd88::{last}").parse().expect("a decimal number is also a hexadecimal one")
+        switch::ipv6_of(self.addr(host))
     }
 
     /// Both addresses of a host.
@@ -255,7 +288,15 @@ impl Lab {
     /// # Errors
     /// The namespace is gone, or this process may not enter it.
     pub fn inside<T: Send>(&self, host: &str, work: impl FnOnce() -> T + Send) -> Result<T> {
-        net::inside(&self.netns(host), work)
+        netns::inside(&self.netns(host), work)
+    }
+
+    /// Runs a shell script on a host, up to its first failure, and gives its output.
+    ///
+    /// # Errors
+    /// It fails; the text holds its stderr.
+    pub fn sh(&self, host: &str, script: &str) -> Result<String> {
+        Netns::open(&self.netns(host))?.try_sh(script)
     }
 
     /// Runs a command on a host to its end and keeps its output.
@@ -301,28 +342,6 @@ pub fn checked(what: &str, output: &Output) -> Result<String> {
         String::from_utf8_lossy(&output.stderr).trim()
     );
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
-}
-
-/// Polls until `condition` gives a value or the deadline passes.
-///
-/// # Errors
-/// The deadline passed; the text says what was waited for and the last reason.
-pub fn wait_for<T>(
-    what: &str,
-    deadline: std::time::Duration,
-    mut condition: impl FnMut() -> Result<T>,
-) -> Result<T> {
-    let started = std::time::Instant::now();
-    loop {
-        let error = match condition() {
-            Ok(value) => return Ok(value),
-            Err(error) => error,
-        };
-        if started.elapsed() > deadline {
-            return Err(error.context(format!("waited {deadline:?} for {what}")));
-        }
-        std::thread::sleep(std::time::Duration::from_millis(20));
-    }
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use std::net::Ipv4Addr;
 
 use anyhow::{Context as _, Result};
 
-use super::net::{add_netns, ip_batch};
+use super::netns::{add_netns, ip_batch};
 use super::{CLIENT, CLIENT_ADDR, Lab};
 
 /// Name of the task's namespace among the hosts.

@@ -16,7 +16,7 @@ use nix::mount::{MntFlags, umount2};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::{CLIENT, Lab, NETNS_DIR, SWITCH, daemon, plain, wait_for};
+use super::{CLIENT, Lab, NETNS_DIR, ROUTER, SWITCH, daemon, plain, wait_for};
 
 impl Lab {
     /// Takes away everything that carries the lab's prefix or lies in its folder.
@@ -79,7 +79,7 @@ fn is_owned(name: &str, prefix: &str) -> bool {
     let host = name.strip_prefix(prefix).and_then(|rest| rest.strip_prefix('-'));
     host.is_some_and(|host| {
         let number = host.strip_prefix('n').unwrap_or_default();
-        [CLIENT, SWITCH, plain::TASK].contains(&host)
+        [CLIENT, ROUTER, SWITCH, plain::TASK].contains(&host)
             || plain::BRIDGED.contains(&host)
             || (!number.is_empty() && number.bytes().all(|b| b.is_ascii_digit()))
     })

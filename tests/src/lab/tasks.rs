@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result, bail};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::{Lab, daemon, net};
+use super::{Lab, daemon, netns};
 
 /// One running task.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,7 +33,7 @@ impl Task {
     /// # Errors
     /// The task is gone, or what the work fails with.
     pub fn inside<T: Send>(&self, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
-        net::inside(&self.netns(), work)?
+        netns::inside(&self.netns(), work)?
     }
 
     /// The file that stands for its network namespace.
@@ -95,7 +95,7 @@ impl Lab {
             if !netns.exists() {
                 continue; // A task that ended meanwhile.
             }
-            let bad = match net::inside(&netns, checksum_errors) {
+            let bad = match netns::inside(&netns, checksum_errors) {
                 Err(_) if !netns.exists() => continue,
                 counted => counted??,
             };

@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::{CLIENT, Lab, checked, net};
+use super::{CLIENT, Lab, checked, netns};
 
 /// A load that a test ends itself runs on where it forgets to; no test takes so long.
 const FOREVER: u32 = 600;
@@ -74,7 +74,7 @@ impl Load {
     /// `wrk` is missing or fails.
     pub fn run(&self, from: &Path, target: SocketAddr) -> Result<Report> {
         let mut command = self.command(target);
-        let output = net::inside(from, || command.output())?.context("cannot run wrk")?;
+        let output = netns::inside(from, || command.output())?.context("cannot run wrk")?;
         Report::parse(&checked("wrk", &output)?)
     }
 }

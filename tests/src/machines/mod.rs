@@ -12,13 +12,13 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 
 pub use self::emulator::{has_all_cards, newer_qemu, why_not};
 use crate::debian;
-use crate::lab::net::{inside, ip_batch};
+use crate::lab::netns::{inside, ip_batch};
 use crate::lab::sweep::is_alive;
 use crate::lab::{self, checked};
 use crate::qemu::processor;
@@ -75,12 +75,9 @@ fn all() -> PathBuf {
 pub fn wait_for<T>(
     what: &str,
     deadline: Duration,
-    mut condition: impl FnMut() -> Result<T>,
+    condition: impl FnMut() -> Result<T>,
 ) -> Result<T> {
-    lab::wait_for(what, deadline, || {
-        let began = Instant::now();
-        condition().inspect_err(|_| std::thread::sleep((began.elapsed() * 4).min(REST)))
-    })
+    lab::wait::poll(what, deadline, REST, condition)
 }
 
 /// Takes away machines whose owner is gone.

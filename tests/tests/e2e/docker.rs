@@ -18,12 +18,11 @@ use shoal_tests::needs_root;
 
 /// A cluster whose first hosts have an engine each. The daemons choose by themselves.
 fn cluster(letter: &str, hosts: usize, engines: usize) -> Cluster {
-    let mut cluster = Cluster::hosts(letter, hosts);
+    let cluster = Cluster::hosts(letter, hosts);
     for host in &cluster.lab.nodes()[..engines] {
         cluster.must(cluster.lab.start_engine(host, &["--live-restore"]));
         cluster.must(cluster.lab.import_image(host));
     }
-    cluster.lab.set("SHOAL_RUNTIME", "auto");
     // One manager: what is killed here must not take the quorum with it for a moment.
     cluster.must(cluster.lab.form_with(1, hosts - 1));
     cluster

@@ -2,8 +2,10 @@
 //!
 //! Needs root; without it every test here says that it is skipped.
 
+mod topologies;
+
 use std::io::{Read as _, Write as _};
-use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -14,7 +16,13 @@ use shoal_tests::{needs_root, root, unique};
 
 /// Sends a line from one host to another and gives the address that the receiver saw.
 fn line_across(lab: &Lab, from: &str, to: IpAddr, listener_on: &str) -> Result<IpAddr> {
-    let listener = lab.inside(listener_on, || TcpListener::bind((to, 0)))??;
+    line_to_port(lab, from, (to, 0), listener_on)
+}
+
+/// The same with a given port; 0 is any.
+fn line_to_port(lab: &Lab, from: &str, (to, port): (IpAddr, u16), on: &str) -> Result<IpAddr> {
+    // Behind NAT a host does not have the address that it is reached at.
+    let listener = lab.inside(on, || TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)))??;
     let addr = SocketAddr::new(to, listener.local_addr()?.port());
     std::thread::scope(|scope| {
         let sent = scope.spawn(|| {
@@ -30,7 +38,7 @@ fn line_across(lab: &Lab, from: &str, to: IpAddr, listener_on: &str) -> Result<I
         let mut text = String::new();
         stream.read_to_string(&mut text)?;
         ensure!(text == "hello\n", "received {text:?}");
-        Ok(peer.ip())
+        Ok(peer.ip().to_canonical())
     })
 }
 

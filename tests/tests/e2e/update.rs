@@ -117,6 +117,14 @@ fn former_release() -> Option<PathBuf> {
     former.map(PathBuf::from)
 }
 
+/// Forms the cluster with the daemon of a former release.
+fn form_with_former(cluster: &mut Cluster, former: PathBuf) {
+    cluster.lab.run_binary(former);
+    // Those cannot choose an address beside docker0.
+    cluster.lab.set("SHOAL_ADVERTISE_ADDR", "eth0");
+    cluster.must(cluster.lab.form());
+}
+
 /// Kills daemon after daemon, and starts the lab's binary in its place. Tasks must run on.
 fn restart_daemons(cluster: &Cluster) {
     let tasks = running(cluster);
@@ -185,8 +193,10 @@ fn crowd_through_all(letter: &str, former: Option<PathBuf>) {
     let new = cluster.lab.binary().to_owned();
     // Former releases leave some without an answer, whose alternate port is taken.
     let left_out = if former.is_some() { 2_000 } else { 0 };
-    cluster.lab.run_binary(former.unwrap_or_else(|| new.clone()));
-    cluster.must(cluster.lab.form());
+    match former {
+        Some(former) => form_with_former(&mut cluster, former),
+        None => cluster.must(cluster.lab.form()),
+    }
     let first = patient_service(&cluster, &image, &["--replicas", &REPLICAS.to_string()]);
     cluster.lab.run_binary(new);
 
@@ -234,8 +244,7 @@ fn no_request_fails_while_host_after_host_is_upgraded_from_a_former_release() {
     let Some(former) = former_release() else { return };
     let mut cluster = Cluster::hosts("ug", 3);
     let new = cluster.lab.binary().to_owned();
-    cluster.lab.run_binary(former);
-    cluster.must(cluster.lab.form());
+    form_with_former(&mut cluster, former);
     service(&cluster, "start-first", "pause");
     let first = all_new(&cluster, &BTreeSet::new());
     let loads = cluster.must(Loads::start(&cluster.lab, &[PORT]));

@@ -1,9 +1,9 @@
-//! Packages of another release of Debian than this machine's, unpacked and not installed.
+//! Packages for other systems than this machine: fetched or unpacked, and not installed.
 //!
 //! They come from lists of their own: this machine's stay as they are.
 
 use std::ffi::OsStr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::Result;
@@ -53,6 +53,16 @@ impl Apt {
         let words = output.lines().skip(1).filter_map(|line| line.trim().strip_prefix("Depends: "));
         let wanted = |word: &&str| beginnings.iter().any(|beginning| word.starts_with(beginning));
         Ok(words.filter(wanted).map(str::to_owned).collect())
+    }
+
+    /// Fetches packages and what the system at `root` lacks for them; gives their directory.
+    pub fn fetch_for(&self, root: &Path, packages: &[&str]) -> Result<PathBuf> {
+        let archives = self.folder.join("cache/archives");
+        std::fs::create_dir_all(archives.join("partial"))?;
+        let mut fetch = self.command("apt-get");
+        fetch.arg("-o").arg(format!("Dir::State::status={}/var/lib/dpkg/status", root.display()));
+        fetch.args(["-qq", "install", "--download-only", "--no-install-recommends"]).args(packages);
+        run(&mut fetch).map(|()| archives)
     }
 
     /// Fetches and unpacks packages; gives the folder with all their files.

@@ -13,6 +13,7 @@ use std::process::Command;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use shoal_tests::lab::underlay::Underlay;
 use shoal_tests::{debian, qemu};
 
 use crate::shell::{free, is_root, run, which};
@@ -30,11 +31,16 @@ type Tool = (&'static str, &'static str);
 
 /// What a lab is made with.
 const LAB: [Tool; 3] = [("ip", "iproute2"), ("ethtool", "ethtool"), ("setsid", "util-linux")];
+/// What a lab's partitions, latency and NAT router are made with.
+const NFT: Tool = ("nft", "nftables");
+/// And its VPN, which needs no kernel module.
+const WIREGUARD: [Tool; 2] = [("wireguard-go", "wireguard-go"), ("wg", "wireguard-tools")];
 /// What tests ask and listen with, beside a lab's tools.
-const TEST: [Tool; 12] = [
+const TEST: [Tool; 14] = [
+    NFT,
+    WIREGUARD[0],
+    WIREGUARD[1],
     ("tcpdump", "tcpdump"),
-    // A firewall between nodes.
-    ("nft", "nftables"),
     ("curl", "curl"),
     ("wrk", "wrk"),
     ("openssl", "openssl"),
@@ -83,6 +89,8 @@ const DIST: [Tool; 2] = [("dpkg-shlibdeps", "dpkg-dev"), ("strip", "binutils")];
 const DEBIAN: [Tool; 2] = [("debootstrap", "debootstrap"), ("systemd-nspawn", "systemd-container")];
 /// What that machine has beside the least.
 const ON_DEBIAN: &str = "systemd-sysv,dbus,iproute2,curl,linux-image-amd64";
+/// What a test installs on it: a Docker Engine, and what any host that pulls images has.
+const ENGINE: [&str; 2] = ["docker.io", "ca-certificates"];
 /// What boots other kernels.
 const QEMU: [Tool; 4] = [
     ("qemu-system-x86_64", "qemu-system-x86"),
@@ -92,13 +100,8 @@ const QEMU: [Tool; 4] = [
     ("mke2fs", "e2fsprogs"),
 ];
 /// What benchmarks compare with and measure by.
-const BENCH: [Tool; 5] = [
-    ("nft", "nftables"),
-    ("haproxy", "haproxy"),
-    ("wrk", "wrk"),
-    ("iperf3", "iperf3"),
-    ("dnsperf", "dnsperf"),
-];
+const BENCH: [Tool; 5] =
+    [NFT, ("haproxy", "haproxy"), ("wrk", "wrk"), ("iperf3", "iperf3"), ("dnsperf", "dnsperf")];
 
 /// Everything that any chore needs.
 pub fn all() -> Result<()> {
@@ -123,6 +126,21 @@ pub fn has_ebpf_compiler() -> bool {
 /// What a lab needs.
 pub fn for_lab() -> Result<()> {
     packages(&LAB)
+}
+
+/// What a lab with this underlay needs.
+pub(crate) fn for_underlay(underlay: Underlay) -> Result<()> {
+    let more: &[Tool] = match underlay {
+        Underlay::Nat => &[NFT],
+        Underlay::Vpn => &WIREGUARD,
+        Underlay::Lan | Underlay::Ipv6Only | Underlay::SecondNic => &[],
+    };
+    packages(&[&LAB, more].concat())
+}
+
+/// What a lab's partitions and latency need.
+pub(crate) fn for_faults() -> Result<()> {
+    packages(&[NFT])
 }
 
 /// What tests need.
@@ -156,6 +174,24 @@ pub fn for_dist() -> Result<()> {
 
 /// What a test of the package needs.
 pub fn for_package() -> Result<()> {
+    debian_root()?;
+    let engine = debian::engine_packages();
+    if engine.exists() {
+        return Ok(());
+    }
+    step("fetching a Docker Engine for that root", || {
+        let (_, release) = apt_source()?;
+        let begun = engine.with_extension("begun");
+        let _ = std::fs::remove_dir_all(&begun);
+        let fetched =
+            apt::Apt::new(begun.clone(), &release)?.fetch_for(&debian::base(), &ENGINE)?;
+        std::fs::rename(fetched, &engine)?;
+        Ok(std::fs::remove_dir_all(begun)?)
+    })
+}
+
+/// A Debian root for containers and virtual machines.
+pub(crate) fn debian_root() -> Result<()> {
     packages(&DEBIAN)?;
     let base = debian::base();
     if base.exists() {
@@ -179,7 +215,7 @@ pub fn for_package() -> Result<()> {
 pub fn for_machines() -> Result<()> {
     packages(&[LAB.as_slice(), &QEMU].concat())?;
     emulator::fetch()?;
-    for_package()
+    debian_root()
 }
 
 /// Where apt has this machine's own packages from, and the name of their release.

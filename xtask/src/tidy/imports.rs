@@ -6,7 +6,7 @@ use super::File;
 
 /// Each crate and the crates of the workspace it may use. A crate that is not here is a problem:
 /// whoever adds one decides where it stands.
-const TABLE: [(&str, &[&str]); 24] = [
+const TABLE: [(&str, &[&str]); 26] = [
     ("base2histogram", &[]),
     ("shoal-datapath", &[]),
     ("shoal-programs", &["shoal-datapath"]),
@@ -73,7 +73,8 @@ const TABLE: [(&str, &[&str]); 24] = [
         ],
     ),
     // The simulated cluster is the real control plane under simulated managers.
-    ("shoal-tests", &["shoal-datapath", "shoal-control", "shoal-api"]),
+    ("shoal-simulation", &["shoal-control", "shoal-api"]),
+    ("shoal-tests", &["shoal-datapath"]),
     (
         "shoal-fuzz",
         &[
@@ -87,6 +88,7 @@ const TABLE: [(&str, &[&str]); 24] = [
     ),
     ("shoal-fuzz-programs", &["shoal-fuzz"]),
     ("xtask", &["shoal-tests"]),
+    ("shoal-bench", &["xtask", "shoal-tests"]),
 ];
 
 /// Problems of one manifest.

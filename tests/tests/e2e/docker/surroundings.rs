@@ -203,8 +203,7 @@ fn differences(stock: &str, own: &str) -> Vec<String> {
 #[test]
 fn programs_find_the_same_around_them_as_in_stock_docker() {
     needs_root!();
-    let mut cluster = Cluster::hosts("ds", 2);
-    cluster.lab.set("SHOAL_RUNTIME", "auto");
+    let cluster = Cluster::hosts("ds", 2);
     let lab = &cluster.lab;
     // The first host has its name server where no task can ask it.
     let (near, far) = (Ipv4Addr::LOCALHOST, lab.addr(CLIENT));

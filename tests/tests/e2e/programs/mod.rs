@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use shoal_tests::cluster::Cluster;
-use shoal_tests::lab::{CLIENT, net, roots};
+use shoal_tests::lab::{CLIENT, netns, roots};
 use shoal_tests::needs_root;
 
 use clients::{Address, Client, Events, Http, Postgres, Redis};
@@ -87,7 +87,7 @@ impl<C: Client + 'static> Crowd<C> {
         let stop = Arc::new(AtomicBool::new(false));
         let begin = |client: C| {
             let (netns, stop) = (cluster.lab.netns(CLIENT), Arc::clone(&stop));
-            std::thread::spawn(move || net::inside(&netns, || work(client, &stop)))
+            std::thread::spawn(move || netns::inside(&netns, || work(client, &stop)))
         };
         let clients = clients.into_iter().map(begin).collect();
         Self { name, stop, clients }

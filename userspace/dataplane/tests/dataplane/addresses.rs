@@ -1,9 +1,10 @@
 //! Which of a host's addresses serve published ports, as the host's interfaces change.
 
+use shoal_tests::needs_root;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr};
 
-use crate::common::{Host, array, load, needs_root, pinned, plan, until};
+use crate::common::{BlockOn as _, Host, array, load, pinned, plan, until};
 use aya::maps::{HashMap, MapData};
 use shoal_datapath::abi::{ADDRESSES_MAX, Address, Config, SERVES, maps};
 use shoal_routing::Lower;
@@ -23,9 +24,7 @@ fn addresses<const N: usize>(these: [[u8; 4]; N]) -> BTreeSet<IpAddr> {
 
 #[test]
 fn an_address_serves_as_soon_as_the_uplink_has_it() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let host = Host::alone();
     host.ns.block_on(|| async {
         let mut dataplane = load(&host.options).await;
@@ -50,9 +49,7 @@ fn an_address_serves_as_soon_as_the_uplink_has_it() {
 
 #[test]
 fn where_networks_are_named_only_addresses_in_them_serve() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let mut host = Host::alone();
     host.ns.sh("ip addr add 192.0.2.9/24 dev eth0; ip -6 addr add fd88::1/64 dev eth0 nodad");
     let only = ["192.0.2.0/24", "fd88::/64"].map(|network| network.parse().unwrap());
@@ -69,9 +66,7 @@ fn where_networks_are_named_only_addresses_in_them_serve() {
 
 #[test]
 fn of_too_many_addresses_the_data_path_s_own_always_serves() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let host = Host::alone();
     let batch = |verb: &str, net: u8| {
         let lines: String = (0..=2)

@@ -1,11 +1,13 @@
 //! What a start that fails, or a bad moment, leaves in the kernel.
 
+use shoal_tests::lab::netns::Netns;
+use shoal_tests::needs_root;
 use std::os::fd::AsFd;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::common::{Host, Ns, array, held, load, names, needs_root, plan, programs_on, task};
+use crate::common::{BlockOn as _, Host, array, held, load, names, plan, programs_on, task};
 use aya::maps::{Array, MapData};
 use aya::programs::{SchedClassifier, TcAttachType};
 use nix::net::if_::InterfaceFlags;
@@ -25,9 +27,7 @@ fn without_native_xdp() -> Host {
 
 #[test]
 fn a_restart_that_fails_leaves_what_forwards() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     // By tcx, links are pinned; a clsact filter has nothing but its maps.
     for tc in [TcMode::Auto, TcMode::Clsact] {
         let mut host = without_native_xdp();
@@ -63,9 +63,7 @@ fn a_restart_that_fails_leaves_what_forwards() {
 
 #[test]
 fn maps_of_a_start_that_was_killed_among_them_are_not_taken_over() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let host = Host::alone();
     host.ns.block_on(|| async {
         drop(load(&host.options).await);
@@ -86,14 +84,12 @@ fn maps_of_a_start_that_was_killed_among_them_are_not_taken_over() {
 
 #[test]
 fn what_was_detached_is_attached_again() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     for tc in [TcMode::Auto, TcMode::Clsact] {
         let mut host = Host::alone();
         host.options.tc = tc;
         host.options.xdp = XdpMode::Native;
-        let inside = Ns::new();
+        let inside = Netns::anonymous();
         host.ns.block_on(|| async {
             let mut dataplane = load(&host.options).await;
             dataplane.attach(&task(7, 1).link(), inside.fd()).await.unwrap();
@@ -127,9 +123,7 @@ fn what_was_detached_is_attached_again() {
 
 #[test]
 fn tasks_that_end_during_a_start_do_not_end_it() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let host = Host::alone();
     host.ns.block_on(|| async { drop(load(&host.options).await) });
     for _ in 0..3 {
@@ -154,9 +148,7 @@ fn tasks_that_end_during_a_start_do_not_end_it() {
 
 #[test]
 fn the_tunnel_is_never_up_without_its_program() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let host = Host::alone();
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -201,9 +193,7 @@ const TASK: &str = "SHDP_TASK";
 
 #[test]
 fn a_process_killed_at_any_moment_leaves_what_the_next_one_repairs() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let task_seven = task(7, 1).link();
     let plans = [plan(1, 2, &[task(7, 1), task(8, 2)]), plan(1, 3, &[task(7, 1), task(9, 3)])];
     if let (Some(pins), Some(inside)) = (std::env::var_os(PINS), std::env::var_os(TASK)) {
@@ -225,7 +215,7 @@ fn a_process_killed_at_any_moment_leaves_what_the_next_one_repairs() {
     }
     for clsact in [false, true] {
         let mut host = Host::alone();
-        let inside = Ns::new();
+        let inside = Netns::anonymous();
         for round in 0..12_u64 {
             let mut command = Command::new(std::env::current_exe().unwrap());
             let name = "failures::a_process_killed_at_any_moment_leaves_what_the_next_one_repairs";
@@ -264,9 +254,7 @@ fn a_process_killed_at_any_moment_leaves_what_the_next_one_repairs() {
 
 #[test]
 fn two_daemons_of_one_namespace_leave_each_other_s_filters() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let mut host = Host::alone();
     host.options.tc = TcMode::Clsact;
     let mut other = host.options.clone();

@@ -1,12 +1,13 @@
 //! Flows of one client that only their frontends tell apart, with real connections.
 
+use shoal_tests::needs_root;
 use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddrV4, TcpStream, UdpSocket};
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::time::Instant;
 
 use crate::common::cluster::{Cluster, PATIENCE, counted, line, node};
-use crate::common::{Host, PORT, needs_root, pinned, task};
+use crate::common::{Host, PORT, pinned, task};
 use aya::maps::{HashMap, MapData};
 use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, SockaddrIn, sockopt};
 use shoal_datapath::abi::{Flow, FlowKey, maps};
@@ -34,9 +35,7 @@ fn echoes(stream: &mut TcpStream, word: &str) {
 
 #[test]
 fn one_client_port_holds_a_connection_through_each_node() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let mut cluster = Cluster::new(XdpMode::Native, TcMode::Auto);
     cluster.client.run(|| {
         // Enough ports that both tasks get some, by either node first.
@@ -74,9 +73,7 @@ fn held(host: &Host, table: &str) -> HashMap<MapData, FlowKey, Flow> {
 
 #[test]
 fn a_flood_of_beginnings_pushes_out_no_flow_that_goes_on() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let cluster = Cluster::with(1, &[task(7, 1)], |options| {
         (options.xdp, options.flows_max) = (XdpMode::Native, 1_024);
     });
@@ -103,9 +100,7 @@ fn a_flood_of_beginnings_pushes_out_no_flow_that_goes_on() {
 
 #[test]
 fn a_client_port_goes_from_node_to_node_when_its_connection_ended() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let mut cluster = Cluster::new(XdpMode::Native, TcMode::Auto);
     cluster.client.run(|| {
         for turn in 0..20 {

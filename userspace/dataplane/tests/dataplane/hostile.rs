@@ -2,12 +2,13 @@
 
 #![allow(unsafe_code, reason = "a packet socket's address has no safe form")]
 
+use shoal_tests::needs_root;
 use std::net::{Ipv4Addr, UdpSocket};
 use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd};
 use std::time::Duration;
 
 use crate::common::cluster::{CLIENT, Cluster, ask, ask_udp, counted, node};
-use crate::common::{PORT, TASK_PORT, needs_root};
+use crate::common::{PORT, TASK_PORT};
 use shoal_dataplane::{TcMode, XdpMode};
 
 /// Sends whole frames out of `eth0`.
@@ -42,9 +43,7 @@ const fn task_mac(number: u8) -> [u8; 6] {
 
 #[test]
 fn a_task_fills_no_table_of_its_host_with_arp() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let mut cluster = Cluster::new(XdpMode::Native, TcMode::Auto);
     let mac = task_mac(cluster.tasks[0].0.number);
     // More senders than the neighbour table has room for, which all namespaces share.
@@ -67,9 +66,7 @@ fn a_task_fills_no_table_of_its_host_with_arp() {
 
 #[test]
 fn a_task_speaks_into_no_vlan() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let mut cluster = Cluster::new(XdpMode::Native, TcMode::Auto);
     // A flow that a reply would find: from a port of the client to the task of the node.
     let (number, port) = cluster.client.run(|| {
@@ -103,9 +100,7 @@ fn a_task_speaks_into_no_vlan() {
 
 #[test]
 fn a_frontend_serves_its_own_network_and_no_vlan_beside_it() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     // XDP would see a veth's frames without their tags.
     let mut cluster = Cluster::new(XdpMode::Off, TcMode::Auto);
     let macs = [&cluster.hosts[0].ns, &cluster.client].map(|ns| {

@@ -1,8 +1,10 @@
 //! One host: what is in the kernel after each call.
+use shoal_tests::lab::netns::Netns;
+use shoal_tests::needs_root;
 
 use crate::common::{
-    Host, Ns, PORT, SERVICE, Task, array, held, load, names, needs_root, pinned, plan, programs_on,
-    task, until,
+    BlockOn as _, Host, PORT, SERVICE, Task, array, held, load, names, pinned, plan, plug_in,
+    programs_on, switch, task, until,
 };
 use aya::maps::lpm_trie::{Key, LpmTrie};
 use aya::maps::{Array, HashMap, MapData};
@@ -16,9 +18,7 @@ use shoal_routing::{Lower, Plan};
 
 #[test]
 fn a_plan_is_read_back_as_it_was_written() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let host = Host::alone();
     host.ns.block_on(|| async {
         let mut dataplane = load(&host.options).await;
@@ -41,9 +41,7 @@ fn a_plan_is_read_back_as_it_was_written() {
 
 #[test]
 fn the_programs_know_their_node_and_its_addresses() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let host = Host::alone();
     host.ns.sh("ip addr add 192.0.2.9/32 dev eth0");
     host.ns.block_on(|| async {
@@ -73,9 +71,7 @@ fn the_programs_know_their_node_and_its_addresses() {
 
 #[test]
 fn a_restart_changes_nothing_that_was_right() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let host = Host::alone();
     let flow = FlowKey { client: [1; 16], task: [2; 16], protocol: 6, ..FlowKey::default() };
     let flows = || -> HashMap<MapData, FlowKey, Flow> {
@@ -105,9 +101,7 @@ fn a_restart_changes_nothing_that_was_right() {
 /// Some cards restart for each new one.
 #[test]
 fn an_xdp_program_is_swapped_for_another_build_s_only() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let mut host = Host::alone();
     host.options.xdp = XdpMode::Native;
     let program = || {
@@ -134,9 +128,7 @@ fn an_xdp_program_is_swapped_for_another_build_s_only() {
 
 #[test]
 fn programs_whose_maps_are_gone_are_loaded_anew() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let host = Host::alone();
     host.ns.block_on(|| async {
         drop(load(&host.options).await);
@@ -154,9 +146,7 @@ fn programs_whose_maps_are_gone_are_loaded_anew() {
 
 #[test]
 fn drift_is_found_and_repaired() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let host = Host::alone();
     let mut plan = plan(1, 2, &[task(7, 1), task(8, 2)]);
     let client = Client { service: SERVICE, family: 4, address: Address::default() };
@@ -199,9 +189,7 @@ fn drift_is_found_and_repaired() {
 
 #[test]
 fn an_interface_that_was_replaced_is_used_again() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let host = Host::alone();
     host.ns.block_on(|| async {
         let mut dataplane = load(&host.options).await;
@@ -223,13 +211,11 @@ fn an_interface_that_was_replaced_is_used_again() {
 
 #[test]
 fn next_hops_follow_the_kernel() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let host = Host::new([10, 88, 0, 1].into());
-    let switch = crate::common::Switch::new();
-    switch.plug(&host.ns, "10.88.0.1");
-    let peer = Ns::new();
+    let switch = switch();
+    plug_in(&switch, "eth0", &host.ns, [10, 88, 0, 1].into());
+    let peer = Netns::anonymous();
     host.ns.block_on(|| async {
         let mut dataplane = load(&host.options).await;
         dataplane.apply(&plan(1, 2, &[task(8, 2)])).await.unwrap();
@@ -237,7 +223,7 @@ fn next_hops_follow_the_kernel() {
             |number: u32| -> Node { array(host.pin_dir(), maps::NODES).get(&number, 0).unwrap() };
         assert_eq!(node(2).ifindex, 0, "nobody is there yet");
         // From here on nothing but the kernel's own reports tells of the peer.
-        switch.plug(&peer, "10.88.0.2");
+        plug_in(&switch, "eth0", &peer, [10, 88, 0, 2].into());
         let mac = |text: &str| shoal_routing::keys::parse_mac(text).unwrap();
         peer.sh("ip link set eth0 down; ip link set eth0 address 02:00:00:00:00:22; \
                  ip link set eth0 up");
@@ -279,11 +265,9 @@ fn next_hops_follow_the_kernel() {
 
 #[test]
 fn unloading_leaves_nothing() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let host = Host::alone();
-    let inside = Ns::new();
+    let inside = Netns::anonymous();
     host.ns.block_on(|| async {
         let before = host.ns.sh("ip -br link | cut -d' ' -f1; ip neigh");
         let mut dataplane = load(&host.options).await;
@@ -304,14 +288,12 @@ fn unloading_leaves_nothing() {
 
 #[test]
 fn maps_of_another_release_forward_until_the_first_plan() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let host = Host::alone();
     host.ns.block_on(|| async {
         let mut first = load(&host.options).await;
         first.apply(&plan(1, 2, &[task(7, 1)])).await.unwrap();
-        let inside = [Ns::new(), Ns::new()];
+        let inside = [Netns::anonymous(), Netns::anonymous()];
         let [seven, eight] = [7, 8].map(|number| task(number, 1).link());
         for (link, ns) in [&seven, &eight].into_iter().zip(&inside) {
             first.attach(link, ns.fd()).await.unwrap();
@@ -356,9 +338,7 @@ fn maps_of_another_release_forward_until_the_first_plan() {
 
 #[test]
 fn what_cannot_work_is_said_and_nothing_is_made() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let host = Host::alone();
     host.ns.block_on(|| async {
         let error = |options: Options| async move {
@@ -395,9 +375,7 @@ fn what_cannot_work_is_said_and_nothing_is_made() {
 
 #[test]
 fn the_choice_of_hooks_is_kept_and_can_be_changed() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let mut host = Host::alone();
     let cases = [
         (XdpMode::Native, TcMode::Auto, "native", "tcx"),
@@ -437,9 +415,7 @@ fn vlan_offload(host: &Host) -> bool {
 
 #[test]
 fn an_uplink_gets_its_vlan_offload_back() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let mut host = Host::alone();
     assert!(vlan_offload(&host));
     for wanted in [true, false] {
@@ -466,9 +442,7 @@ fn an_uplink_gets_its_vlan_offload_back() {
 
 #[test]
 fn the_mesh_s_own_port_is_never_published() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let mut host = Host::alone();
     host.options.vxlan_port = 4790;
     host.ns.block_on(|| async {

@@ -2,25 +2,26 @@
 //! the VXLAN device.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use aya::util::nr_cpus;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use shoal_dataplane::{TcMode, XdpMode};
+use shoal_tests::lab::netns::Netns;
+use shoal_tests::needs_root;
 use shoal_tests::qemu::{self, Guest};
 
 use crate::common::cluster::{BULK, Cluster, bulk, node};
-use crate::common::{Ns, needs_root};
 
-fn veths(ns: &Ns) -> Vec<String> {
+fn veths(ns: &Netns) -> Vec<String> {
     let links = ns.sh("ip -o link show type veth");
     links.lines().filter_map(|line| line.split([' ', ':', '@']).nth(2)).map(str::to_owned).collect()
 }
 
 /// Gives every veth of a namespace these settings of `ethtool`, and two queues.
-fn offloads(ns: &Ns, settings: &str) {
+fn offloads(ns: &Netns, settings: &str) {
     for link in veths(ns) {
         ns.sh(&format!("ethtool -K {link} {settings} >/dev/null; ethtool -L {link} rx 2 tx 2"));
     }
@@ -29,7 +30,7 @@ fn offloads(ns: &Ns, settings: &str) {
 /// Has the veths of a namespace receive as cards do: in batches, and each flow on one processor.
 /// By itself a veth takes that of the sender, who moves: packets would pass each other without any
 /// balancer.
-fn receives_as_cards(ns: &Ns) {
+fn receives_as_cards(ns: &Netns) {
     let (sys, links) = (tempfile::tempdir().unwrap(), veths(ns));
     let processors = if nr_cpus().unwrap() > 1 { "3" } else { "1" };
     ns.run(|| {
@@ -61,7 +62,7 @@ fn bulk_side_by_side(cluster: &Cluster) {
     });
 }
 
-fn counter(ns: &Ns, name: &str) -> u64 {
+fn counter(ns: &Netns, name: &str) -> u64 {
     let row = ns.sh(&format!("nstat -asz {name} | grep {name}"));
     row.split_whitespace().nth(1).unwrap().parse().unwrap()
 }
@@ -69,9 +70,7 @@ fn counter(ns: &Ns, name: &str) -> u64 {
 /// Merged packets wait at the VXLAN device for a moment, where single ones could overtake them.
 #[test]
 fn merged_packets_and_single_ones_of_a_flow_stay_in_order() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     // The switch keeps its programs, so it copies each segment, and hosts merge them as cards do.
     // Uncopied, single ones are still their sender's, and have another queue in the VXLAN device.
     let cluster = Cluster::new(XdpMode::Off, TcMode::Auto);
@@ -99,11 +98,12 @@ fn merged_packets_and_single_ones_of_a_flow_stay_in_order() {
 
 #[test]
 fn merged_packets_arrive_whole_and_only_fixed_kernels_decapsulate_them_at_the_uplink() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let mut cluster = Cluster::new(XdpMode::Off, TcMode::Auto);
-    cluster.switch.take_xdp();
+    // With the ports' XDP programs, no packet crosses that stands for several.
+    for port in veths(&cluster.switch.ns) {
+        cluster.switch.ns.sh(&format!("ip link set {port} xdp off"));
+    }
     let hosts = cluster.hosts.iter().map(|host| &host.ns);
     for ns in hosts.chain([&cluster.switch.ns, &cluster.client]) {
         // Packets stay as large as their stack makes them.
@@ -129,8 +129,7 @@ fn passes_on(kernel: &str) {
     let own = std::env::current_exe().unwrap();
     let tools = ["sh", "cat", "grep", "nstat", "ip"].map(|tool| format!("/usr/bin/{tool}"));
     let tools = tools.into_iter().chain(["/usr/sbin/ethtool".to_owned()]);
-    let bench = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../ebpf/objects/bench.o");
-    let files: Vec<PathBuf> = tools.map(PathBuf::from).chain([bench]).collect();
+    let files: Vec<PathBuf> = tools.map(PathBuf::from).collect();
     let guest = Guest {
         kernel,
         command: &[own.to_str().unwrap(), "--nocapture", "merged_packets_arrive"],

@@ -3,6 +3,7 @@
 //! Node 1 and node 2 run a task each; the client stands outside. Every test ends with a look at
 //! every stack: no checksum error anywhere.
 
+use shoal_tests::needs_root;
 use std::collections::BTreeSet;
 use std::io::Write;
 use std::net::{IpAddr, TcpStream};
@@ -11,14 +12,12 @@ use std::time::{Duration, Instant};
 use crate::common::cluster::{
     CLIENT, Cluster, PATIENCE, ask, ask_udp, asked_while, bulk, connect, counted, line, node,
 };
-use crate::common::{needs_root, task};
+use crate::common::task;
 use shoal_dataplane::{ReplyMode, TcMode, XdpMode};
 
 #[test]
 fn every_node_answers_and_every_task_sees_the_client() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     for (xdp, tc) in [
         (XdpMode::Native, TcMode::Auto),
         (XdpMode::Auto, TcMode::Auto),
@@ -61,9 +60,7 @@ fn every_node_answers_and_every_task_sees_the_client() {
 
 #[test]
 fn replies_leave_straight_where_the_network_lets_them() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let mut cluster = Cluster::with(2, &[task(7, 1), task(8, 2)], |options| {
         (options.xdp, options.replies) = (XdpMode::Native, ReplyMode::Dsr);
     });
@@ -80,14 +77,12 @@ fn replies_leave_straight_where_the_network_lets_them() {
 
 #[test]
 fn an_answer_that_is_lost_on_the_straight_way_comes_back_through_the_ingress_node() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let mut cluster = Cluster::with(2, &[task(7, 1), task(8, 2)], |options| {
         (options.xdp, options.replies) = (XdpMode::Native, ReplyMode::Dsr);
     });
     // The client's port and node 2's carry nothing to each other.
-    cluster.switch.ns.sh("for port in p0 p2; do bridge link set dev $port isolated on; done");
+    cluster.switch.ns.sh("for port in p100 p2; do bridge link set dev $port isolated on; done");
     // Silently, as a cloud loses them. Asking for the client in vain, node 2 would tell the task
     // after three seconds that there is no way, which ends a handshake under way just then.
     let lost = format!("ip neighbour replace {CLIENT} dev eth0 lladdr 02:00:00:00:00:64");
@@ -108,9 +103,7 @@ fn an_answer_that_is_lost_on_the_straight_way_comes_back_through_the_ingress_nod
 
 #[test]
 fn a_node_asks_another_node_for_a_task_of_its_own() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let cluster = Cluster::new(XdpMode::Native, TcMode::Auto);
     cluster.both_answer(&cluster.hosts[0].ns, node(1).into(), 2);
     cluster.both_answer(&cluster.hosts[1].ns, node(2).into(), 1);
@@ -119,9 +112,7 @@ fn a_node_asks_another_node_for_a_task_of_its_own() {
 
 #[test]
 fn forwarding_goes_on_without_daemons_and_across_their_return() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let mut cluster = Cluster::new(XdpMode::Native, TcMode::Auto);
     // From the client that asks on: it uses their ports for the other node, too.
     let mut held: Vec<TcpStream> = cluster.client.run(|| {
@@ -157,9 +148,7 @@ fn forwarding_goes_on_without_daemons_and_across_their_return() {
 
 #[test]
 fn a_port_without_backends_is_refused_at_once() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let mut cluster = Cluster::new(XdpMode::Native, TcMode::Auto);
     cluster.kill();
     cluster.start(&[]);
@@ -175,9 +164,7 @@ fn a_port_without_backends_is_refused_at_once() {
 
 #[test]
 fn a_task_that_left_the_ring_gets_no_new_connection() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let mut cluster = Cluster::new(XdpMode::Native, TcMode::Auto);
     cluster.kill();
     cluster.start(&[task(8, 2)]);
@@ -192,9 +179,7 @@ fn a_task_that_left_the_ring_gets_no_new_connection() {
 
 #[test]
 fn a_connection_goes_on_when_its_address_moves_to_another_node() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let cluster = Cluster::new(XdpMode::Native, TcMode::Auto);
     let floating: [IpAddr; 2] = ["10.88.0.50", "fd88::50"].map(|it| it.parse().unwrap());
     let [first, second] = [0, 1].map(|host| &cluster.hosts[host].ns);

@@ -1,6 +1,7 @@
 //! Beyond the cluster's clients: tasks reach the outside and their own host, and a host reaches the
 //! ports that it publishes itself.
 
+use shoal_tests::needs_root;
 use std::collections::BTreeSet;
 use std::io::{ErrorKind, Write as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
@@ -9,7 +10,7 @@ use crate::common::cluster::{
     CLIENT, CLIENT6, Cluster, ask, ask_udp, ask_udp_at, bulk, bulk_at, connect_at, counted, line,
     node, node6, serve, udp_to,
 };
-use crate::common::{Host, TASK_PORT, load, needs_root, task};
+use crate::common::{BlockOn as _, Host, TASK_PORT, load, task};
 use shoal_datapath::abi::SNAT_MAX;
 use shoal_dataplane::{TcMode, XdpMode, unload};
 
@@ -23,9 +24,7 @@ fn both(number: u8) -> [IpAddr; 2] {
 
 #[test]
 fn a_task_asks_the_outside_by_its_nodes_address() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let mut cluster = Cluster::new(XdpMode::Native, TcMode::Auto);
     serve(&cluster.client, "server".into());
     for (task, ns) in &cluster.tasks {
@@ -58,9 +57,7 @@ fn a_task_asks_the_outside_by_its_nodes_address() {
 
 #[test]
 fn a_task_that_asks_everybody_pushes_out_nobodys_connection() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let cluster = Cluster::of(1, &[task(7, 1), task(8, 1)], XdpMode::Native, TcMode::Auto);
     let listener = cluster.client.run(|| TcpListener::bind((CLIENT, 9)).unwrap());
     let [(_, idle), (_, busy)] = cluster.tasks.as_slice() else { panic!("two tasks") };
@@ -82,9 +79,7 @@ fn a_task_that_asks_everybody_pushes_out_nobodys_connection() {
 
 #[test]
 fn a_host_reaches_every_task_at_its_own_published_ports() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     for tc in [TcMode::Auto, TcMode::Clsact] {
         let mut cluster = Cluster::new(XdpMode::Native, tc);
         for (number, host) in (1..).zip(&cluster.hosts) {
@@ -110,9 +105,7 @@ fn a_host_reaches_every_task_at_its_own_published_ports() {
 
 #[test]
 fn a_task_reaches_its_host_and_the_ports_that_it_publishes() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let cluster = Cluster::new(XdpMode::Native, TcMode::Auto);
     for (task, ns) in &cluster.tasks {
         serve(&cluster.hosts[usize::from(task.node) - 1].ns, "host".into());
@@ -134,9 +127,7 @@ fn a_task_reaches_its_host_and_the_ports_that_it_publishes() {
 
 #[test]
 fn a_port_without_tasks_is_refused_and_the_loopback_is_as_before_in_the_end() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let settings = "cd /proc/sys/net/ipv4/conf/lo; cat accept_local route_localnet";
     let cluster = Cluster::of(1, &[], XdpMode::Native, TcMode::Auto);
     let host = &cluster.hosts[0];

@@ -1,17 +1,16 @@
 //! Published ports and the host's own sockets.
 
+use shoal_tests::needs_root;
 use std::io::ErrorKind;
 use std::net::TcpListener;
 
-use crate::common::{Host, PORT, load, needs_root, plan, task};
+use crate::common::{BlockOn as _, Host, PORT, load, plan, task};
 use shoal_datapath::abi::{ANY_IPV4, LEFT_TO_HOST};
 use shoal_routing::Lower;
 
 #[test]
 fn who_listens_on_a_port_keeps_it_and_who_comes_later_cannot_have_it() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let host = Host::alone();
     host.ns.block_on(|| async {
         let listen = || TcpListener::bind(("0.0.0.0", PORT));
@@ -54,9 +53,7 @@ fn who_listens_on_a_port_keeps_it_and_who_comes_later_cannot_have_it() {
 
 #[test]
 fn who_listens_on_one_address_keeps_that_one_alone() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let host = Host::alone();
     host.ns.block_on(|| async {
         let _metrics = TcpListener::bind(("127.0.0.1", PORT)).unwrap();

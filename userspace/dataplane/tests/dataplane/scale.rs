@@ -4,13 +4,14 @@
 //! Small by default: `SHOAL_SERVICES=10000` tells of as many, with ten tasks each, all published
 //! and on a network.
 
+use shoal_tests::needs_root;
 use std::fs;
 use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, AsRawFd};
 use std::path::Path;
 use std::time::Instant;
 
-use crate::common::{Host, load, needs_root};
+use crate::common::{BlockOn as _, Host, load};
 use aya::maps::{Array, IterableMap, MapData};
 use shoal_api::{
     AssignmentChange, Assignments, AssignmentsType, PortConfig, RouteBackend, RouteNode,
@@ -77,9 +78,7 @@ fn free() -> u64 {
 
 #[test]
 fn one_tasks_move_is_a_few_writes_however_many_services_there_are() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let services = std::env::var("SHOAL_SERVICES").map_or(200, |text| text.parse().unwrap());
     let nodes = (1..=NODES).map(|number| {
         Item::Node(RouteNode {

@@ -1,10 +1,12 @@
 //! Tasks of one host: what they get when they are attached, and what stays of them: nothing.
 
+use shoal_tests::lab::netns::Netns;
+use shoal_tests::needs_root;
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 
-use crate::common::{Host, Ns, load, names, needs_root, pinned, programs_on, task, until};
+use crate::common::{BlockOn as _, Host, load, names, pinned, programs_on, task, until};
 use aya::maps::{HashMap, MapData};
 use shoal_datapath::abi::{Endpoint, EndpointKey, Flow, FlowKey, maps};
 use shoal_dataplane::TcMode;
@@ -13,13 +15,11 @@ use shoal_routing::{Lower, NAME_SERVER, NAME_SERVER_PORT, TaskLink};
 
 #[test]
 fn a_task_gets_its_interface_and_loses_it() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     for mode in [TcMode::Auto, TcMode::Clsact] {
         let mut host = Host::alone();
         host.options.tc = mode;
-        let inside = Ns::new();
+        let inside = Netns::anonymous();
         let link = task(7, 1).link();
         host.ns.block_on(|| async {
             let mut dataplane = load(&host.options).await;
@@ -72,14 +72,12 @@ fn a_task_gets_its_interface_and_loses_it() {
 
 #[test]
 fn a_networks_limit_of_packets_holds_and_none_is_larger_than_the_uplink_carries() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let host = Host::alone();
     host.ns.block_on(|| async {
         let mut dataplane = load(&host.options).await;
         for (wanted, expected) in [(1400, "mtu 1350 "), (9000, "mtu 1450 ")] {
-            let inside = Ns::new();
+            let inside = Netns::anonymous();
             let link = TaskLink { mtu: Some(wanted), ..task(7, 1).link() };
             dataplane.attach(&link, inside.fd()).await.unwrap();
             let interface = inside.sh("ip link show eth0");
@@ -91,14 +89,12 @@ fn a_networks_limit_of_packets_holds_and_none_is_larger_than_the_uplink_carries(
 
 #[test]
 fn a_task_goes_without_ipv6_where_the_kernel_or_the_interface_has_none() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let host = Host::alone();
     host.ns.block_on(|| async {
         let mut dataplane = load(&host.options).await;
         for (off, mtu) in [("1", None), ("0", Some(1000))] {
-            let inside = Ns::new();
+            let inside = Netns::anonymous();
             inside.sh(&format!("sysctl -qw net.ipv6.conf.default.disable_ipv6={off}"));
             let link = TaskLink { mtu, ..task(7, 1).link() };
             dataplane.attach(&link, inside.fd()).await.unwrap();
@@ -119,11 +115,9 @@ fn a_task_goes_without_ipv6_where_the_kernel_or_the_interface_has_none() {
 
 #[test]
 fn a_task_has_port_53_for_itself_beside_its_name_server() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let host = Host::alone();
-    let inside = Ns::new();
+    let inside = Netns::anonymous();
     host.ns.block_on(|| async {
         let link = TaskLink { vni: 4096, ..task(7, 1).link() };
         for _ in 0..2 {
@@ -165,13 +159,11 @@ fn a_task_has_port_53_for_itself_beside_its_name_server() {
 
 #[test]
 fn a_task_whose_namespace_died_leaves_nothing() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let host = Host::alone();
     host.ns.block_on(|| async {
         let mut dataplane = load(&host.options).await;
-        let inside = Ns::new();
+        let inside = Netns::anonymous();
         let link = task(7, 1).link();
         dataplane.attach(&link, inside.fd()).await.unwrap();
         drop(inside);
@@ -192,9 +184,7 @@ fn a_task_whose_namespace_died_leaves_nothing() {
 
 #[test]
 fn the_flows_of_an_ended_task_are_forgotten_and_no_others() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let host = Host::alone();
     // Far more than are read in one go.
     const EACH: u16 = 10_000;
@@ -207,7 +197,7 @@ fn the_flows_of_an_ended_task_are_forgotten_and_no_others() {
         open().keys().filter(|key| key.as_ref().unwrap().task == task).count()
     };
     host.ns.block_on(|| async {
-        let inside = [Ns::new(), Ns::new()];
+        let inside = [Netns::anonymous(), Netns::anonymous()];
         let mut dataplane = load(&host.options).await;
         for (link, ns) in [&seven, &eight].into_iter().zip(&inside) {
             dataplane.attach(link, ns.fd()).await.unwrap();

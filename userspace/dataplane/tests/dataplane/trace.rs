@@ -1,12 +1,13 @@
 //! Programs that tell what they do, in the place of the plain ones, under real connections.
 
+use shoal_tests::needs_root;
 use std::io::Write;
 use std::net::UdpSocket;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use crate::common::cluster::{CLIENT, Cluster, Command, asked_while, bulk, connect, line, node};
-use crate::common::{Host, PORT, TASK_PORT, needs_root, task, until};
+use crate::common::{BlockOn as _, Host, PORT, TASK_PORT, task, until};
 use aya::maps::loaded_maps;
 use aya::programs::{SchedClassifier, TcAttachType};
 use shoal_dataplane::look::{Look, Protocol, Refusal};
@@ -50,9 +51,7 @@ fn is_traced(host: &Host) -> bool {
 
 #[test]
 fn each_program_on_a_packets_way_tells_what_it_did_and_why() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     for (xdp, tc) in [(XdpMode::Native, TcMode::Auto), (XdpMode::Auto, TcMode::Clsact)] {
         let cluster = Cluster::new(xdp, tc);
         let ear = Ear::default();
@@ -132,9 +131,7 @@ fn explained(cluster: &Cluster, port: u16) -> Option<u16> {
 
 #[test]
 fn no_connection_notices_that_a_trace_begins_or_ends_and_a_crash_leaves_none() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let mut cluster = Cluster::new(XdpMode::Native, TcMode::Auto);
     let mut held = cluster.client.run(|| connect(node(1)).unwrap());
     line(&mut held).unwrap();
@@ -173,9 +170,7 @@ fn no_connection_notices_that_a_trace_begins_or_ends_and_a_crash_leaves_none() {
 
 #[test]
 fn a_clients_way_is_told_without_a_packet_and_is_the_one_that_packets_take() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let cluster = Cluster::new(XdpMode::Native, TcMode::Auto);
     let look = Look::new(cluster.hosts[0].options.clone());
     let explain = |client, to, protocol| look.explain(client, to, protocol).unwrap();

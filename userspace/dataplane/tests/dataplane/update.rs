@@ -1,13 +1,15 @@
 //! Connections that outlive every change of their service: tasks come, drain, are replaced and go,
 //! on three nodes, while clients hold on to what they opened before.
 
+use shoal_tests::lab::netns::Netns;
+use shoal_tests::needs_root;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
 use crate::common::cluster::{
     CLIENT, Cluster, Command, PATIENCE, connect, counted, line, node, serve,
 };
-use crate::common::{Ns, Task, needs_root, task};
+use crate::common::{Task, task};
 use shoal_api::BackendState;
 use shoal_dataplane::{TcMode, XdpMode};
 
@@ -75,7 +77,7 @@ impl Service {
     }
 
     fn attach(&mut self, task: Task) {
-        let ns = Ns::new();
+        let ns = Netns::anonymous();
         let fd = ns.fd().try_clone_to_owned().unwrap();
         self.daemon(task.node).ask(Command::Attach(task.link(), fd));
         serve(&ns, format!("task{}", task.number));
@@ -129,9 +131,7 @@ fn at(number: u8, place: u8) -> Task {
 
 #[test]
 fn no_connection_breaks_while_its_task_lives() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     for xdp in [XdpMode::Native, XdpMode::Auto] {
         let mut service = Service::new(xdp);
         service.check(MUCH, "at first");
@@ -183,9 +183,7 @@ fn no_connection_breaks_while_its_task_lives() {
 /// With more than sixteen tasks it has another ring, in another map.
 #[test]
 fn no_connection_breaks_when_a_service_gets_a_big_ring() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let mut service = Service::new(XdpMode::Native);
     (7..=16).for_each(|place| service.attach(at(place + 10, place)));
     service.apply("as many as a small ring is for");
@@ -207,9 +205,7 @@ fn no_connection_breaks_when_a_service_gets_a_big_ring() {
 
 #[test]
 fn a_host_mode_port_is_served_by_its_own_task_and_node() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     const OWN: u16 = 30_007;
     let tasks = [Task { host_port: OWN, ..task(7, 1) }, task(8, 2)];
     for xdp in [XdpMode::Native, XdpMode::Auto] {

@@ -1,12 +1,17 @@
 //! Hosts with several links: which of them serve, as they come, change and go.
 
+use shoal_tests::lab::netns::Netns;
+use shoal_tests::lab::switch::Switch;
+use shoal_tests::needs_root;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use crate::common::cluster::{
     CLIENT, Cluster, ask, ask_udp_at, bulk, bulk_at, counted, node, serve,
 };
-use crate::common::{Host, Ns, Switch, TASK_PORT, load, needs_root, programs_on, task, until};
+use crate::common::{
+    BlockOn as _, Host, TASK_PORT, load, plug_in, programs_on, switch, task, until,
+};
 use shoal_dataplane::{Dataplane, TcMode, XdpMode, unload};
 use shoal_routing::{Lower, TaskLink};
 
@@ -33,16 +38,16 @@ fn beside(address: Ipv4Addr) -> IpAddr {
 /// A second network, which the nodes of a cluster are on by an interface of their own, `eth1` or a
 /// tagged one of it. Nobody leads from the one to the other but the nodes.
 struct Outer {
-    client: Ns,
+    client: Netns,
     _switch: Switch,
 }
 
 impl Outer {
     fn new(interface: &str, cluster: &Cluster) -> Self {
-        let switch = Switch::new();
-        let client = Ns::new();
-        switch.plug_as(&interface.replace("eth1", "eth0"), &client, &OUTER.to_string());
-        let leads_out = |host: &Ns, by: Ipv4Addr| {
+        let switch = switch();
+        let client = Netns::anonymous();
+        plug_in(&switch, &interface.replace("eth1", "eth0"), &client, OUTER);
+        let leads_out = |host: &Netns, by: Ipv4Addr| {
             let by6 = beside(by);
             host.sh(&format!("ip route add default via {by}; ip -6 route add default via {by6}"));
         };
@@ -50,7 +55,7 @@ impl Outer {
         leads_out(&client, outer(1));
         leads_out(&cluster.client, node(1));
         for (number, host) in (1..).zip(&cluster.hosts) {
-            switch.plug_as(interface, &host.ns, &outer(number).to_string());
+            plug_in(&switch, interface, &host.ns, outer(number));
             leads_out(&host.ns, OUTER);
         }
         let outer = Self { client, _switch: switch };
@@ -93,9 +98,7 @@ fn plug(host: &Host, interface: &str) {
 
 #[test]
 fn a_link_is_taken_up_when_it_leads_out_and_let_go_without_an_address() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     for tc in [TcMode::Auto, TcMode::Clsact] {
         let mut host = Host::alone();
         host.options.tc = tc;
@@ -161,9 +164,7 @@ async fn lose_the_link_for_xdp(host: &Host) -> usize {
 
 #[test]
 fn xdp_stays_where_the_address_comes_and_goes_with_it() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let mut host = Host::alone();
     host.options.xdp = XdpMode::Native;
     plug(&host, "eth1");
@@ -186,9 +187,7 @@ fn xdp_stays_where_the_address_comes_and_goes_with_it() {
 
 #[test]
 fn an_interface_that_refused_xdp_is_not_asked_again() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let mut host = Host::alone();
     host.options.xdp = XdpMode::Native;
     host.ns.block_on(|| async {
@@ -229,9 +228,7 @@ fn an_interface_that_refused_xdp_is_not_asked_again() {
 
 #[test]
 fn who_names_the_uplinks_gets_those_and_the_next_start_may_name_others() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     for tc in [TcMode::Auto, TcMode::Clsact] {
         let mut host = Host::alone();
         host.options.tc = tc;
@@ -254,9 +251,7 @@ fn who_names_the_uplinks_gets_those_and_the_next_start_may_name_others() {
 
 #[test]
 fn neither_unloading_nor_a_first_start_that_fails_leaves_anything_on_any_uplink() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let host = Host::alone();
     plug(&host, "eth1");
     host.ns
@@ -295,9 +290,7 @@ fn neither_unloading_nor_a_first_start_that_fails_leaves_anything_on_any_uplink(
 
 #[test]
 fn a_published_port_answers_at_every_address_and_from_every_network() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     for (xdp, tc) in [(XdpMode::Native, TcMode::Auto), (XdpMode::Off, TcMode::Clsact)] {
         let mut cluster = Cluster::new(xdp, tc);
         let outside = Outer::new("eth1", &cluster);
@@ -327,9 +320,7 @@ fn a_published_port_answers_at_every_address_and_from_every_network() {
 
 #[test]
 fn replies_leave_straight_by_the_uplinks_that_are_named_for_it() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let tasks = [task(7, 1), task(8, 2)];
     let mut cluster = Cluster::with(2, &tasks, |options| options.dsr_uplinks = vec!["eth1".into()]);
     let outside = Outer::new("eth1", &cluster);
@@ -350,9 +341,7 @@ fn replies_leave_straight_by_the_uplinks_that_are_named_for_it() {
 
 #[test]
 fn a_task_asks_the_outside_by_the_address_of_the_interface_that_leads_there() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let cluster = Cluster::new(XdpMode::Native, TcMode::Auto);
     let outside = Outer::new("eth1", &cluster);
     serve(&outside.client, "outer".into());
@@ -380,18 +369,16 @@ fn a_task_asks_the_outside_by_the_address_of_the_interface_that_leads_there() {
 
 #[test]
 fn hosts_that_share_one_address_each_behind_its_own_nat_serve_there() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let cluster = Cluster::new(XdpMode::Native, TcMode::Auto);
     let [own, gateway] = [15, 2].map(|last| Ipv4Addr::new(10, 0, 2, last));
-    let outside: Vec<(Switch, Ns)> = cluster
+    let outside: Vec<(Switch, Netns)> = cluster
         .hosts
         .iter()
         .map(|host| {
-            let (switch, client) = (Switch::new(), Ns::new());
-            switch.plug(&client, &gateway.to_string());
-            switch.plug_as("eth1", &host.ns, &own.to_string());
+            let (switch, client) = (switch(), Netns::anonymous());
+            plug_in(&switch, "eth0", &client, gateway);
+            plug_in(&switch, "eth1", &host.ns, own);
             host.ns.sh(&format!("ip route add default via {gateway}"));
             (switch, client)
         })
@@ -413,9 +400,7 @@ fn hosts_that_share_one_address_each_behind_its_own_nat_serve_there() {
 
 #[test]
 fn a_link_that_was_down_or_has_a_new_name_serves_again() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let cluster = Cluster::new(XdpMode::Native, TcMode::Auto);
     let outside = Outer::new("eth1", &cluster);
     for (change, name) in [("true", "eth1"), ("ip link set eth1 name wan0", "wan0")] {
@@ -431,9 +416,7 @@ fn a_link_that_was_down_or_has_a_new_name_serves_again() {
 
 #[test]
 fn an_address_on_no_link_serves_as_cloud_balancers_and_anycast_have_it() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let cluster = Cluster::new(XdpMode::Off, TcMode::Auto);
     let [on_loopback, on_dummy, by_route] =
         [97, 98, 99].map(|last| Ipv4Addr::new(203, 0, 113, last));
@@ -465,9 +448,7 @@ fn an_address_on_no_link_serves_as_cloud_balancers_and_anycast_have_it() {
 
 #[test]
 fn what_tasks_send_to_clients_fits_every_uplink_and_to_each_other_the_data_path() {
-    if !needs_root() {
-        return;
-    }
+    needs_root!();
     let host = Host::alone();
     plug(&host, "eth1");
     host.ns.sh(LEADS_OUT);
@@ -475,7 +456,7 @@ fn what_tasks_send_to_clients_fits_every_uplink_and_to_each_other_the_data_path(
     host.ns.block_on(|| async {
         let mut dataplane = load(&host.options).await;
         for (vni, mtu) in [(0, "1350"), (4096, "1450")] {
-            let inside = Ns::new();
+            let inside = Netns::anonymous();
             let link = TaskLink { task_id: format!("on{vni}"), vni, ..task(7, 1).link() };
             dataplane.attach(&link, inside.fd()).await.unwrap();
             let carried = inside.sh("ip link show eth0");
@@ -486,7 +467,7 @@ fn what_tasks_send_to_clients_fits_every_uplink_and_to_each_other_the_data_path(
 
 /// Ends a test that needs tagged interfaces, and says so.
 fn has_vlans() -> bool {
-    let ns = Ns::new();
+    let ns = Netns::anonymous();
     ns.sh("ip link add eth0 type veth peer name far");
     let has = ns.sh("ip link add link eth0 name eth0.7 type vlan id 7 && echo yes || true");
     if has.is_empty() {
@@ -497,7 +478,8 @@ fn has_vlans() -> bool {
 
 #[test]
 fn a_tagged_interface_serves_and_carries_the_data_path() {
-    if !needs_root() || !has_vlans() {
+    needs_root!();
+    if !has_vlans() {
         return;
     }
     let tasks = [task(7, 1), task(8, 2)];

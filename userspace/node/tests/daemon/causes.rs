@@ -1,6 +1,8 @@
 //! Causes that one command tells.
 
-use crate::hosts::{Hosts, can_run, until};
+use shoal_tests::needs_root;
+
+use crate::hosts::{Hosts, until};
 
 /// A service whose task ends with 7, and is not tried again for long.
 fn create<'a>(name: &'a str, more: &[&'a str]) -> Vec<&'a str> {
@@ -10,28 +12,26 @@ fn create<'a>(name: &'a str, more: &[&'a str]) -> Vec<&'a str> {
 
 #[test]
 fn a_wait_ends_at_its_limit_and_events_tell_why_tasks_failed() {
-    if !can_run() {
-        return;
-    }
-    let mut hosts = Hosts::new();
-    hosts.start('a');
-    hosts.ok('a', &["init"]);
+    needs_root!();
+    let hosts = Hosts::new(2);
+    hosts.start("n1");
+    hosts.ok("n1", &["init"]);
     let nowhere = create("far", &["--timeout", "1s", "--constraint", "node.hostname==nobody"]);
-    let said = hosts.fails('a', &nowhere);
+    let said = hosts.fails("n1", &nowhere);
     assert!(said.contains("service far: not converged after 1s"), "{said}");
     assert!(said.contains("It waits: no suitable node"), "{said}");
-    assert!(said.contains("no node meets node.hostname==nobody: they have a"), "{said}");
-    assert!(hosts.ok('a', &["service", "ls"]).contains("far"), "the service stays");
+    assert!(said.contains("no node meets node.hostname==nobody: they have n1"), "{said}");
+    assert!(hosts.ok("n1", &["service", "ls"]).contains("far"), "the service stays");
     let misspelt = create("odd", &["--constraint", "node.label.disk==ssd"]);
-    let said = hosts.fails('a', &misspelt);
+    let said = hosts.fails("n1", &misspelt);
     assert!(said.contains("'node.label.disk' is not known"), "{said}");
 
-    hosts.ok('a', &create("web", &["--detach"]));
+    hosts.ok("n1", &create("web", &["--detach"]));
     let events = ["events", "--since", "5m", "--until", "0s", "--filter", "event=fail"];
     let told = until("the task's failure is told", || {
-        Some(hosts.ok('a', &events)).filter(|told| told.contains("web.1"))
+        Some(hosts.ok("n1", &events)).filter(|told| told.contains("web.1"))
     });
-    assert!(told.contains(" task fail ") && told.contains("node=a,"), "{told}");
+    assert!(told.contains(" task fail ") && told.contains("node=n1,"), "{told}");
     assert!(told.contains("(7)"), "{told}");
 
     a_global_service_is_told_why_no_node_fits(&hosts);
@@ -42,7 +42,7 @@ fn a_wait_ends_at_its_limit_and_events_tell_why_tasks_failed() {
 
 /// Stderr of a command that must succeed.
 fn warnings(hosts: &Hosts, arguments: &[&str]) -> String {
-    let output = hosts.shoal('a', arguments);
+    let output = hosts.shoal("n1", arguments);
     assert!(output.status.success(), "{arguments:?}: {output:?}");
     String::from_utf8(output.stderr).expect("UTF-8")
 }
@@ -75,20 +75,20 @@ fn a_missing_listener_is_the_last_word(hosts: &Hosts) {
     let deaf = [&["service", "create", "-q", "--update-monitor=0s"][..], &ports].concat();
     let said = warnings(hosts, &[&deaf[..], &[&image, &shoal, "responder"]].concat());
     assert!(said.ends_with(&format!(" converged, but {why}\n")), "{said}");
-    let port = format!("{}:8080", hosts.swarm('a')["NodeAddr"].as_str().expect("an address"));
-    let way = hosts.lines('a', &["trace", "--explain", "192.0.2.7:40000", &port, "--format=json"]);
+    let port = format!("{}:8080", hosts.swarm("n1")["NodeAddr"].as_str().expect("an address"));
+    let way = hosts.lines("n1", &["trace", "--explain", "192.0.2.7:40000", &port, "--format=json"]);
     assert_eq!(way[0]["Problem"], why, "{way:?}");
 }
 
 fn a_task_without_room_is_told_what_is_free(hosts: &Hosts) {
     let format = "{{.Description.Resources.MemoryBytes}}";
-    let all = hosts.ok('a', &["node", "inspect", "--format", format, "self"]);
+    let all = hosts.ok("n1", &["node", "inspect", "--format", format, "self"]);
     let most = (all.trim().parse::<u64>().expect("a number") - (64 << 20)).to_string();
     let large = ["service", "create", "-q", "--update-monitor=0s", "--reserve-memory", &most];
-    hosts.ok('a', &[&large[..], &["rootfs:/", "sleep", "900"]].concat());
-    let why = "a task reserves 128MiB of memory, more than is free: a has 64MiB of memory";
-    let said = hosts.fails('a', &create("late", &["--timeout", "1s", "--reserve-memory", "128m"]));
+    hosts.ok("n1", &[&large[..], &["rootfs:/", "sleep", "900"]].concat());
+    let why = "a task reserves 128MiB of memory, more than is free: n1 has 64MiB of memory";
+    let said = hosts.fails("n1", &create("late", &["--timeout", "1s", "--reserve-memory", "128m"]));
     assert!(said.contains(why), "{said}");
-    let shown = hosts.ok('a', &["service", "ps", "--no-trunc", "late"]);
+    let shown = hosts.ok("n1", &["service", "ps", "--no-trunc", "late"]);
     assert!(shown.contains(why) && shown.matches("reserves").count() == 1, "{shown}");
 }

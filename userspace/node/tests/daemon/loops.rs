@@ -6,16 +6,18 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use nix::sys::signal::Signal;
+use shoal_tests::needs_root;
 
-use crate::hosts::{Hosts, can_run, until};
+use crate::hosts::{Hosts, until};
 
 /// All that a manager with a task runs for as long as it lives.
-const LOOPS: [&str; 20] = [
+const LOOPS: [&str; 21] = [
     "announcer",
     "attached-containers",
     "certificates",
     "compaction",
     "data-path",
+    "engine-api",
     "images",
     "keeper",
     "kernel",
@@ -34,12 +36,12 @@ const LOOPS: [&str; 20] = [
 ];
 
 /// Starts a daemon whose loops can be made to fail; gives the folder with a file for each of them.
-fn start(hosts: &mut Hosts) -> PathBuf {
-    let faults = hosts.dir.path().join("faults");
+fn start(hosts: &Hosts) -> PathBuf {
+    let faults = hosts.lab.dir().join("faults");
     let _ = std::fs::remove_dir_all(&faults);
     std::fs::create_dir(&faults).expect("the folder is ours");
-    hosts.start_with('a', &[("SHOAL_TEST_FAULTS", faults.to_str().expect("UTF-8"))]);
-    until("it leads", || hosts.shoal('a', &["node", "ls"]).status.success().then_some(()));
+    hosts.start_with("n1", &[("SHOAL_TEST_FAULTS", faults.to_str().expect("UTF-8"))]);
+    until("it leads", || hosts.shoal("n1", &["node", "ls"]).status.success().then_some(()));
     faults
 }
 
@@ -50,43 +52,41 @@ fn names(faults: &Path) -> BTreeSet<String> {
 
 /// What the daemon said last.
 fn last_line(hosts: &Hosts) -> String {
-    let log = std::fs::read_to_string(hosts.dir.path().join("a.log")).expect("it has a log");
+    let log = std::fs::read_to_string(hosts.lab.log("n1")).expect("it has a log");
     log.lines().last().unwrap_or_default().to_owned()
 }
 
 #[test]
 fn whichever_loop_fails_the_daemon_ends_and_the_next_one_has_all_that_was_acknowledged() {
-    if !can_run() {
-        return;
-    }
-    let mut hosts = Hosts::new();
-    hosts.start('a');
-    hosts.ok('a', &["init"]);
-    hosts.ok('a', &["network", "create", "-d", "overlay", "inside"]);
+    needs_root!();
+    let hosts = Hosts::new(2);
+    hosts.start("n1");
+    hosts.ok("n1", &["init"]);
+    hosts.ok("n1", &["network", "create", "-d", "overlay", "inside"]);
     let (image, shoal) = hosts.image();
     let web = ["service", "create", "--name", "web", "-p", "8080:80", "--network", "inside"];
-    hosts.ok('a', &[&web[..], &[&image, &shoal, "responder"]].concat());
-    let pid = |hosts: &Hosts| hosts.tasks('a').first().map(|task| task["PID"].clone());
+    hosts.ok("n1", &[&web[..], &[&image, &shoal, "responder"]].concat());
+    let pid = |hosts: &Hosts| hosts.tasks("n1").first().map(|task| task["PID"].clone());
     let before = until("the task runs", || pid(&hosts));
-    hosts.stop('a', Signal::SIGTERM);
+    hosts.stop("n1", Signal::SIGTERM);
 
     for name in LOOPS {
-        let faults = start(&mut hosts);
+        let faults = start(&hosts);
         until("the loop runs", || names(&faults).contains(name).then_some(()));
-        hosts.ok('a', &["node", "update", "--label-add", &format!("{name}=written"), "a"]);
+        hosts.ok("n1", &["node", "update", "--label-add", &format!("{name}=written"), "n1"]);
         std::fs::remove_file(faults.join(name)).unwrap();
         // The log's writer looks up when there is something to write; nobody promises this one.
-        hosts.shoal('a', &["node", "update", "--label-add", &format!("more={name}"), "a"]);
-        assert_eq!(hosts.ended('a'), Some(1), "{name}");
+        hosts.shoal("n1", &["node", "update", "--label-add", &format!("more={name}"), "n1"]);
+        assert_eq!(hosts.ended("n1"), Some(1), "{name}");
         let said = last_line(&hosts);
         let expected =
             format!("the daemon cannot go on and must be started again: its loop {name:?}");
         assert!(said.contains(&expected), "{said}");
-        assert!(hosts.get('b', "10.77.0.1:8080").is_ok(), "the task serves without {name}");
+        assert!(hosts.get("n2", "10.88.0.1:8080").is_ok(), "the task serves without {name}");
     }
-    let faults = start(&mut hosts);
+    let faults = start(&hosts);
     until("the task is known", || (pid(&hosts) == Some(before.clone())).then_some(()));
-    let labels = hosts.ok('a', &["node", "inspect", "a"]);
+    let labels = hosts.ok("n1", &["node", "inspect", "n1"]);
     for name in LOOPS {
         assert!(labels.contains(&format!("\"{name}\": \"written\"")), "{name}: {labels}");
     }
@@ -95,17 +95,15 @@ fn whichever_loop_fails_the_daemon_ends_and_the_next_one_has_all_that_was_acknow
 
 #[test]
 fn a_leader_that_is_stuck_in_a_step_ends_its_daemon() {
-    if !can_run() {
-        return;
-    }
-    let mut hosts = Hosts::new();
-    hosts.start('a');
-    hosts.ok('a', &["init"]);
-    hosts.stop('a', Signal::SIGTERM);
-    let faults = start(&mut hosts);
+    needs_root!();
+    let hosts = Hosts::new(2);
+    hosts.start("n1");
+    hosts.ok("n1", &["init"]);
+    hosts.stop("n1", Signal::SIGTERM);
+    let faults = start(&hosts);
     std::fs::write(faults.join("leader"), "stuck").unwrap();
-    assert_eq!(hosts.ended('a'), Some(1));
+    assert_eq!(hosts.ended("n1"), Some(1));
     let said = last_line(&hosts);
     assert!(said.contains("the leader's loop is stuck"), "{said}");
-    start(&mut hosts);
+    start(&hosts);
 }

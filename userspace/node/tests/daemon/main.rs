@@ -11,4 +11,3 @@ mod moving;
 mod recovery;
 mod service;
 mod strangers;
-mod sweep;

@@ -3,11 +3,12 @@
 
 use nix::sys::signal::Signal;
 use serde_json::Value;
+use shoal_tests::needs_root;
 
-use crate::hosts::{Hosts, can_run, run, until};
+use crate::hosts::{Hosts, until};
 
 /// A column of a node's line in `node ls`.
-fn status(hosts: &Hosts, through: char, host: &str, key: &str) -> Option<String> {
+fn status(hosts: &Hosts, through: &str, host: &str, key: &str) -> Option<String> {
     let output = hosts.shoal(through, &["node", "ls", "--format", "json"]);
     let text = String::from_utf8(output.stdout).expect("UTF-8");
     let nodes = text.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
@@ -15,7 +16,7 @@ fn status(hosts: &Hosts, through: char, host: &str, key: &str) -> Option<String>
     Some(node[key].as_str().unwrap_or_default().to_owned())
 }
 
-fn create(hosts: &Hosts, host: char, name: &str) -> bool {
+fn create(hosts: &Hosts, host: &str, name: &str) -> bool {
     let web = ["service", "create", "--detach", "--replicas", "0", "--name", name];
     let image = ["rootfs:/", "/bin/true"];
     hosts.shoal(host, &[&web[..], &image].concat()).status.success()
@@ -23,125 +24,118 @@ fn create(hosts: &Hosts, host: char, name: &str) -> bool {
 
 #[test]
 fn managers_that_all_moved_find_together_by_a_name() {
-    if !can_run() {
-        return;
-    }
-    let mut hosts = Hosts::three();
+    needs_root!();
+    let hosts = Hosts::new(3);
     let names = |net: u8| {
-        let line = |host| format!("10.77.{net}.{host} managers.example\n");
+        let line = |host| format!("10.88.{net}.{host} managers.example\n");
         (1..=3).map(line).collect::<String>()
     };
-    hosts.set_names(&names(0));
-    for host in ['a', 'b', 'c'] {
+    hosts.lab.set_names(&names(0)).unwrap();
+    for host in ["n1", "n2", "n3"] {
         hosts.start(host);
     }
-    hosts.ok('a', &["init"]);
-    let token = hosts.token('a', "manager");
-    for host in ['b', 'c'] {
+    hosts.ok("n1", &["init"]);
+    let token = hosts.token("n1", "manager");
+    for host in ["n2", "n3"] {
         hosts.ok(host, &["join", "--token", &token, "managers.example"]);
     }
     hosts.until_ready(3);
-    hosts.until_managers('a', 3);
-    assert!(create(&hosts, 'b', "before"));
+    hosts.until_managers("n1", 3);
+    assert!(create(&hosts, "n2", "before"));
 
-    for host in ['a', 'b', 'c'] {
+    for host in ["n1", "n2", "n3"] {
         hosts.stop(host, Signal::SIGKILL);
     }
-    hosts.set_names(&names(9));
-    for (number, host) in (1..).zip(['a', 'b', 'c']) {
-        hosts.move_to(host, &format!("10.77.9.{number}/24"));
+    hosts.lab.set_names(&names(9)).unwrap();
+    for (number, host) in (1..).zip(["n1", "n2", "n3"]) {
+        hosts
+            .sh(host, &format!("ip addr flush dev eth0; ip addr add 10.88.9.{number}/24 dev eth0"));
     }
-    for host in ['a', 'b', 'c'] {
+    for host in ["n1", "n2", "n3"] {
         hosts.start(host);
     }
-    until("a write", || create(&hosts, 'c', "after").then_some(()));
-    for host in ['a', 'b', 'c'] {
+    until("a write", || create(&hosts, "n3", "after").then_some(()));
+    for host in ["n1", "n2", "n3"] {
         hosts.until_managers(host, 3);
     }
     hosts.until_ready(3);
-    let services = hosts.lines('a', &["service", "ls", "--format", "json"]);
+    let services = hosts.lines("n1", &["service", "ls", "--format", "json"]);
     assert_eq!(services.len(), 2, "{services:?}");
     until("the store has the new addresses", || {
         let moved = |(number, name): (usize, &str)| {
-            let text = hosts.ok('b', &["node", "inspect", name]);
-            text.contains(&format!("10.77.9.{number}:"))
+            let text = hosts.ok("n2", &["node", "inspect", name]);
+            text.contains(&format!("10.88.9.{number}:"))
         };
-        (1..).zip(["a", "b", "c"]).all(moved).then_some(())
+        (1..).zip(["n1", "n2", "n3"]).all(moved).then_some(())
     });
 }
 
 #[test]
 fn a_manager_that_was_demoted_and_promoted_while_it_was_down_begins_anew() {
-    if !can_run() {
-        return;
-    }
-    let mut hosts = Hosts::managers("10.77.0.1");
-    hosts.stop('b', Signal::SIGKILL);
-    hosts.ok('a', &["node", "demote", "b"]);
-    until("b is out", || status(&hosts, 'a', "b", "ManagerStatus").filter(String::is_empty));
-    hosts.ok('a', &["node", "promote", "b"]);
-    hosts.start('b');
-    hosts.until_managers('a', 3);
-    until("b answers", || status(&hosts, 'b', "b", "ManagerStatus").filter(|is| !is.is_empty()));
+    needs_root!();
+    let hosts = Hosts::managers();
+    hosts.stop("n2", Signal::SIGKILL);
+    hosts.ok("n1", &["node", "demote", "n2"]);
+    until("n2 is out", || status(&hosts, "n1", "n2", "ManagerStatus").filter(String::is_empty));
+    hosts.ok("n1", &["node", "promote", "n2"]);
+    hosts.start("n2");
+    hosts.until_managers("n1", 3);
+    until("n2 answers", || status(&hosts, "n2", "n2", "ManagerStatus").filter(|is| !is.is_empty()));
     // Its vote counts: with it two of three decide.
-    hosts.stop('c', Signal::SIGKILL);
-    until("a write without c", || create(&hosts, 'b', "with-b").then_some(()));
+    hosts.stop("n3", Signal::SIGKILL);
+    until("a write without n3", || create(&hosts, "n2", "with-b").then_some(()));
     // And once more: what it has now is what it goes on with.
-    hosts.stop('b', Signal::SIGKILL);
-    hosts.start('b');
-    until("a write after a restart", || create(&hosts, 'b', "again").then_some(()));
+    hosts.stop("n2", Signal::SIGKILL);
+    hosts.start("n2");
+    until("a write after a restart", || create(&hosts, "n2", "again").then_some(()));
 }
 
 #[test]
 fn of_a_node_and_its_copy_the_copy_is_refused() {
-    if !can_run() {
-        return;
-    }
-    let mut hosts = Hosts::three();
-    hosts.start('a');
-    hosts.start('b');
-    hosts.ok('a', &["init"]);
-    let token = hosts.token('a', "worker");
-    hosts.ok('b', &["join", "--token", &token, "10.77.0.1"]);
+    needs_root!();
+    let hosts = Hosts::new(3);
+    hosts.start("n1");
+    hosts.start("n2");
+    hosts.ok("n1", &["init"]);
+    let token = hosts.token("n1", "worker");
+    hosts.ok("n2", &["join", "--token", &token, "10.88.0.1"]);
     hosts.until_ready(2);
-    let (from, to) = (hosts.state('b'), hosts.state('c'));
+    let (from, to) = (hosts.state("n2"), hosts.state("n3"));
     std::fs::create_dir(&to).unwrap();
     for name in ["node.json", "certificates", "managers.json"] {
-        run("cp", &["-a", from.join(name).to_str().unwrap(), to.to_str().unwrap()]);
+        hosts.sh("n3", &format!("cp -a '{}' '{}'", from.join(name).display(), to.display()));
     }
-    hosts.start('c');
+    hosts.start("n3");
     let error = until("the copy is told", || {
-        let swarm = hosts.swarm('c');
+        let swarm = hosts.swarm("n3");
         (swarm["LocalNodeState"] == "error").then(|| swarm["Error"].to_string())
     });
     assert!(error.contains("cop"), "{error}");
     let told = std::time::Instant::now();
     until("the node itself stays", || {
-        assert!(hosts.is('b', "active"), "{}", hosts.swarm('b'));
-        assert!(hosts.is('c', "error"), "{}", hosts.swarm('c'));
+        assert!(hosts.is("n2", "active"), "{}", hosts.swarm("n2"));
+        assert!(hosts.is("n3", "error"), "{}", hosts.swarm("n3"));
         (told.elapsed().as_secs() >= 3).then_some(())
     });
-    assert_eq!(status(&hosts, 'a', "b", "Status").unwrap(), "Ready");
+    assert_eq!(status(&hosts, "n1", "n2", "Status").unwrap(), "Ready");
     // The copy becomes a node of its own.
-    hosts.ok('c', &["leave"]);
-    hosts.assert_untouched('c');
-    hosts.ok('c', &["join", "--token", &token, "10.77.0.1"]);
+    hosts.ok("n3", &["leave"]);
+    hosts.assert_untouched("n3");
+    hosts.ok("n3", &["join", "--token", &token, "10.88.0.1"]);
     hosts.until_ready(3);
 }
 
 #[test]
 fn a_join_that_takes_too_long_goes_on_in_the_background_and_after_a_restart() {
-    if !can_run() {
-        return;
-    }
-    let mut hosts = Hosts::new();
-    hosts.start('a');
-    hosts.ok('a', &["init"]);
+    needs_root!();
+    let hosts = Hosts::new(2);
+    hosts.start("n1");
+    hosts.ok("n1", &["init"]);
     // Where nobody else reaches it: it is let in, and cannot take part.
-    let deaf = [("SHOAL_LISTEN_ADDR", "127.0.0.1:2377"), ("SHOAL_ADVERTISE_ADDR", "10.77.0.2")];
-    hosts.start_with('b', &deaf);
-    let token = hosts.token('a', "manager");
-    let late = hosts.fails('b', &["join", "--token", &token, "10.77.0.1"]);
+    let deaf = [("SHOAL_LISTEN_ADDR", "127.0.0.1:2377"), ("SHOAL_ADVERTISE_ADDR", "10.88.0.2")];
+    hosts.start_with("n2", &deaf);
+    let token = hosts.token("n1", "manager");
+    let late = hosts.fails("n2", &["join", "--token", &token, "10.88.0.1"]);
     assert!(
         late.contains(
             "Timeout was reached before node joined. The attempt to join the swarm will continue \
@@ -150,65 +144,57 @@ fn a_join_that_takes_too_long_goes_on_in_the_background_and_after_a_restart() {
         ),
         "{late}"
     );
-    assert!(hosts.is('b', "pending"), "{}", hosts.swarm('b'));
-    let refused = hosts.fails('b', &["node", "ls"]);
+    assert!(hosts.is("n2", "pending"), "{}", hosts.swarm("n2"));
+    let refused = hosts.fails("n2", &["node", "ls"]);
     assert!(refused.contains("it is still starting or joining"), "{refused}");
-    let refused = hosts.fails('b', &["join", "--token", &token, "10.77.0.1"]);
+    let refused = hosts.fails("n2", &["join", "--token", &token, "10.88.0.1"]);
     assert!(refused.contains("This node is already part of a swarm"), "{refused}");
-    let before = hosts.swarm('b')["NodeID"].clone();
-    hosts.stop('b', Signal::SIGKILL);
-    hosts.start_with('b', &deaf);
-    assert!(hosts.is('b', "pending"), "{}", hosts.swarm('b'));
-    hosts.stop('b', Signal::SIGKILL);
+    let before = hosts.swarm("n2")["NodeID"].clone();
+    hosts.stop("n2", Signal::SIGKILL);
+    hosts.start_with("n2", &deaf);
+    assert!(hosts.is("n2", "pending"), "{}", hosts.swarm("n2"));
+    hosts.stop("n2", Signal::SIGKILL);
     // Its operator has mended it.
-    hosts.start('b');
-    until("it takes part", || hosts.is('b', "active").then_some(()));
-    assert_eq!(hosts.swarm('b')["NodeID"], before, "one node all the time");
-    hosts.until_managers('a', 2);
+    hosts.start("n2");
+    until("it takes part", || hosts.is("n2", "active").then_some(()));
+    assert_eq!(hosts.swarm("n2")["NodeID"], before, "one node all the time");
+    hosts.until_managers("n1", 2);
     hosts.until_ready(2);
 }
 
 #[test]
 fn init_and_join_need_no_flag_beside_docker0_and_a_second_network() {
-    if !can_run() {
-        return;
-    }
-    let mut hosts = Hosts::new();
-    let ip = |netns: String, line: &str| {
-        run("ip", &[&["-n", &netns][..], &line.split(' ').collect::<Vec<_>>()].concat());
-    };
-    for host in ['a', 'b'] {
-        ip(hosts.netns(host), "link add docker0 up type bridge");
-        ip(hosts.netns(host), "addr add 172.17.0.1/16 dev docker0");
-    }
-    ip(hosts.netns('b'), "link add eth1 up type veth peer name far");
-    ip(hosts.netns('b'), "addr add 10.0.2.15/24 dev eth1");
-    ip(hosts.netns('a'), "link add tunnel up type vxlan id 9 dstport 8472");
-    ip(hosts.netns('a'), "addr add 100.64.0.5/24 dev tunnel");
-    hosts.set_names("10.77.0.1 manager\n");
-    hosts.start('a');
-    hosts.start('b');
-    let refused = hosts.fails('b', &["init"]);
-    assert!(refused.contains("(10.77.0.2 on eth0, 10.0.2.15 on eth1)"), "{refused}");
-    hosts.ok('a', &["init"]);
-    hosts.ok('b', &["join", "--token", &hosts.token('a', "worker"), "manager"]);
+    needs_root!();
+    let hosts = Hosts::new(2);
+    let ip = |host, line: &str| hosts.sh(host, &format!("ip {line}"));
+    ip("n2", "link add eth1 up type veth peer name far");
+    ip("n2", "addr add 10.0.2.15/24 dev eth1");
+    ip("n1", "link add tunnel up type vxlan id 9 dstport 8472");
+    ip("n1", "addr add 100.64.0.5/24 dev tunnel");
+    hosts.lab.set_names("10.88.0.1 manager\n").unwrap();
+    hosts.start("n1");
+    hosts.start("n2");
+    let refused = hosts.fails("n2", &["init"]);
+    assert!(refused.contains("(10.88.0.2 on eth0, 10.0.2.15 on eth1)"), "{refused}");
+    hosts.ok("n1", &["init"]);
+    hosts.ok("n2", &["join", "--token", &hosts.token("n1", "worker"), "manager"]);
     hosts.until_ready(2);
-    let addresses = |hosts: &Hosts| ['a', 'b'].map(|host| hosts.swarm(host)["NodeAddr"].clone());
-    assert_eq!(addresses(&hosts), ["10.77.0.1", "10.77.0.2"]);
+    let addresses = |hosts: &Hosts| ["n1", "n2"].map(|host| hosts.swarm(host)["NodeAddr"].clone());
+    assert_eq!(addresses(&hosts), ["10.88.0.1", "10.88.0.2"]);
 
     // A boot at which DHCP is late on the interface that leads to the cluster: systemd tries again.
-    hosts.stop('b', Signal::SIGKILL);
-    ip(hosts.netns('b'), "addr del 10.77.0.2/24 dev eth0");
-    let ended = hosts.fails('b', &["daemon"]);
+    hosts.stop("n2", Signal::SIGKILL);
+    ip("n2", "addr flush dev eth0");
+    let ended = hosts.fails_to_start("n2", &[]);
     assert!(ended.contains("keeps the address it had"), "{ended}");
-    ip(hosts.netns('b'), "addr add 10.77.0.2/24 dev eth0");
-    hosts.start('b');
-    until("it takes part", || hosts.is('b', "active").then_some(()));
-    assert_eq!(addresses(&hosts), ["10.77.0.1", "10.77.0.2"]);
+    ip("n2", "addr add 10.88.0.2/24 dev eth0");
+    hosts.start("n2");
+    until("it takes part", || hosts.is("n2", "active").then_some(()));
+    assert_eq!(addresses(&hosts), ["10.88.0.1", "10.88.0.2"]);
 
     // Nor does a recovery need a flag once a manager has a second network.
-    ip(hosts.netns('a'), "link add eth1 up type veth peer name far");
-    ip(hosts.netns('a'), "addr add 10.0.2.15/24 dev eth1");
-    hosts.ok('a', &["init", "--force-new-cluster"]);
-    assert_eq!(hosts.swarm('a')["NodeAddr"], "10.77.0.1");
+    ip("n1", "link add eth1 up type veth peer name far");
+    ip("n1", "addr add 10.0.2.15/24 dev eth1");
+    hosts.ok("n1", &["init", "--force-new-cluster"]);
+    assert_eq!(hosts.swarm("n1")["NodeAddr"], "10.88.0.1");
 }

@@ -6,28 +6,27 @@ use std::time::{Duration, Instant};
 use shoal_api::SigningCa;
 use shoal_api::time::Timestamp;
 use shoal_identity::{JoinToken, Root};
+use shoal_tests::needs_root;
 
-use crate::hosts::{Hosts, can_run, until};
+use crate::hosts::{Hosts, until};
 
 /// A minute in seconds is enough for a name; a day in nanoseconds for a clock.
 const DAY_NS: u64 = 86_400_000_000_000;
 
 #[test]
 fn a_wrong_token_is_one_sentence_and_leaves_nothing() {
-    if !can_run() {
-        return;
-    }
-    let mut hosts = Hosts::new();
-    hosts.start('a');
-    hosts.start('b');
-    hosts.ok('a', &["init"]);
-    let old = hosts.token('a', "worker");
+    needs_root!();
+    let hosts = Hosts::new(2);
+    hosts.start("n1");
+    hosts.start("n2");
+    hosts.ok("n1", &["init"]);
+    let old = hosts.token("n1", "worker");
     let refused = |token: &str, expected: &str| {
-        let said = hosts.fails('b', &["join", "--token", token, "10.77.0.1"]);
+        let said = hosts.fails("n2", &["join", "--token", token, "10.88.0.1"]);
         assert!(said.contains(expected), "{token}: {said}");
         assert_eq!(said.lines().count(), 1, "{said}");
         assert!(!said.contains(token), "a token is a secret: {said}");
-        hosts.assert_untouched('b');
+        hosts.assert_untouched("n2");
     };
     refused("SWMTKN-1-nonsense", "invalid join token");
     let foreign = JoinToken::new(&[7; 32], &[9; 16]).to_string();
@@ -36,72 +35,68 @@ fn a_wrong_token_is_one_sentence_and_leaves_nothing() {
     let guessed = JoinToken::new(&digest, &[9; 16]).to_string();
     refused(&guessed, "invalid join token");
 
-    hosts.ok('a', &["join-token", "--rotate", "worker"]);
+    hosts.ok("n1", &["join-token", "--rotate", "worker"]);
     refused(&old, "invalid join token");
-    let new = hosts.token('a', "worker");
+    let new = hosts.token("n1", "worker");
     assert_ne!(new, old);
-    hosts.ok('b', &["join", "--token", &new, "10.77.0.1:2377"]);
+    hosts.ok("n2", &["join", "--token", &new, "10.88.0.1:2377"]);
     hosts.until_ready(2);
-    assert!(hosts.fails('b', &["join", "--token", &new, "10.77.0.1"]).contains("shoal leave"));
+    assert!(hosts.fails("n2", &["join", "--token", &new, "10.88.0.1"]).contains("shoal leave"));
 }
 
 #[test]
 fn what_is_no_manager_is_not_joined() {
-    if !can_run() {
-        return;
-    }
-    let mut hosts = Hosts::new();
-    hosts.start('b');
+    needs_root!();
+    let hosts = Hosts::new(2);
+    hosts.start("n2");
     let token = JoinToken::new(&[7; 32], &[9; 16]).to_string();
-    let web = hosts.command('a', &["responder", "--port", "9999"]).stdin(Stdio::null()).spawn();
-    let mut web = web.unwrap();
-    until("the web server answers", || hosts.get('b', "10.77.0.1:9999").ok());
-    let said = hosts.fails('b', &["join", "--token", &token, "10.77.0.1:9999"]);
+    let mut web = hosts.command("n1", &["responder", "--port", "9999"]);
+    let mut web = hosts.lab.inside("n1", || web.stdin(Stdio::null()).spawn()).unwrap().unwrap();
+    until("the web server answers", || hosts.get("n2", "10.88.0.1:9999").ok());
+    let said = hosts.fails("n2", &["join", "--token", &token, "10.88.0.1:9999"]);
     web.kill().unwrap();
     web.wait().unwrap();
-    assert!(said.contains("10.77.0.1:9999"), "{said}");
+    assert!(said.contains("10.88.0.1:9999"), "{said}");
     // A web server does not take our greeting for a request; some say so, some hang up.
     let hangs_up = said.contains("closed the connection");
     assert!(hangs_up || said.contains("is not a Shoal manager"), "{said}");
-    hosts.assert_untouched('b');
+    hosts.assert_untouched("n2");
 
-    let said = hosts.fails('b', &["join", "--token", &token, "10.77.0.1:9999,10.77.0.1:9998"]);
+    let said = hosts.fails("n2", &["join", "--token", &token, "10.88.0.1:9999,10.88.0.1:9998"]);
     assert!(said.contains("no manager answered: "), "{said}");
-    assert!(said.contains("10.77.0.1:9999") && said.contains("10.77.0.1:9998"), "{said}");
+    assert!(said.contains("10.88.0.1:9999") && said.contains("10.88.0.1:9998"), "{said}");
     assert!(said.contains("Connection refused"), "{said}");
-    hosts.assert_untouched('b');
+    hosts.assert_untouched("n2");
 
     // Nobody has this address.
     let begun = Instant::now();
-    let said = hosts.fails('b', &["join", "--token", &token, "10.77.0.9"]);
+    let said = hosts.fails("n2", &["join", "--token", &token, "10.88.0.9"]);
     assert!(begun.elapsed() < Duration::from_secs(20), "{said}");
-    assert!(said.contains("10.77.0.9:2377"), "{said}");
-    hosts.assert_untouched('b');
+    assert!(said.contains("10.88.0.9:2377"), "{said}");
+    hosts.assert_untouched("n2");
 }
 
 #[test]
 fn an_operators_root_is_used_or_refused_with_its_reason() {
-    if !can_run() {
-        return;
-    }
-    let mut hosts = Hosts::new();
-    hosts.start('a');
+    needs_root!();
+    let hosts = Hosts::new(2);
+    hosts.start("n1");
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap();
     let now = u64::try_from(now.as_nanos()).unwrap();
     let files = |name: &str, root: &Root, key: &Root| {
-        let cert = hosts.dir.path().join(format!("{name}.crt"));
+        let cert = hosts.lab.dir().join(format!("{name}.crt"));
         let SigningCa { cert_pem, .. } = root.signing_ca();
         std::fs::write(&cert, cert_pem).unwrap();
-        let file = hosts.dir.path().join(format!("{name}.key"));
+        let file = hosts.lab.dir().join(format!("{name}.key"));
         std::fs::write(&file, key.signing_ca().key_pem).unwrap();
         (cert.to_str().unwrap().to_owned(), file.to_str().unwrap().to_owned())
     };
     let root = |seed: u8, at: u64| Root::found(&[seed; 32], Timestamp(at));
     let refused = |(cert, key): (String, String), expected: &str| {
-        let said = hosts.fails('a', &["init", "--ca-cert", &cert, "--ca-key", &key]);
+        let said = hosts.fails("n1", &["init", "--ca-cert", &cert, "--ca-key", &key]);
         assert!(said.contains(expected), "{said}");
         assert_eq!(said.lines().count(), 1, "{said}");
-        hosts.assert_untouched('a');
+        hosts.assert_untouched("n1");
     };
     let (good, other) = (root(1, now), root(2, now));
     // A clock that is off: valid for twenty years that are over, or have not begun.
@@ -112,7 +107,7 @@ fn an_operators_root_is_used_or_refused_with_its_reason() {
     refused(files("mixed", &good, &other), "key");
 
     let (cert, key) = files("good", &good, &good);
-    hosts.ok('a', &["init", "--ca-cert", &cert, "--ca-key", &key]);
-    let token = JoinToken::parse(&hosts.token('a', "worker")).unwrap();
+    hosts.ok("n1", &["init", "--ca-cert", &cert, "--ca-key", &key]);
+    let token = JoinToken::parse(&hosts.token("n1", "worker")).unwrap();
     assert_eq!(token.root_digest, good.digest());
 }

@@ -15,8 +15,10 @@ use std::time::Duration;
 use shoal_dataplane::{Options, TcMode, XdpMode};
 use shoal_routing::lower::Filter;
 use shoal_routing::{Lower, State, TaskLink, Teller};
+use shoal_tests::lab::netns::Netns;
+use shoal_tests::lab::switch::Switch;
 
-use super::{Host, Ns, PORT, Switch, TASK_PORT, Task, load, next_plan, task};
+use super::{Host, PORT, TASK_PORT, Task, load, next_plan, plug_in, switch, task};
 
 /// The client's address.
 pub const CLIENT: Ipv4Addr = Ipv4Addr::new(10, 88, 0, 100);
@@ -50,7 +52,7 @@ impl Daemon {
     pub fn start(
         host: &Host,
         (own, nodes): (u8, u8),
-        local: &[(TaskLink, &Ns)],
+        local: &[(TaskLink, &Netns)],
         tasks: &[Task],
     ) -> Self {
         let (commands, mut inbox) =
@@ -130,8 +132,8 @@ pub struct Cluster {
     // Daemons go first, hosts unload, then the namespaces close.
     pub daemons: Vec<Daemon>,
     pub hosts: Vec<Host>,
-    pub tasks: Vec<(Task, Ns)>,
-    pub client: Ns,
+    pub tasks: Vec<(Task, Netns)>,
+    pub client: Netns,
     pub switch: Switch,
 }
 
@@ -148,27 +150,27 @@ impl Cluster {
         Self::plugged_as("eth0", nodes, tasks, choose)
     }
 
-    /// All by interfaces of this name, as [`Switch::plug_as`] takes it.
+    /// All by interfaces of this name, as [`plug_in`] takes it.
     pub fn plugged_as(
         interface: &str,
         nodes: u8,
         tasks: &[Task],
         choose: impl Fn(&mut Options),
     ) -> Self {
-        let switch = Switch::new();
-        let client = Ns::new();
-        switch.plug_as(interface, &client, &CLIENT.to_string());
+        let switch = switch();
+        let client = Netns::anonymous();
+        plug_in(&switch, interface, &client, CLIENT);
         let mut cluster = Self {
             daemons: Vec::new(),
             hosts: Vec::new(),
-            tasks: tasks.iter().map(|task| (*task, Ns::new())).collect(),
+            tasks: tasks.iter().map(|task| (*task, Netns::anonymous())).collect(),
             client,
             switch,
         };
         for number in 1..=nodes {
             let mut host = Host::new(node(number));
             choose(&mut host.options);
-            cluster.switch.plug_as(interface, &host.ns, &node(number).to_string());
+            plug_in(&cluster.switch, interface, &host.ns, node(number));
             cluster.hosts.push(host);
         }
         cluster.start(tasks);
@@ -180,7 +182,7 @@ impl Cluster {
 
     pub fn start(&mut self, tasks: &[Task]) {
         for (number, host) in (1..).zip(&self.hosts) {
-            let local: Vec<(TaskLink, &Ns)> = self
+            let local: Vec<(TaskLink, &Netns)> = self
                 .tasks
                 .iter()
                 .filter(|(task, _)| task.node == number)
@@ -196,12 +198,12 @@ impl Cluster {
     }
 
     /// Asks through a node until both tasks have answered.
-    pub fn both_answer(&self, from: &Ns, seen: IpAddr, through: u8) {
+    pub fn both_answer(&self, from: &Netns, seen: IpAddr, through: u8) {
         self.both_answer_at(from, seen, node(through));
     }
 
     /// The same at any address of a node.
-    pub fn both_answer_at(&self, from: &Ns, seen: IpAddr, at: impl Into<IpAddr>) {
+    pub fn both_answer_at(&self, from: &Netns, seen: IpAddr, at: impl Into<IpAddr>) {
         let at = at.into();
         let answers: BTreeSet<String> = from
             .run(|| (0..40).map(|_| ask(at).unwrap_or_else(|error| panic!("{error}"))).collect());
@@ -271,7 +273,7 @@ pub fn node6(number: u8) -> Ipv6Addr {
 
 /// Answers, until the namespace is gone with the test, each TCP connection with its name and the
 /// client it sees, then returns what it gets; and each datagram likewise.
-pub fn serve(ns: &Ns, name: String) {
+pub fn serve(ns: &Netns, name: String) {
     let (tcp, udp) = ns.run(|| {
         // By IPv4, too.
         let any = (Ipv6Addr::UNSPECIFIED, TASK_PORT);

@@ -6,21 +6,19 @@ pub mod cluster;
 
 use std::future::Future;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::Path;
-use std::process::Command;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use aya::maps::{Array, Map, MapData};
 use aya::programs::{SchedClassifier, TcAttachType};
-use nix::sched::{CloneFlags, setns, unshare};
 use shoal_api::{
     AssignmentChange, Assignments, AssignmentsType, BackendState, PortConfig, Protocol,
     RouteBackend, RouteNode, RouteService, assignment_change::Item,
 };
 use shoal_dataplane::{Dataplane, Options, unload};
 use shoal_routing::{Plan, State, TaskLink};
+use shoal_tests::lab::netns::Netns;
+use shoal_tests::lab::switch::{Nic, Switch};
 use tempfile::TempDir;
 
 /// Port that every test publishes.
@@ -30,136 +28,36 @@ pub const TASK_PORT: u16 = 80;
 /// The published service's number.
 pub const SERVICE: u16 = 5;
 
-/// Ends a test that needs root, and says so.
-pub fn needs_root() -> bool {
-    let root = nix::unistd::geteuid().is_root();
-    if !root {
-        eprintln!("SKIPPED: needs root");
-    }
-    root
+/// Asynchronous work inside a namespace.
+pub trait BlockOn {
+    /// Runs it on a runtime of one thread.
+    fn block_on<T: Send, F: Future<Output = T>>(&self, work: impl FnOnce() -> F + Send) -> T;
 }
 
-/// A network namespace.
-pub struct Ns {
-    fd: OwnedFd,
-}
-
-impl Ns {
-    pub fn new() -> Self {
-        let fd = std::thread::spawn(|| {
-            unshare(CloneFlags::CLONE_NEWNET).unwrap();
-            OwnedFd::from(std::fs::File::open("/proc/thread-self/ns/net").unwrap())
-        });
-        let ns = Self { fd: fd.join().unwrap() };
-        ns.sh("ip link set lo up");
-        ns
-    }
-
-    pub fn fd(&self) -> BorrowedFd<'_> {
-        self.fd.as_fd()
-    }
-
-    /// Runs on a thread of its own inside.
-    pub fn run<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
-        std::thread::scope(|scope| {
-            let inside = scope.spawn(|| {
-                setns(&self.fd, CloneFlags::CLONE_NEWNET).unwrap();
-                work()
-            });
-            inside.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-        })
-    }
-
-    /// Runs asynchronous work inside, on a runtime of one thread.
-    pub fn block_on<T: Send, F: Future<Output = T>>(&self, work: impl FnOnce() -> F + Send) -> T {
+impl BlockOn for Netns {
+    fn block_on<T: Send, F: Future<Output = T>>(&self, work: impl FnOnce() -> F + Send) -> T {
         self.run(|| {
             let mut runtime = tokio::runtime::Builder::new_current_thread();
             runtime.enable_all().build().unwrap().block_on(work())
         })
     }
-
-    /// Runs a command inside, and fails with what it wrote.
-    pub fn sh(&self, command: &str) -> String {
-        let output = self.run(|| Command::new("sh").args(["-ec", command]).output().unwrap());
-        let error = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{command}: {error}");
-        String::from_utf8(output.stdout).unwrap()
-    }
-
-    /// A path that `ip` takes for a namespace.
-    pub fn path(&self) -> String {
-        format!("/proc/{}/fd/{}", std::process::id(), self.fd.as_raw_fd())
-    }
 }
 
-/// A switch that hosts are plugged into.
-pub struct Switch {
-    pub ns: Ns,
-    /// Keeps each port's `empty_xdp` attached.
-    ports: Mutex<Vec<aya::Ebpf>>,
+/// A switch in a namespace of its own.
+pub fn switch() -> Switch {
+    Switch::create(Netns::anonymous(), "br0").unwrap()
 }
 
-impl Switch {
-    pub fn new() -> Self {
-        let ns = Ns::new();
-        ns.sh("ip link add br0 type bridge && ip link set br0 up");
-        Self { ns, ports: Mutex::default() }
-    }
-
-    /// Plugs a namespace in as `eth0` with this IPv4 address, `10.88.0.N`, and `fd88::N`.
-    pub fn plug(&self, host: &Ns, address: &str) {
-        self.plug_as("eth0", host, address);
-    }
-
-    /// The same under another name; `eth0.7` speaks by VLAN 7 of `eth0`. Neither end computes
-    /// checksums late: what XDP sees must be what a wire would carry.
-    pub fn plug_as(&self, interface: &str, host: &Ns, address: &str) {
-        let (eth, vlan) = interface.split_once('.').unwrap_or((interface, ""));
-        let port = self.ports.lock().unwrap().len();
-        self.ns.sh(&format!(
-            "ip link add p{port} type veth peer name {eth} netns {}; \
-             ip link set p{port} master br0; ip link set p{port} up; \
-             ethtool -K p{port} tx off >/dev/null",
-            host.path()
-        ));
-        // While its link-local address is checked for duplicates, an interface cannot ask for the
-        // neighbour of a packet that it only passes on. That packet would wait for a second.
-        let skip_check = |name: &str| format!("echo 0 >/proc/sys/net/ipv6/conf/{name}/accept_dad");
-        host.sh(&skip_check(eth));
-        host.sh(&format!("ip link set {eth} up; ethtool -K {eth} tx off >/dev/null"));
-        if !vlan.is_empty() {
-            host.sh(&format!("ip link add link {eth} name {interface} type vlan id {vlan}"));
-            host.sh(&skip_check(interface));
-        }
-        let numbers: Vec<&str> = address.split('.').collect();
-        host.sh(&format!(
-            "ip addr add {address}/24 dev {interface}; ip link set {interface} up; \
-             ip -6 addr add fd{}::{}/64 dev {interface} nodad",
-            numbers[1], numbers[3]
-        ));
-        self.give_xdp(&format!("p{port}"));
-    }
-
-    /// Takes the ports' programs away, with which no packet crosses that stands for several.
-    pub fn take_xdp(&self) {
-        self.ports.lock().unwrap().clear();
-    }
-
-    /// `XDP_TX` at one end of a veth is delivered only if the other end has a program, too.
-    fn give_xdp(&self, port: &str) {
-        let object = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../ebpf/objects/bench.o");
-        let mut ebpf = aya::Ebpf::load_file(object).unwrap();
-        let program: &mut aya::programs::Xdp =
-            ebpf.program_mut("empty_xdp").unwrap().try_into().unwrap();
-        program.load().unwrap();
-        self.ns.run(|| program.attach(port, aya::programs::xdp::XdpMode::Driver).unwrap());
-        self.ports.lock().unwrap().push(ebpf);
-    }
+/// Plugs a host into port `p<N>`, where `N` ends its address. It leaves no checksum to its NIC:
+/// what XDP sees must be what a wire would carry.
+pub fn plug_in(switch: &Switch, interface: &str, host: &Netns, address: Ipv4Addr) {
+    let nic = Nic { interface, address, tx_offload: false, xdp_tx: true };
+    switch.plug(&format!("p{}", address.octets()[3]), host, nic).unwrap();
 }
 
 /// A host with a pin folder.
 pub struct Host {
-    pub ns: Ns,
+    pub ns: Netns,
     pub options: Options,
     dir: TempDir,
 }
@@ -169,7 +67,7 @@ impl Host {
     pub fn new(address: Ipv4Addr) -> Self {
         let dir = tempfile::Builder::new().prefix("shdp-").tempdir().unwrap();
         let options = Options::new(dir.path().join("bpf"), address.into());
-        Self { ns: Ns::new(), options, dir }
+        Self { ns: Netns::anonymous(), options, dir }
     }
 
     /// With an uplink that leads nowhere.

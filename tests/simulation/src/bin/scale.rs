@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use shoal_tests::scale::{self, Size};
+use shoal_simulation::scale::{self, Size};
 
 const USAGE: &str = "usage: scale --nodes N --tasks T";
 

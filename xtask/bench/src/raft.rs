@@ -9,10 +9,10 @@ use std::process::{ExitCode, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
+use xtask::shell::cargo;
+use xtask::table::Table;
 
-use super::Format;
-use crate::shell::cargo;
-use crate::table::Table;
+use super::report::Format;
 
 /// What is measured, and how long.
 #[derive(clap::Args)]
@@ -43,7 +43,7 @@ const LIBRARY: [(u64, u64, &str, &str); 6] = [
 /// Runs it.
 pub fn run(args: &Args) -> Result<ExitCode> {
     let mut bench = cargo();
-    bench.args(["run", "--quiet", "--release", "--package", "shoal-manager"]);
+    bench.args(["run", "--release", "--package", "shoal-manager"]);
     bench.args(["--example", "bench_raft", "--"]);
     for (name, value) in
         [("--seconds", args.seconds), ("--pause", args.pause), ("--tasks", args.tasks)]

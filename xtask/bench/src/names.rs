@@ -11,12 +11,13 @@ use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use shoal_tests::lab::{Lab, checked, net};
+use shoal_tests::lab::{Lab, checked, netns};
+use xtask::build;
+use xtask::table::Table;
 
+use super::lab::with_lab;
 use super::measure::percentile;
 use super::report::median;
-use crate::table::Table;
-use crate::{build, guard};
 
 /// Where a task asks for names.
 const SERVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
@@ -63,8 +64,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
         Some(binary) => binary.canonicalize().context("no such binary")?,
         None => build::shoal(true)?,
     };
-    guard::guarded(super::PREFIX, || {
-        let lab = super::lab(1, shoal)?;
+    with_lab(1, shoal, |lab| {
         lab.form()?;
         lab.shoal("n1", &["network", "create", "back"])?;
         let create = ["service", "create", "--name", "web", "--network", "back"];
@@ -115,7 +115,7 @@ fn measure(lab: &Lab, from: &Path, way: &Way, seconds: u32) -> Result<[f64; FIGU
         let mut dnsperf = Command::new("dnsperf");
         dnsperf.args(["-s", &way.server.ip().to_string(), "-p", &way.server.port().to_string()]);
         dnsperf.arg("-d").arg(&questions).args(["-l", &seconds.to_string()]).args(more);
-        let output = net::inside(from, || dnsperf.output())?.context("cannot run dnsperf")?;
+        let output = netns::inside(from, || dnsperf.output())?.context("cannot run dnsperf")?;
         checked("dnsperf", &output)
     };
     let before = processor_time(way.process)?;

@@ -11,12 +11,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use shoal_tests::lab::engine::{IMAGE, STOCK};
+use shoal_tests::lab::wait::{PAUSE_MIN, poll};
 use shoal_tests::lab::{Lab, daemon, wait_for};
+use xtask::table::Table;
+use xtask::{build, setup};
 
+use super::lab::with_lab;
 use super::report::median;
-use crate::shell::root;
-use crate::table::Table;
-use crate::{build, guard, setup};
 
 /// What each task is.
 const TASK: &str = "sleep";
@@ -101,9 +102,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
         Some(binary) => binary.canonicalize().context("no such binary")?,
         None => build::shoal(true)?,
     };
-    guard::guarded(super::PREFIX, || {
-        let mut lab = Lab::owned(&root(), super::PREFIX, Way::ALL.len())?.with_binary(shoal);
-        lab.set("SHOAL_RUNTIME", "auto");
+    with_lab(Way::ALL.len(), shoal, |lab| {
         prepare(&lab)?;
         let mut table = Table::new(&["tasks", "", "all run, s", "daemon, MB", "beside tasks, MB"]);
         for tasks in &args.tasks {
@@ -156,7 +155,7 @@ fn measure(lab: &Lab, way: Way, tasks: usize) -> Result<Figures> {
     let started = Instant::now();
     way.ask(lab, &[&create[..], &task].concat())?;
     let all = format!("{tasks}/{tasks}");
-    wait_for("all tasks to run", DEADLINE, || {
+    poll("all tasks to run", DEADLINE, PAUSE_MIN, || {
         let running = way.ask(lab, &["service", "ls", "--format", "{{.Replicas}}"])?;
         ensure!(running.trim() == all, "{running} run");
         Ok(())

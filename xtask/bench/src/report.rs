@@ -5,11 +5,17 @@
 //! only ever takes away.
 
 use serde_json::json;
+use xtask::table::Table;
 
-use super::Offload;
 use super::measure::Metric;
-use super::ways::Way;
-use crate::table::Table;
+use super::ways::{Offload, Way};
+
+/// How results are printed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Format {
+    Table,
+    Json,
+}
 
 /// All figures of a run, in the order in which they were taken.
 #[derive(Debug, Default)]

@@ -12,11 +12,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use shoal_tests::lab::engine::{IMAGE, STOCK};
 use shoal_tests::lab::{Lab, checked, wait_for};
+use xtask::table::Table;
+use xtask::{build, setup};
 
+use super::lab::with_lab;
 use super::report::median;
-use crate::shell::root;
-use crate::table::Table;
-use crate::{build, guard, setup};
 
 /// Shoal's host and the stock engine's.
 const HOSTS: [&str; 2] = ["n1", "n2"];
@@ -79,8 +79,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
         Some(binary) => binary.canonicalize()?,
         None => build::shoal(true)?,
     };
-    guard::guarded(super::PREFIX, || {
-        let lab = Lab::owned(&root(), super::PREFIX, HOSTS.len())?.with_binary(shoal);
+    with_lab(HOSTS.len(), shoal, |lab| {
         lab.form_among(&[HOSTS[0].to_owned()], 1)?;
         lab.start_engine(HOSTS[1], &STOCK)?;
         lab.import_image(HOSTS[1])?;

@@ -8,10 +8,10 @@ use std::process::{ExitCode, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
+use xtask::shell::cargo;
+use xtask::table::Table;
 
-use super::Format;
-use crate::shell::cargo;
-use crate::table::Table;
+use super::report::Format;
 
 /// Which sizes.
 #[derive(clap::Args)]
@@ -57,8 +57,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
 
 fn measure(nodes: u32, tasks: u32) -> Result<Value> {
     let mut bench = cargo();
-    bench.args(["run", "--quiet", "--release", "--package", "shoal-tests"]);
-    bench.args(["--no-default-features", "--features", "scale", "--bin", "scale", "--"]);
+    bench.args(["run", "--release", "--package", "shoal-simulation", "--bin", "scale", "--"]);
     bench.args(["--nodes", &nodes.to_string(), "--tasks", &tasks.to_string()]);
     let output = bench.stderr(Stdio::inherit()).output().context("cannot run the benchmark")?;
     ensure!(output.status.success(), "the benchmark failed: {}", output.status);

@@ -19,13 +19,12 @@ use anyhow::{Context as _, Result, ensure};
 use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use nix::unistd::Pid;
 use serde_json::json;
-use shoal_tests::lab::net;
+use shoal_tests::lab::netns;
+use xtask::table::Table;
 
-use super::Offload;
 use super::measure::percentile;
 use super::report::quantile;
-use super::ways::Way;
-use crate::table::Table;
+use super::ways::{Offload, Way};
 
 /// Bytes of a question and of a short answer.
 const SHORT: usize = 8;
@@ -115,7 +114,7 @@ pub fn time(from: &Path, target: SocketAddr, exchange: Exchange) -> Result<f64> 
         question[at..at + 4].copy_from_slice(&u32::try_from(bytes)?.to_be_bytes());
     }
     let mut reply = vec![0; down];
-    net::inside(from, || {
+    netns::inside(from, || {
         stay_on_one_core()?;
         let mut kept = None;
         let mut times = Vec::with_capacity(exchange.count());

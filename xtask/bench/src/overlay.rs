@@ -11,14 +11,15 @@ use std::process::{Command, ExitCode};
 
 use anyhow::{Context as _, Result};
 use clap::ValueEnum;
-use shoal_tests::lab::{Lab, wire};
+use shoal_tests::lab::{Lab, switch};
+use xtask::build;
+use xtask::table::Table;
 
 use super::exchange::{self, Exchange};
+use super::lab::with_lab;
 use super::measure;
 use super::report::median;
 use super::ways::{EXCHANGE, HOLDER, Server};
-use crate::table::Table;
-use crate::{build, guard};
 
 const PORT: u16 = 5201;
 /// Where the responders listen.
@@ -123,8 +124,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
         Some(binary) => binary.canonicalize().context("no such binary")?,
         None => build::shoal(true)?,
     };
-    guard::guarded(super::PREFIX, || {
-        let lab = super::lab(4, shoal)?;
+    with_lab(4, shoal, |lab| {
         let (mut ways, _servers) = ways(&lab)?;
         let usual = if args.kind() == Kind::Exchanges { 60 } else { 5 };
         let rounds = args.rounds.unwrap_or(usual);
@@ -144,7 +144,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
 fn ways(lab: &Lab) -> Result<(Vec<Way>, Vec<Server>)> {
     for host in lab.nodes() {
         // As on a card; a veth has it off at first.
-        lab.inside(&host, || wire::offloads("eth0", &[("gro", true)]))??;
+        lab.inside(&host, || switch::offloads("eth0", &[("gro", true)]))??;
     }
     let [(left, _), (right, address)] = lab.add_bridged_tasks(["n3", "n4"])?;
     let serve = |host: &str| {

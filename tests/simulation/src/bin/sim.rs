@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use shoal_tests::sim::{self, Report, Rules, Seen};
+use shoal_simulation::sim::{self, Report, Rules, Seen};
 
 const USAGE: &str = "usage: sim [--seeds N] [--seed S] [--jobs J]";
 

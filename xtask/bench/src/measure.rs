@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::ValueEnum;
 use serde_json::Value;
-use shoal_tests::lab::{CLIENT, Lab, http, net, wait_for, wrk};
+use shoal_tests::lab::{CLIENT, Lab, http, netns, wait_for, wrk};
 
 use super::ways::Target;
 
@@ -128,7 +128,7 @@ pub struct Latency {
 pub fn latency(from: &Path, target: SocketAddr, samples: usize) -> Result<Latency> {
     // What is lost is sent again after one second and three, and shows among the slowest.
     let timeout = Duration::from_secs(10);
-    net::inside(from, || {
+    netns::inside(from, || {
         let mut latency = Latency::default();
         for _ in 0..samples {
             let started = Instant::now();
@@ -179,7 +179,7 @@ pub fn bulk(from: &Path, target: SocketAddr, seconds: u32, more: &[&str]) -> Res
     iperf.args(more);
     // After a test, the server refuses or resets clients for a moment.
     let report = wait_for("iperf3 to begin", Duration::from_secs(10), || {
-        let output = net::inside(from, || iperf.output())?.context("cannot run iperf3")?;
+        let output = netns::inside(from, || iperf.output())?.context("cannot run iperf3")?;
         report_of_begun_test(&output.stdout)
     })?;
     received(&report)

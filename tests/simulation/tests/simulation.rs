@@ -2,9 +2,9 @@
 //! the simulation knows, and every promise is one that a broken rule would break.
 //!
 //! `cargo xtask sim --seeds N` runs any number of seeds, `cargo xtask sim --seed S` one alone with
-//! all that happens; `SHOAL_SEED=17 cargo nextest run -p shoal-tests simulation` repeats one here.
+//! all that happens; `SHOAL_SEED=17 cargo nextest run -p shoal-simulation` repeats one here.
 
-use shoal_tests::sim::{self, Report, Rules, Seen};
+use shoal_simulation::sim::{self, Report, Rules, Seen};
 
 /// In all parts together.
 const SEEDS: u64 = 208;

@@ -14,9 +14,7 @@ use anyhow::{Context as _, Result};
 use clap::ValueEnum;
 use shoal_tests::lab::plain::{TASK, TASK_ADDR};
 use shoal_tests::lab::tasks::Task;
-use shoal_tests::lab::{CLIENT, Lab, http, net, wait_for, wire};
-
-use super::Offload;
+use shoal_tests::lab::{CLIENT, Lab, http, netns, switch, wait_for};
 
 /// Where the responder listens, one for each way: a proxy and address translation both come from
 /// the ingress host's address, and a connection that is not forgotten yet at the task would refuse
@@ -38,6 +36,24 @@ pub const HOSTS: usize = 8;
 const PATIENCE: Duration = Duration::from_secs(10);
 /// For each question meanwhile.
 const ANSWER: Duration = Duration::from_secs(1);
+
+/// What the ends of the way do to packets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Offload {
+    /// Segmentation and merging as the kernel does by default: few, big packets.
+    On,
+    /// Neither at the ends nor at the hosts: every packet crosses alone, as on a wire.
+    WireLike,
+}
+
+impl Offload {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::On => "segmentation and merging as the kernel does by default",
+            Self::WireLike => "segmentation and merging off at the ends and hosts",
+        }
+    }
+}
 
 /// Two hosts that run Shoal.
 struct Cluster {
@@ -133,7 +149,7 @@ impl Server {
         let name = command.get_program().to_string_lossy().into_owned();
         let log = std::fs::File::create(lab.dir().join("bench.log"))?;
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-        let child = net::inside(netns, || command.spawn())?;
+        let child = netns::inside(netns, || command.spawn())?;
         Ok(Self(child.with_context(|| format!("cannot run {name} in {}", netns.display()))?))
     }
 
@@ -318,7 +334,7 @@ impl<'a> Ways<'a> {
             // Never at the client: the lab keeps it as a sender on a wire.
             let merges = on && *netns != self.lab.netns(CLIENT);
             let settings = [("tso", on), ("gso", on), ("gro", merges)];
-            net::inside(netns, || wire::offloads(interface, &settings))??;
+            netns::inside(netns, || switch::offloads(interface, &settings))??;
         }
         Ok(())
     }

@@ -1,0 +1,172 @@
+//! The network over which a lab's nodes reach each other: a LAN, or one as users have elsewhere.
+
+use std::fs;
+use std::net::{IpAddr, Ipv4Addr};
+use std::str::FromStr;
+
+use anyhow::{Context as _, Result, ensure};
+
+use super::hosts::BRIDGE;
+use super::netns::Netns;
+use super::switch::{Nic, Switch};
+use super::{CLIENT, CLIENT_ADDR, Lab, ROUTER, SWITCH};
+
+/// The bridge of the nodes' second NICs.
+const SECOND_BRIDGE: &str = "br1";
+/// The NAT router's address on the LAN.
+const ROUTER_ADDR: Ipv4Addr = Ipv4Addr::new(10, 88, 0, 254);
+const WIREGUARD_PORT: u16 = 51820;
+/// In the lab's directory: the underlay's name, unless it is the LAN.
+const FILE: &str = "underlay";
+
+/// How nodes reach each other. `N` is a host's number.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Underlay {
+    /// By `10.88.0.N` on one switch.
+    #[default]
+    Lan,
+    /// By `fd88::N`: the nodes' NICs have no IPv4 address.
+    Ipv6Only,
+    /// By `198.51.100.N`, which a router translates 1:1 and no host has, as on AWS. The client is
+    /// behind it, too.
+    Nat,
+    /// By `100.64.0.N` on `wg0`, a WireGuard interface without Ethernet headers and with an MTU of
+    /// 1280.
+    Vpn,
+    /// By `10.89.0.N` on `eth1`, a private network that the client is not on. The default route
+    /// is on `eth0`.
+    SecondNic,
+}
+
+impl Underlay {
+    /// Every one.
+    pub const ALL: [Self; 5] = [Self::Lan, Self::Ipv6Only, Self::Nat, Self::Vpn, Self::SecondNic];
+
+    /// As the command line has it.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Lan => "lan",
+            Self::Ipv6Only => "ipv6-only",
+            Self::Nat => "nat",
+            Self::Vpn => "vpn",
+            Self::SecondNic => "second-nic",
+        }
+    }
+}
+
+impl FromStr for Underlay {
+    type Err = anyhow::Error;
+
+    fn from_str(name: &str) -> Result<Self> {
+        let named = Self::ALL.into_iter().find(|underlay| underlay.name() == name);
+        named.with_context(|| format!("no underlay is named {name:?}"))
+    }
+}
+
+impl Lab {
+    /// Turns the LAN of a lab without daemons into another underlay.
+    ///
+    /// # Errors
+    /// It has one already, or a tool is missing.
+    pub fn use_underlay(&mut self, underlay: Underlay) -> Result<()> {
+        ensure!(self.underlay == Underlay::Lan, "the underlay is {}", self.underlay.name());
+        self.underlay = underlay;
+        fs::write(self.dir.join(FILE), underlay.name())?;
+        match underlay {
+            Underlay::Lan => Ok(()),
+            Underlay::Ipv6Only => self.on_nodes(|_| "ip -4 addr flush dev eth0".to_owned()),
+            Underlay::Nat => self.add_nat_router(),
+            Underlay::Vpn => self.add_wireguard(),
+            Underlay::SecondNic => self.add_second_nics(),
+        }
+    }
+
+    /// What [`Self::use_underlay`] chose, maybe in another process.
+    pub(super) fn stored_underlay(&self) -> Result<Underlay> {
+        fs::read_to_string(self.dir.join(FILE)).map_or(Ok(Underlay::Lan), |name| name.parse())
+    }
+
+    /// The address at which the nodes reach a host.
+    pub fn cluster_addr(&self, host: &str) -> IpAddr {
+        let [.., number] = self.addr(host).octets();
+        match self.underlay {
+            Underlay::Ipv6Only => self.addr6(host).into(),
+            Underlay::Nat => [198, 51, 100, number].into(),
+            Underlay::Vpn if host != CLIENT => [100, 64, 0, number].into(),
+            Underlay::SecondNic if host != CLIENT => [10, 89, 0, number].into(),
+            _ => self.addr(host).into(),
+        }
+    }
+
+    /// The switch's port that carries a host's traffic with the nodes.
+    pub(super) fn cluster_port(&self, host: &str) -> String {
+        let is_second = self.underlay == Underlay::SecondNic && host != CLIENT;
+        if is_second { format!("{host}-eth1") } else { host.to_owned() }
+    }
+
+    /// The bridge of the nodes' [`Self::cluster_port`].
+    pub(super) fn cluster_bridge(&self) -> &'static str {
+        if self.underlay == Underlay::SecondNic { SECOND_BRIDGE } else { BRIDGE }
+    }
+
+    fn on_nodes(&self, script: impl Fn(&str) -> String) -> Result<()> {
+        self.nodes().iter().try_for_each(|host| self.sh(host, &script(host)).map(drop))
+    }
+
+    fn add_nat_router(&self) -> Result<()> {
+        let router = self.add_host(ROUTER)?;
+        let nic = Nic { interface: "eth0", address: ROUTER_ADDR, tx_offload: false, xdp_tx: false };
+        Switch::open(Netns::open(&self.netns(SWITCH))?, BRIDGE).plug(ROUTER, &router, nic)?;
+        let (mut dnat, mut snat) = (String::new(), String::new());
+        for host in self.hosts() {
+            let (private, public) = (self.addr(&host), self.cluster_addr(&host));
+            dnat += &format!("ip daddr {public} dnat to {private}; ");
+            snat += &format!("ip saddr {private} snat to {public}; ");
+            self.sh(SWITCH, &format!("ip link set {host} type bridge_slave isolated on"))?;
+            self.sh(&host, &format!("ip route add default via {ROUTER_ADDR}"))?;
+        }
+        let script = format!(
+            "cd /proc/sys/net/ipv4; echo 1 >ip_forward
+             for it in all eth0; do echo 0 >conf/$it/send_redirects; done
+             nft 'table ip cloud {{
+                 chain inbound {{ type nat hook prerouting priority dstnat; {dnat} }}
+                 chain outbound {{ type nat hook postrouting priority srcnat; {snat} }}
+             }}'"
+        );
+        router.try_sh(&script).map(drop)
+    }
+
+    fn add_wireguard(&self) -> Result<()> {
+        let key = |host: &str| format!("'{}'", self.host_dir(host).join("wireguard.key").display());
+        self.on_nodes(|host| format!("umask 077; wg genkey >{}", key(host)))?;
+        self.on_nodes(|host| {
+            let others = self.nodes().into_iter().filter(|other| other != host);
+            let peer = |other: String| {
+                let (outer, inner) = (self.addr(&other), self.cluster_addr(&other));
+                let public = format!("$(wg pubkey <{})", key(&other));
+                format!(" peer {public} endpoint {outer}:{WIREGUARD_PORT} allowed-ips {inner}")
+            };
+            let peers: String = others.map(peer).collect();
+            // The control sockets of all hosts would have one path below /run.
+            format!(
+                "unshare --mount sh -ec 'mount -t tmpfs tmpfs /run
+                     wireguard-go wg0 </dev/null >/dev/null 2>&1; wg set wg0 \"$@\"' \
+                     sh listen-port {WIREGUARD_PORT} private-key {}{peers}
+                 ip addr add {}/24 dev wg0
+                 ip link set wg0 mtu 1280 up",
+                key(host),
+                self.cluster_addr(host)
+            )
+        })
+    }
+
+    fn add_second_nics(&self) -> Result<()> {
+        let switch = Switch::create(Netns::open(&self.netns(SWITCH))?, SECOND_BRIDGE)?;
+        for host in self.nodes() {
+            let IpAddr::V4(address) = self.cluster_addr(&host) else { unreachable!("10.89.0.N") };
+            let nic = Nic { interface: "eth1", address, tx_offload: true, xdp_tx: true };
+            switch.plug(&self.cluster_port(&host), &Netns::open(&self.netns(&host))?, nic)?;
+        }
+        self.on_nodes(|_| format!("ip route add default via {CLIENT_ADDR}"))
+    }
+}

@@ -1,0 +1,91 @@
+//! Measures: whole requests through a lab, and single programs in the kernel.
+//!
+//! `bench mesh` sends the same load from one client over five ways to a task behind two hosts, in
+//! interleaved rounds, and prints what each way reaches of plain routing: of exchanges on one core,
+//! which noise hardly changes, and of rates under load. `bench programs` runs each program on one
+//! packet many times. `bench overlay` compares networks between tasks with what the kernel has for
+//! them, and `bench names` asks a task's name server. `bench start` starts services beside a stock
+//! Docker Swarm, and `bench commands` compares the two under Docker's own command. `bench raft`
+//! measures the managers' writes, and a backup and restore; `bench scale` what size costs the
+//! leader. Absolute figures of a lab mean little: all hosts share the machine's cores. Ratios of
+//! one run mean something.
+
+mod commands;
+mod exchange;
+mod lab;
+mod measure;
+mod mesh;
+mod names;
+mod overlay;
+mod programs;
+mod raft;
+mod report;
+mod scale;
+mod start;
+mod ways;
+
+use std::process::ExitCode;
+
+use anyhow::Result;
+use clap::Subcommand;
+use xtask::setup;
+use xtask::shell::need_root;
+
+use self::report::Format;
+
+/// The benchmarks of the Shoal workspace.
+#[derive(clap::Parser)]
+#[command(name = "cargo xtask bench", bin_name = "cargo xtask bench")]
+struct Args {
+    #[command(subcommand)]
+    what: What,
+}
+
+#[derive(Subcommand)]
+enum What {
+    /// Docker's own command with Shoal, beside a stock Docker Swarm.
+    Commands(commands::Args),
+    /// Requests through one host to a task on another: routed, Shoal both ways, nftables, HAProxy.
+    Mesh(mesh::Args),
+    /// Bulk from task to task on two hosts: host to host, the kernel's VXLAN and bridges, Shoal.
+    Overlay(overlay::Args),
+    /// Questions a second and latency of a task's name server.
+    Names(names::Args),
+    /// Nanoseconds per packet, and packets a second, of each program for the kernel.
+    #[command(visible_alias = "packets")]
+    Programs {
+        #[arg(long, value_enum, default_value_t = Format::Table)]
+        format: Format,
+    },
+    /// Committed writes of one and three managers, and a backup and restore.
+    Raft(raft::Args),
+    /// From a service's creation until all its tasks run, at sizes up to a million tasks.
+    Scale(scale::Args),
+    /// From a service's creation until all its tasks run, beside a stock Docker Swarm.
+    Start(start::Args),
+    /// The server of `mesh`'s exchanges, as tasks run it.
+    #[command(hide = true)]
+    Serve { port: u16 },
+}
+
+fn main() -> ExitCode {
+    xtask::parse_and_run(run)
+}
+
+fn run(args: Args) -> Result<ExitCode> {
+    if !matches!(args.what, What::Raft(_) | What::Scale(_) | What::Serve { .. }) {
+        need_root("a benchmark")?;
+        setup::for_bench()?;
+    }
+    match args.what {
+        What::Programs { format } => programs::run(format).map(|()| ExitCode::SUCCESS),
+        What::Serve { port } => exchange::serve(port).map(|()| ExitCode::SUCCESS),
+        What::Raft(args) => raft::run(&args),
+        What::Scale(args) => scale::run(&args),
+        What::Overlay(args) => overlay::run(&args),
+        What::Names(args) => names::run(&args),
+        What::Start(args) => start::run(&args),
+        What::Commands(args) => commands::run(&args),
+        What::Mesh(args) => mesh::run(&args),
+    }
+}

@@ -1,0 +1,157 @@
+//! Every chore of the workspace, as `cargo xtask <chore>`.
+//!
+//! A newcomer compiles this first, so it is synchronous and leans on few crates. Each chore first
+//! makes sure that the machine has what it needs (`setup.rs`), which costs nothing when it has.
+#![allow(clippy::missing_errors_doc, reason = "a chore's errors are printed, never handled")]
+
+mod audit;
+pub mod build;
+mod ci;
+mod demo;
+mod dist;
+mod docs;
+pub mod ebpf;
+mod format;
+mod fuzz;
+pub mod guard;
+mod lab;
+mod lints;
+mod made_from;
+mod protos;
+pub mod setup;
+pub mod shell;
+mod sim;
+pub mod table;
+mod test;
+mod tidy;
+mod vm;
+
+use std::ffi::OsString;
+use std::os::unix::process::CommandExt as _;
+use std::process::ExitCode;
+
+use anyhow::{Context as _, Result};
+use clap::{Parser, Subcommand};
+
+/// The chores of the Shoal workspace.
+#[derive(Parser)]
+#[command(name = "cargo xtask", bin_name = "cargo xtask", disable_help_subcommand = true)]
+struct Cli {
+    #[command(subcommand)]
+    chore: Chore,
+}
+
+#[derive(Subcommand)]
+enum Chore {
+    /// Make this machine ready: toolchain, linker, packages. Quiet when nothing is missing.
+    Setup,
+    /// Build the programs for the kernel anew, if their source has changed.
+    BuildEbpf {
+        /// Load them too, and hold their sizes against those recorded.
+        #[arg(long)]
+        sizes: bool,
+    },
+    /// Write the Rust types of the protobuf messages anew, if a proto has changed.
+    BuildProtos,
+    /// Write the reference in `docs/reference` anew, from the `shoal` binary.
+    Docs,
+    /// Build the programs for the kernel and the `shoal` binary.
+    Build {
+        /// Optimise, as benchmarks do.
+        #[arg(long)]
+        release: bool,
+    },
+    /// Make what people install, in `target/dist`: an archive, and a Debian package.
+    Dist,
+    /// Hosts on one switch, each with its daemon, and a client.
+    Lab(lab::Args),
+    /// Virtual machines on one switch, with kernels and network cards of their own.
+    Vm(vm::Args),
+    /// A cluster of three hosts, a service, two kills: the promises, shown on real packets.
+    Demo(demo::Args),
+    /// Run the tests of the check; with `--changed` fewer, with `--all` every one.
+    Test(test::Args),
+    /// Give the readers of strangers' bytes to cargo-fuzz.
+    Fuzz(fuzz::Args),
+    /// Run a simulated cluster under many seeds, or under one with all that happens.
+    Sim(sim::Args),
+    /// Measure. The benchmarks are a program of their own, built on first use.
+    #[command(disable_help_flag = true)]
+    Bench {
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        args: Vec<OsString>,
+    },
+    /// Format all sources, those of the programs for the kernel too.
+    Fmt {
+        /// Change nothing, and fail where something would change.
+        #[arg(long)]
+        check: bool,
+    },
+    /// Check what the compiler does not: imports, headers, sizes, the ABI's hash.
+    Tidy(tidy::Args),
+    /// Compare the lock files with the database of known vulnerabilities.
+    Audit(audit::Args),
+    /// Everything that must pass before a change lands: fmt, clippy, tidy, test, demo.
+    Ci,
+}
+
+/// Runs the chore that the command line names.
+pub fn main() -> ExitCode {
+    lints::compile().map_or_else(|| parse_and_run(|cli: Cli| run(cli.chore)), end)
+}
+
+/// Parses the command line, does the work, and turns its error into a line and an exit code.
+pub fn parse_and_run<P: Parser>(work: impl FnOnce(P) -> Result<ExitCode>) -> ExitCode {
+    match P::try_parse() {
+        Ok(parsed) => end(work(parsed)),
+        Err(error) => {
+            let _ = error.print();
+            // Help and version are answers, not faults.
+            if error.use_stderr() { ExitCode::from(125) } else { ExitCode::SUCCESS }
+        }
+    }
+}
+
+fn end(result: Result<ExitCode>) -> ExitCode {
+    match result {
+        Ok(code) => code,
+        Err(error) => {
+            eprintln!("error: {error:#}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn run(chore: Chore) -> Result<ExitCode> {
+    match chore {
+        Chore::Setup => setup::all()?,
+        Chore::BuildEbpf { sizes } => {
+            ebpf::build(&shell::root())?;
+            if sizes {
+                ebpf::sizes()?;
+            }
+        }
+        Chore::BuildProtos => protos::build(&shell::root())?,
+        Chore::Docs => docs::write()?,
+        Chore::Build { release } => drop(build::shoal(release)?),
+        Chore::Dist => dist::make()?,
+        Chore::Lab(args) => return lab::run(args),
+        Chore::Vm(args) => return vm::run(args),
+        Chore::Demo(args) => return demo::run(args),
+        Chore::Test(args) => return test::run(&args),
+        Chore::Fuzz(args) => return fuzz::run_all(&args),
+        Chore::Sim(args) => return sim::run(&args),
+        Chore::Bench { args } => {
+            // In this process's place, so that signals reach whoever has a lab to remove.
+            let mut bench = shell::cargo();
+            bench.args(["run", "--package", "shoal-bench", "--"]).args(args);
+            return Err(bench.current_dir(std::env::current_dir()?).exec())
+                .context("cannot run cargo");
+        }
+        Chore::Fmt { check } => format::all(check)?,
+        Chore::Tidy(args) => return tidy::run(&args),
+        Chore::Audit(args) => return audit::run(&args),
+        Chore::Ci => return ci::run_all(),
+    }
+    Ok(ExitCode::SUCCESS)
+}
