@@ -1,6 +1,7 @@
 //! The Debian package, installed on a machine that systemd runs: what it starts, restarts and
 //! leaves.
 
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -16,6 +17,12 @@ const CLIENT: &str = "ip netns add client
     ip link set eth0 up
     ip -n client link set eth0 up";
 const ASK: &str = "ip netns exec client curl -sS --fail --max-time 5 http://192.0.2.1:8080/";
+
+/// A machine with the package in `/root`; `None`, and said so, where there is no package.
+fn boot() -> Option<(Machine, PathBuf)> {
+    let package = package().inspect_err(|missing| eprintln!("SKIPPED: {missing}")).ok()?;
+    Some((Machine::boot(&package).expect("a machine boots"), package))
+}
 
 /// What must be another's after a restart.
 fn daemon(machine: &Machine) -> Result<String> {
@@ -53,14 +60,7 @@ fn under_load(machine: &Machine, work: impl FnOnce()) -> Result<usize> {
 #[test]
 fn the_package_starts_nothing_unasked_and_tasks_outlive_its_upgrade_and_removal() {
     shoal_tests::needs_root!();
-    let package = match package() {
-        Ok(package) => package,
-        Err(missing) => {
-            eprintln!("SKIPPED: {missing}");
-            return;
-        }
-    };
-    let machine = Machine::boot(&package).unwrap();
+    let Some((machine, package)) = boot() else { return };
     let run = |line: &str| machine.run(line).unwrap();
     let install = format!("dpkg --install /root/{}", package.file_name().unwrap().display());
     run(CLIENT);
@@ -121,4 +121,37 @@ fn the_package_starts_nothing_unasked_and_tasks_outlive_its_upgrade_and_removal(
     for path in ["/var/lib/shoal", "/etc/shoal", "/usr/bin/shoal"] {
         assert!(machine.run(&format!("ls {path}")).is_err(), "{path} is left");
     }
+}
+
+/// The commands under the README's heading "Install", without their comments.
+fn install_commands() -> Vec<String> {
+    let readme =
+        std::fs::read_to_string(shoal_tests::root().join("README.md")).expect("it is text");
+    let section = readme.split_once("\n## Install\n").expect("the README has that heading").1;
+    let block = section.split("```").nth(1).expect("with a block of commands").lines().skip(1);
+    block.map(|line| line.split('#').next().unwrap_or_default().trim().to_owned()).collect()
+}
+
+#[test]
+fn the_readmes_install_commands_work_beside_a_docker_engine_with_its_default_bridge() {
+    shoal_tests::needs_root!();
+    let Some((machine, _)) = boot() else { return };
+    let run = |line: &str| machine.run(line).unwrap();
+    run(CLIENT);
+    machine.install_engine().unwrap();
+    assert!(run("ip -brief address show docker0").contains("172.17.0.1/16"));
+    assert!(run("iptables --list-rules FORWARD").contains("-j DOCKER"));
+
+    let commands = install_commands();
+    assert_eq!(commands.len(), 3, "{commands:?}");
+    let said: Vec<String> = commands.iter().map(|it| run(&format!("cd /root; {it}"))).collect();
+    assert!(said[2].contains(" 192.0.2.1:2377"), "{}", said[2]);
+
+    // The node takes the engine by itself, and the engine's firewall lets clients through.
+    run("tar -C / -ch usr/bin/shoal $(ldd /usr/bin/shoal | grep -o '/[^ ]*') \
+         | docker import - localhost:1/responder");
+    run("shoal service create --name web -p 8080:80 --update-monitor 0s \
+         localhost:1/responder /usr/bin/shoal responder");
+    assert!(run("docker ps --format '{{.Names}}'").starts_with("web.1."));
+    assert!(run(ASK).contains("192.0.2.2:"));
 }

@@ -10,7 +10,8 @@ mod junit;
 mod suites;
 
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
+use std::process::{ExitCode, Stdio};
+use std::thread::available_parallelism;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
@@ -47,15 +48,15 @@ pub struct Args {
 }
 
 /// Suites that would be reached whole by any change, were they chosen by their crates.
-const USE_EVERY_CRATE: [&str; 2] = ["cluster", "docker"];
+const USE_EVERY_CRATE: [&str; 3] = ["cluster", "xdp", "docker"];
 
-/// One run of nextest.
+/// Which tests of a suite run.
 #[derive(Debug, PartialEq, Eq)]
 struct Selection {
     /// A nextest filter.
     tests: String,
-    /// Only this share of them.
-    share: Option<u8>,
+    /// Besides those, this share of the tests of this filter.
+    rotating: Option<(u8, String)>,
 }
 
 /// What became of a suite.
@@ -78,20 +79,20 @@ pub fn run(args: &Args) -> Result<ExitCode> {
     let mut table = Table::new(&["SUITE", "SECONDS", "BUDGET", "RESULT"]);
     let (mut notes, mut has_failed) = (Vec::new(), false);
     for suite in &SUITES {
-        let selections = match select(suite, args, reached.as_ref(), &root()) {
+        let selection = match select(suite, args, reached.as_ref(), &root()) {
             Ok(_) if has_failed && !goes_on => Err("a suite before it failed".to_owned()),
-            selections => selections,
+            selection => selection,
         };
         let started = Instant::now();
-        let result = match selections {
+        let result = match selection {
             Err(why) => format!("not run: {why}"),
-            Ok(selections) => {
+            Ok(selection) => {
                 eprintln!("== {}", suite.name);
-                let outcome = run_suite(suite, &selections, args, &shoal);
+                let outcome = run_suite(suite, &selection, args, &shoal);
                 has_failed |= outcome.as_ref().map_or(true, |outcome| outcome.has_failed);
                 notes.extend(outcome.iter().flat_map(|outcome| outcome.report.notes()));
                 outcome
-                    .map_or_else(|error| format!("FAILED: {error:#}"), |it| it.result(&selections))
+                    .map_or_else(|error| format!("FAILED: {error:#}"), |it| it.result(&selection))
             }
         };
         let seconds = started.elapsed().as_secs().to_string();
@@ -119,59 +120,54 @@ fn select(
     args: &Args,
     reached: Option<&Reached>,
     checkout: &Path,
-) -> Result<Vec<Selection>, String> {
-    let of =
-        |tests: String, share| Selection { tests: format!("({}) & ({tests})", suite.tests), share };
-    let whole = || Ok(vec![of("all()".to_owned(), None)]);
+) -> Result<Selection, String> {
+    let of = |tests: &str| format!("({}) & ({tests})", suite.tests);
+    let only = |tests: &str| Ok(Selection { tests: of(tests), rotating: None });
     if args.all || args.suites.iter().any(|name| name == suite.name) {
-        return whole();
+        return only("all()");
     }
     let on_request = || format!("`--suites {}` or `--all` runs it", suite.name);
     match (suite.when, reached) {
         _ if !args.suites.is_empty() => Err("not asked for".to_owned()),
         (When::OnRequest, _) | (When::Changed(_), Some(_)) => Err(on_request()),
-        (_, Some(reached)) => {
-            Ok(vec![of(reached.filter(USE_EVERY_CRATE.contains(&suite.name)), None)])
-        }
+        (_, Some(reached)) => only(&reached.filter(USE_EVERY_CRATE.contains(&suite.name))),
         (When::Changed(paths), None) if !history::has_changed(checkout, paths) => {
             Err(format!("its inputs have no recent change; {}", on_request()))
         }
         (When::Rotating(rotating), None) if args.filter.is_none() => {
             let rotating = format!("({rotating}) - {}", suites::core());
             let share = args.share.unwrap_or_else(|| history::share(checkout));
-            Ok(vec![of(format!("not ({rotating})"), None), of(rotating, Some(share))])
+            let tests = of(&format!("not ({rotating})"));
+            Ok(Selection { tests, rotating: Some((share, of(&rotating))) })
         }
-        _ => whole(),
+        _ => only("all()"),
     }
 }
 
-fn run_suite(
-    suite: &Suite,
-    selections: &[Selection],
-    args: &Args,
-    shoal: &Path,
-) -> Result<Outcome> {
+fn run_suite(suite: &Suite, selection: &Selection, args: &Args, shoal: &Path) -> Result<Outcome> {
     ensure!(is_root() || !suite.needs_root, "it needs root; `--suites unit` runs without");
     let mut outcome = Outcome::default();
-    for former in prepare(suite.needs)? {
-        for Selection { tests, share } in selections {
-            let mut nextest = cargo();
-            nextest.args(["nextest", "run", "--workspace", "--no-fail-fast", "--no-tests", "pass"]);
-            nextest.args(["-E", tests]).args(&args.filter);
-            nextest.args(share.map(|share| format!("--partition=count:{share}/{SHARES}")));
-            let runtime = if suite.needs == Needs::Containers { "docker" } else { "native" };
-            nextest.env("SHOAL_BINARY", shoal).env("SHOAL_RUNTIME", runtime);
-            nextest.envs(former.iter().map(|former| ("SHOAL_FORMER", former)));
-            nextest.envs(args.all.then_some(("SHOAL_FULL_LOAD", "1")));
-            // Frames of the async runtime would bury the causes of failures.
-            nextest.env("RUST_BACKTRACE", "0");
-            // As `.config/nextest.toml` says. Tests that do not build would leave the last run's.
-            let junit = target().join("nextest/default/junit.xml");
-            std::fs::remove_file(&junit).ok();
-            outcome.has_failed |= !nextest.status().context("cannot run cargo nextest")?.success();
-            let report = std::fs::read_to_string(&junit).context("the tests do not build")?;
-            outcome.report.add(&report)?;
-        }
+    let formers = prepare(suite.needs)?;
+    let tests = selection.filter()?;
+    let threads = suite.tests_per_cpu * available_parallelism().map_or(1, usize::from);
+    for former in formers {
+        let mut nextest = cargo();
+        nextest.args(["nextest", "run", "--workspace", "--no-fail-fast", "--no-tests", "pass"]);
+        nextest.args(["--test-threads", &threads.to_string(), "-E", &tests]).args(&args.filter);
+        // Daemons inherit them; without, each chooses as on a user's host.
+        nextest.env_remove("SHOAL_RUNTIME").env_remove("SHOAL_XDP");
+        nextest.envs((suite.needs == Needs::Containers).then_some(("SHOAL_RUNTIME", "docker")));
+        nextest.envs((suite.needs == Needs::NativeXdp).then_some(("SHOAL_XDP", "native")));
+        nextest.env("SHOAL_BINARY", shoal).envs(former.map(|former| ("SHOAL_FORMER", former)));
+        nextest.envs(args.all.then_some(("SHOAL_FULL_LOAD", "1")));
+        // Frames of the async runtime would bury the causes of failures.
+        nextest.env("RUST_BACKTRACE", "0");
+        // As `.config/nextest.toml` says. Tests that do not build would leave the last run's.
+        let junit = target().join("nextest/default/junit.xml");
+        std::fs::remove_file(&junit).ok();
+        outcome.has_failed |= !nextest.status().context("cannot run cargo nextest")?.success();
+        let report = std::fs::read_to_string(&junit).context("the tests do not build")?;
+        outcome.report.add(&report)?;
     }
     for (seconds, name) in outcome.report.longest() {
         eprintln!("{seconds:6.1} s  {name}");
@@ -185,13 +181,35 @@ fn run_suite(
     Ok(outcome)
 }
 
+impl Selection {
+    /// All in one filter. nextest can partition a run only as a whole, and a second run would leave
+    /// processors idle at the end of the first, so the share's tests are named.
+    fn filter(&self) -> Result<String> {
+        let Some((share, rotating)) = &self.rotating else { return Ok(self.tests.clone()) };
+        let mut list = cargo();
+        list.args(["nextest", "list", "--workspace", "--message-format", "oneline"]);
+        list.args(["-E", rotating, &format!("--partition=count:{share}/{SHARES}")]);
+        let listed = list.stderr(Stdio::inherit()).output().context("cannot run cargo nextest")?;
+        ensure!(listed.status.success(), "the tests do not build");
+        let listed = String::from_utf8(listed.stdout)?;
+        ensure!(!listed.trim().is_empty(), "its rotating filter in suites.rs matches no test");
+        listed.lines().try_fold(self.tests.clone(), |filter, line| {
+            let (binary, test) =
+                line.split_once(' ').with_context(|| format!("no test: {line}"))?;
+            Ok(format!("{filter} | binary_id(={binary}) & test(={test})"))
+        })
+    }
+}
+
 impl Outcome {
     /// A few words for the table.
-    fn result(&self, selections: &[Selection]) -> String {
+    fn result(&self, selection: &Selection) -> String {
         let word = if self.has_failed { "FAILED" } else { "passed" };
-        let share = selections.iter().find_map(|selection| selection.share);
-        let share =
-            share.map_or_else(String::new, |share| format!(" with share {share} of {SHARES}"));
+        let share = selection
+            .rotating
+            .as_ref()
+            .map(|(share, _)| format!(" with share {share} of {SHARES}"));
+        let share = share.unwrap_or_default();
         format!("{word}{share}: {}", self.report.counts())
     }
 }
@@ -199,10 +217,10 @@ impl Outcome {
 /// Installs what a suite needs and the checkout does not build.
 fn install(needs: Needs) -> Result<()> {
     match needs {
-        Needs::Nothing | Needs::Containers | Needs::FormerReleases => Ok(()),
+        Needs::Nothing | Needs::NativeXdp | Needs::Containers | Needs::FormerReleases => Ok(()),
         Needs::Package => setup::for_package(),
         Needs::Machines { .. } => setup::for_machines(),
-        Needs::Kernels => setup::for_kernels().and_then(|()| setup::for_package()),
+        Needs::Kernels => setup::for_kernels().and_then(|()| setup::debian_root()),
     }
 }
 
@@ -210,7 +228,7 @@ fn install(needs: Needs) -> Result<()> {
 fn prepare(needs: Needs) -> Result<Vec<Option<PathBuf>>> {
     install(needs)?;
     match needs {
-        Needs::Nothing | Needs::Containers => {}
+        Needs::Nothing | Needs::NativeXdp | Needs::Containers => {}
         Needs::Package | Needs::Kernels => dist::for_test(false)?,
         Needs::Machines { release } => dist::for_test(release)?,
         Needs::FormerReleases => {
@@ -224,12 +242,12 @@ fn prepare(needs: Needs) -> Result<Vec<Option<PathBuf>>> {
 mod tests {
     use super::*;
 
-    /// The suites that run where there is no history, each with the shares of its runs.
+    /// The suites that run where there is no history, each with its share.
     fn selected(args: &Args) -> Vec<String> {
         let nowhere = tempfile::tempdir().unwrap();
         let runs = |suite: &Suite| {
-            let selections = select(suite, args, None, nowhere.path()).ok()?;
-            let shares = selections.iter().filter_map(|selection| selection.share);
+            let selection = select(suite, args, None, nowhere.path()).ok()?;
+            let shares = selection.rotating.iter().map(|(share, _)| share);
             Some(shares.fold(suite.name.to_owned(), |name, share| format!("{name}/{share}")))
         };
         SUITES.iter().filter_map(runs).collect()
@@ -238,7 +256,8 @@ mod tests {
     #[test]
     fn the_check_takes_a_share_and_the_other_tiers_take_suites_whole() {
         let check = selected(&Args { share: Some(3), ..Args::default() });
-        assert_eq!(check.join(" "), "unit/3 packets node/3 cluster/3 docker/3 package kernels vm");
+        let expected = "unit/3 packets package node/3 cluster/3 xdp/3 docker/3 kernels vm";
+        assert_eq!(check.join(" "), expected);
         assert_eq!(selected(&Args { all: true, ..Args::default() }), SUITES.map(|it| it.name));
         let suites = vec!["node".to_owned(), "upgrade".to_owned()];
         assert_eq!(selected(&Args { suites: suites.clone(), ..Args::default() }), suites);

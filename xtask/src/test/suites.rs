@@ -5,11 +5,14 @@
 /// A suite, and how nextest finds its tests.
 pub struct Suite {
     pub name: &'static str,
-    /// A nextest filter. No test is in two suites, except those that `containers` repeats.
+    /// A nextest filter. No test is in two suites, except those that `xdp` and `containers`
+    /// repeat.
     pub tests: &'static str,
     pub when: When,
     pub needs: Needs,
     pub needs_root: bool,
+    /// How many of its tests run at once for each processor: more where they mostly wait.
+    pub tests_per_cpu: usize,
     /// Seconds that it should take in the check, on two cores.
     pub budget: u64,
 }
@@ -31,6 +34,8 @@ pub enum When {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Needs {
     Nothing,
+    /// Daemons attach native XDP, as with `xdp = "native"`. By default they use TC on a veth.
+    NativeXdp,
     /// A Docker Engine on each host of a lab runs the tasks.
     Containers,
     /// The Debian package, and a root to install it in.
@@ -47,7 +52,7 @@ pub enum Needs {
 }
 
 /// In the order from fast to slow.
-pub const SUITES: [Suite; 12] = [
+pub const SUITES: [Suite; 13] = [
     Suite {
         name: "unit",
         tests: "not (binary(=datapath_kernel) | binary(=kernels) | binary(/^e2e/) \
@@ -56,6 +61,7 @@ pub const SUITES: [Suite; 12] = [
         when: When::Rotating("binary(=simulation) & test(/under_chaos_/)"),
         needs: Needs::Nothing,
         needs_root: false,
+        tests_per_cpu: 1,
         budget: 240,
     },
     Suite {
@@ -64,7 +70,22 @@ pub const SUITES: [Suite; 12] = [
         when: When::Always,
         needs: Needs::Nothing,
         needs_root: true,
+        tests_per_cpu: 1,
         budget: 30,
+    },
+    Suite {
+        name: "package",
+        tests: "binary(=package)",
+        when: When::Changed(&[
+            "packaging",
+            "xtask/src/dist",
+            "tests/src/debian.rs",
+            "tests/tests/package.rs",
+        ]),
+        needs: Needs::Package,
+        needs_root: true,
+        tests_per_cpu: 1,
+        budget: 120,
     },
     Suite {
         name: "node",
@@ -73,6 +94,7 @@ pub const SUITES: [Suite; 12] = [
         when: When::Rotating("all()"),
         needs: Needs::Nothing,
         needs_root: true,
+        tests_per_cpu: 2,
         budget: 120,
     },
     Suite {
@@ -81,7 +103,18 @@ pub const SUITES: [Suite; 12] = [
         when: When::Rotating("all()"),
         needs: Needs::Nothing,
         needs_root: true,
+        tests_per_cpu: 2,
         budget: 420,
+    },
+    Suite {
+        name: "xdp",
+        tests: "binary(=e2e) & test(/^(mesh|networks|outside|senders|sizes|trace|update)::/) \
+                - test(/former_release/) | test(/::daemons_find_name_address_and_mode/)",
+        when: When::Rotating("all()"),
+        needs: Needs::NativeXdp,
+        needs_root: true,
+        tests_per_cpu: 2,
+        budget: 120,
     },
     Suite {
         name: "docker",
@@ -89,15 +122,8 @@ pub const SUITES: [Suite; 12] = [
         when: When::Rotating("all()"),
         needs: Needs::Nothing,
         needs_root: true,
+        tests_per_cpu: 2,
         budget: 60,
-    },
-    Suite {
-        name: "package",
-        tests: "binary(=package)",
-        when: When::Changed(&["packaging", "xtask/src/dist", "tests/tests/package.rs"]),
-        needs: Needs::Package,
-        needs_root: true,
-        budget: 120,
     },
     Suite {
         name: "kernels",
@@ -112,6 +138,7 @@ pub const SUITES: [Suite; 12] = [
         ]),
         needs: Needs::Kernels,
         needs_root: false,
+        tests_per_cpu: 1,
         budget: 210,
     },
     Suite {
@@ -128,6 +155,7 @@ pub const SUITES: [Suite; 12] = [
         ]),
         needs: Needs::Machines { release: false },
         needs_root: true,
+        tests_per_cpu: 1,
         budget: 270,
     },
     Suite {
@@ -136,6 +164,7 @@ pub const SUITES: [Suite; 12] = [
         when: When::OnRequest,
         needs: Needs::FormerReleases,
         needs_root: true,
+        tests_per_cpu: 1,
         budget: 300,
     },
     Suite {
@@ -144,6 +173,7 @@ pub const SUITES: [Suite; 12] = [
         when: When::OnRequest,
         needs: Needs::Kernels,
         needs_root: false,
+        tests_per_cpu: 1,
         budget: 120,
     },
     Suite {
@@ -152,6 +182,7 @@ pub const SUITES: [Suite; 12] = [
         when: When::OnRequest,
         needs: Needs::Containers,
         needs_root: true,
+        tests_per_cpu: 2,
         budget: 1_080,
     },
     Suite {
@@ -160,16 +191,18 @@ pub const SUITES: [Suite; 12] = [
         when: When::OnRequest,
         needs: Needs::Machines { release: true },
         needs_root: true,
+        tests_per_cpu: 1,
         budget: 1_500,
     },
 ];
 
 /// Tests of rotating suites that run every time: the README, Docker's tutorial, and some for each
 /// section of `docs/guarantees.md`.
-pub const CORE: [&str; 15] = [
+pub const CORE: [&str; 16] = [
     "the_readme_works_as_it_stands",
     "dockers_tutorial_runs_word_for_word_on_three_hosts",
     "init_and_join_need_no_flag_beside_docker0_and_a_second_network",
+    "daemons_find_name_address_and_mode_beside_docker0_and_a_secondary_address",
     "every_host_answers_for_every_task_and_scaling_is_followed",
     "only_allowed_clients_are_answered_and_others_hear_nothing",
     "no_request_fails_in_a_stop_first_update_a_drain_and_a_paused_update",
