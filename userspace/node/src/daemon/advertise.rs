@@ -3,11 +3,12 @@
 //! Without a flag the choice is Docker's: the address by which a joining node reaches its manager,
 //! else the host's only one, not counting secondary addresses and bridges of containers and VMs.
 
-use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
+use ipnetwork::IpNetwork;
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
+use nix::sys::socket::SockaddrStorage;
 use shoal_cli::config::{Advertise, IpOrInterface};
 
 use super::interfaces::{self, Kind};
@@ -65,8 +66,8 @@ pub struct Address {
     interface: String,
     address: IpAddr,
     kind: Kind,
-    /// Its interface has an earlier IPv4 address in its subnet, from which the kernel sends.
-    is_secondary: bool,
+    /// It is [secondary](is_secondary), or its interface has no carrier.
+    is_spare: bool,
 }
 
 impl Address {
@@ -88,27 +89,48 @@ impl Address {
 /// # Errors
 /// The system refuses to list them.
 pub fn addresses() -> anyhow::Result<Vec<Address>> {
-    let (kinds, mut found) = (interfaces::kinds()?, Vec::new());
-    let mut subnets = HashSet::new();
+    let (kinds, mut listed) = (interfaces::kinds()?, Vec::new());
     for entry in getifaddrs()? {
         let up = entry.flags.contains(InterfaceFlags::IFF_UP);
-        let Some(storage) = entry.address.filter(|_| up) else { continue };
-        let v4 = storage.as_sockaddr_in().map(|v4| IpAddr::V4(v4.ip()));
-        let v6 = || storage.as_sockaddr_in6().map(|v6| IpAddr::V6(v6.ip()));
-        if let Some(address) = v4.or_else(v6) {
-            // An alias is listed as `eth0:1`.
-            let link = entry.interface_name.split(':').next().unwrap_or_default();
-            let kind = kinds.get(link).copied().unwrap_or_default();
-            let mask = entry.netmask.and_then(|mask| Some(mask.as_sockaddr_in()?.ip()));
-            // The kernel lists primary addresses first.
-            let is_secondary = match (address, mask) {
-                (IpAddr::V4(v4), Some(mask)) => !subnets.insert((link.to_owned(), v4 & mask, mask)),
-                _ => false,
-            };
-            found.push(Address { interface: entry.interface_name, address, kind, is_secondary });
-        }
+        let Some(address) = entry.address.filter(|_| up).and_then(ip_of) else { continue };
+        let mask = entry.netmask.and_then(ip_of);
+        let subnet = mask.and_then(|mask| IpNetwork::with_netmask(address, mask).ok());
+        let has_carrier = entry.flags.contains(InterfaceFlags::IFF_RUNNING);
+        listed.push((entry.interface_name, subnet.unwrap_or_else(|| address.into()), has_carrier));
     }
-    Ok(found)
+    let address = |(interface, subnet, has_carrier): &(String, IpNetwork, bool)| {
+        let siblings = listed.iter().filter(|(other, ..)| link_of(other) == link_of(interface));
+        let siblings: Vec<IpNetwork> = siblings.map(|(_, subnet, _)| *subnet).collect();
+        Address {
+            interface: interface.clone(),
+            address: subnet.ip(),
+            kind: kinds.get(link_of(interface)).copied().unwrap_or_default(),
+            is_spare: !has_carrier || is_secondary(*subnet, &siblings),
+        }
+    };
+    Ok(listed.iter().map(address).collect())
+}
+
+fn ip_of(storage: SockaddrStorage) -> Option<IpAddr> {
+    let v4 = storage.as_sockaddr_in().map(|v4| IpAddr::V4(v4.ip()));
+    v4.or_else(|| storage.as_sockaddr_in6().map(|v6| IpAddr::V6(v6.ip())))
+}
+
+/// An alias is listed as `eth0:1`.
+fn link_of(interface: &str) -> &str {
+    interface.split(':').next().unwrap_or_default()
+}
+
+/// Whether the kernel sends to an IPv4 address's subnet from another address of its link: an
+/// earlier one with that prefix, or one whose subnet holds this /32, as floating addresses are.
+///
+/// * `of_link` - in the kernel's order, with this one.
+fn is_secondary(own: IpNetwork, of_link: &[IpNetwork]) -> bool {
+    let is_floating = own.prefix() == 32;
+    let mut around = of_link.iter().filter(|it| it.contains(own.ip()));
+    let primary =
+        around.find(|it| if is_floating { it.prefix() < 32 } else { it.prefix() == own.prefix() });
+    own.is_ipv4() && primary.is_some_and(|primary| primary.ip() != own.ip())
 }
 
 /// The address from which this host sends to another. No packet is sent to find out.
@@ -149,7 +171,15 @@ pub fn advertise(
 ) -> Result<SocketAddr, AddressError> {
     let port = wanted.and_then(|wanted| wanted.port).unwrap_or_else(|| listen.port());
     let address = match wanted {
-        Some(wanted) => lookup(&wanted.host, addresses)?,
+        Some(wanted) => match (&wanted.host, hint) {
+            // The order of an interface's addresses may have changed.
+            (IpOrInterface::Interface(name), Hint::Member(had, _))
+                if addresses.iter().any(|it| it.interface == *name && it.address == had) =>
+            {
+                had
+            }
+            (host, _) => lookup(host, addresses)?,
+        },
         // Who listens on one address only can be reached at no other.
         None if !listen.ip().is_unspecified() => listen.ip(),
         None => detect(hint, addresses)?,
@@ -204,10 +234,9 @@ fn lookup(wanted: &IpOrInterface, addresses: &[Address]) -> Result<IpAddr, Addre
         IpOrInterface::Interface(name) => {
             let on = |v4: bool| {
                 let of = |a: &&Address| a.interface == *name && a.address.is_ipv4() == v4;
-                let mut all = addresses.iter().filter(of);
-                // A link-local address is worth taking only where there is no other.
-                let usable = all.clone().find(|a| a.is_usable());
-                usable.or_else(|| all.next()).map(|a| a.address)
+                // A link-local or secondary address is worth taking only where there is no other.
+                let best = addresses.iter().filter(of).min_by_key(|a| (!a.is_usable(), a.is_spare));
+                best.map(|a| a.address)
             };
             let none = || AddressError::Interface {
                 interface: name.clone(),
@@ -227,18 +256,19 @@ fn detect(hint: Hint<'_>, addresses: &[Address]) -> Result<IpAddr, AddressError>
                 Some(interface) => it.interface == interface,
                 None => it.kind != Kind::LocalBridge || it.address == had,
             };
-            choose(&[had], &addresses.iter().filter(may_be).cloned().collect::<Vec<_>>())
+            // Without its own address, a floating one may be the primary by now.
+            let as_equals = |it: &Address| Address { is_spare: false, ..it.clone() };
+            choose(&[had], &addresses.iter().filter(may_be).map(as_equals).collect::<Vec<_>>())
         }
     }
 }
 
-/// IPv4 goes before IPv6, a NIC before a tunnel, a primary address before a secondary one. Two
-/// equals are a choice that is not ours.
+/// IPv4 goes before IPv6, a NIC before a tunnel, a spare address last. Two equals
+/// are a choice that is not ours.
 fn choose(preferred: &[IpAddr], addresses: &[Address]) -> Result<IpAddr, AddressError> {
     let usable = || addresses.iter().filter(|it| it.is_usable());
-    let rank = |it: &Address| {
-        (it.kind == Kind::LocalBridge, it.address.is_ipv6(), it.kind, it.is_secondary)
-    };
+    let rank =
+        |it: &Address| (it.kind == Kind::LocalBridge, it.address.is_ipv6(), it.kind, it.is_spare);
     let best = usable().min_by_key(|it| rank(it)).ok_or(AddressError::None)?;
     // A manager's name may lead to IPv6 first, and the data path needs IPv4.
     let may_be = |ip: &&IpAddr| {
@@ -247,7 +277,10 @@ fn choose(preferred: &[IpAddr], addresses: &[Address]) -> Result<IpAddr, Address
     if let Some(address) = preferred.iter().find(may_be) {
         return Ok(*address);
     }
-    let equals: Vec<_> = usable().filter(|it| rank(it) == rank(best)).map(Address::show).collect();
+    let mut equals: Vec<_> =
+        usable().filter(|it| rank(it) == rank(best)).map(Address::show).collect();
+    // An interface may have one address with two prefixes.
+    equals.dedup();
     if equals.len() > 1 { Err(AddressError::Several { found: equals }) } else { Ok(best.address) }
 }
 
@@ -264,7 +297,7 @@ mod tests {
                 "lo" | "wg0" => Kind::Virtual,
                 _ => Kind::Nic,
             },
-            is_secondary: false,
+            is_spare: false,
         };
         addresses.iter().map(address).collect()
     }
@@ -332,6 +365,33 @@ mod tests {
         let by_its_only_nic = [docker, ("eth0", "10.9.0.1")];
         check(&by_its_only_nic, &[docker], None);
         check(&by_its_only_nic, &[docker, ("ens3", "10.7.0.1")], Some("10.7.0.1"));
+    }
+
+    #[test]
+    fn a_later_address_of_a_subnet_and_a_floating_one_in_it_are_secondary() {
+        let link = ["10.0.0.50/32", "10.0.0.5/24", "10.0.0.6/24", "10.1.0.5/24", "192.0.2.1/32"];
+        let link = [&link[..], &["fd88::1/64", "fd88::2/64"]].concat();
+        let link: Vec<IpNetwork> = link.iter().map(|it| it.parse().unwrap()).collect();
+        let secondary = link.iter().filter(|it| is_secondary(**it, &link));
+        let secondary: Vec<_> = secondary.map(ToString::to_string).collect();
+        assert_eq!(secondary, ["10.0.0.50/32", "10.0.0.6/24"]);
+    }
+
+    #[test]
+    fn a_new_node_takes_the_primary_address_and_a_member_keeps_its_own() {
+        let mut on = machine(&[("eth0", "10.0.0.2"), ("eth0", "10.0.0.1"), ("eth0", "10.0.0.1")]);
+        on[0].is_spare = true;
+        let chosen = |wanted: Option<&str>, hint| {
+            let wanted = wanted.map(|wanted| wanted.parse().unwrap());
+            let address = advertise(wanted.as_ref(), ANY.parse().unwrap(), hint, &on);
+            address.map_or_else(|_| "none".to_owned(), |address| address.ip().to_string())
+        };
+        let member = |had: &str| Hint::Member(had.parse().unwrap(), None);
+        assert_eq!(chosen(None, Hint::New(&[])), "10.0.0.1");
+        assert_eq!(chosen(Some("eth0"), Hint::New(&[])), "10.0.0.1");
+        assert_eq!(chosen(None, member("10.0.0.2")), "10.0.0.2");
+        assert_eq!(chosen(Some("eth0"), member("10.0.0.2")), "10.0.0.2");
+        assert_eq!(chosen(None, member("10.0.0.3")), "none");
     }
 
     #[test]

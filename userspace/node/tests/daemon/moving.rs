@@ -169,6 +169,11 @@ fn init_and_join_need_no_flag_beside_docker0_and_a_second_network() {
     let ip = |host, line: &str| hosts.sh(host, &format!("ip {line}"));
     ip("n2", "link add eth1 up type veth peer name far");
     ip("n2", "addr add 10.0.2.15/24 dev eth1");
+    ip("n2", "link set far up");
+    // A NIC without a cable, and a floating address.
+    ip("n1", "link add eth2 up type veth peer name unplugged");
+    ip("n1", "addr add 10.0.3.15/24 dev eth2");
+    ip("n1", "addr add 10.88.0.200/32 dev eth0");
     ip("n1", "link add tunnel up type vxlan id 9 dstport 8472");
     ip("n1", "addr add 100.64.0.5/24 dev tunnel");
     hosts.lab.set_names("10.88.0.1 manager\n").unwrap();
@@ -195,6 +200,7 @@ fn init_and_join_need_no_flag_beside_docker0_and_a_second_network() {
     // Nor does a recovery need a flag once a manager has a second network.
     ip("n1", "link add eth1 up type veth peer name far");
     ip("n1", "addr add 10.0.2.15/24 dev eth1");
+    ip("n1", "link set far up");
     hosts.ok("n1", &["init", "--force-new-cluster"]);
     assert_eq!(hosts.swarm("n1")["NodeAddr"], "10.88.0.1");
 }
