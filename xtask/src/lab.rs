@@ -7,7 +7,6 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use clap::Subcommand;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use nix::sys::signal::{SigSet, Signal};
 use shoal_tests::lab::faults::Traffic;
 use shoal_tests::lab::underlay::Underlay;
 use shoal_tests::lab::{DEFAULT_PREFIX, Lab, registry};
@@ -16,8 +15,6 @@ use shoal_tests::machines;
 use crate::shell::{need_root, root, target};
 use crate::table::Table;
 use crate::{build, setup};
-
-const STAYS_UP: &str = "the hosts are up and stay so: `cargo xtask lab down` removes them";
 
 /// Hosts on one switch.
 #[derive(clap::Args)]
@@ -50,7 +47,7 @@ enum Verb {
         #[arg(long, default_value = "lan", value_parser = underlays())]
         underlay: Underlay,
     },
-    /// Show hosts, links, daemons and nodes.
+    /// Show hosts, links, daemons, nodes and faults.
     Status,
     /// Run a command on a host; `shoal` and its socket are on its path.
     Exec {
@@ -83,7 +80,7 @@ enum Verb {
         #[arg(long)]
         control: bool,
     },
-    /// End a block.
+    /// End every block from one host to another.
     Unblock {
         /// The sender.
         from: String,
@@ -188,13 +185,11 @@ fn underlays() -> impl TypedValueParser<Value = Underlay> {
 
 fn delay(lab: &Lab, nodes: &[String], round_trip: Duration) -> Result<()> {
     setup::for_faults()?;
-    let ends: SigSet = [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP].into_iter().collect();
-    // Before any thread starts: each would take the signal and end the process at once.
-    ends.thread_block()?;
     let _latency = lab.delay(&nodes.iter().map(String::as_str).collect::<Vec<_>>(), round_trip)?;
     eprintln!("lab: {round_trip:?} of round trip between {}; Ctrl-C ends it", nodes.join(", "));
-    ends.wait()?;
-    Ok(())
+    loop {
+        std::thread::park();
+    }
 }
 
 fn bare(prefix: &str, nodes: usize, underlay: Underlay) -> Result<()> {
@@ -202,7 +197,7 @@ fn bare(prefix: &str, nodes: usize, underlay: Underlay) -> Result<()> {
     setup::for_underlay(underlay)?;
     let mut lab = Lab::new(&root(), prefix, nodes)?;
     lab.up()?;
-    lab.use_underlay(underlay).context(STAYS_UP)?;
+    lab.use_underlay(underlay).map_err(|error| stays_up(prefix, &error))?;
     print!("{}", status(&lab));
     Ok(())
 }
@@ -215,18 +210,26 @@ fn up(
 ) -> Result<()> {
     need_root("a lab")?;
     // Said before anything is built or made.
+    let lab = Lab::new(&root(), prefix, nodes)?;
     ensure!(
         (1..=nodes).contains(&managers),
         "{managers} of {nodes} hosts cannot be managers: give --managers from 1 to {nodes}"
     );
     setup::for_underlay(underlay)?;
     let binary = binary.map_or_else(|| build::shoal(false), Ok)?;
-    let mut lab = Lab::new(&root(), prefix, nodes)?.with_binary(binary);
+    let mut lab = lab.with_binary(binary);
     lab.up()?;
-    lab.furnish().and_then(|()| lab.use_underlay(underlay)).context(STAYS_UP)?;
-    lab.form_with(managers, nodes - managers).context(STAYS_UP)?;
+    let formed = lab.furnish().and_then(|()| lab.use_underlay(underlay));
+    let formed = formed.and_then(|()| lab.form_with(managers, nodes - managers));
+    formed.map_err(|error| stays_up(prefix, &error))?;
     print!("{}", status(&lab));
     Ok(())
+}
+
+fn stays_up(prefix: &str, error: &anyhow::Error) -> anyhow::Error {
+    let which =
+        if prefix == DEFAULT_PREFIX { String::new() } else { format!(" --prefix {prefix}") };
+    anyhow::anyhow!("{error:#}\nThe hosts stay up: `cargo xtask lab{which} down` removes them.")
 }
 
 fn status(lab: &Lab) -> String {
@@ -270,7 +273,8 @@ fn status(lab: &Lab) -> String {
             if own.is_empty() { "-".to_owned() } else { own.join(" ") },
         ]);
     }
-    table.render()
+    let faults = lab.faults().unwrap_or_default();
+    faults.iter().fold(table.render(), |text, fault| format!("{text}fault: {fault}\n"))
 }
 
 fn exec(lab: &Lab, host: &str, command: &[String]) -> Result<ExitCode> {

@@ -85,7 +85,7 @@ impl Lab {
     /// # Errors
     /// As [`Self::start`].
     pub fn start_with(&self, host: &str, settings: &[(&str, &str)]) -> Result<()> {
-        self.check_host(host)?;
+        self.check_node(host)?;
         if let Some(pid) = self.daemon_pid(host) {
             bail!("the daemon of {host} runs already as process {pid}");
         }
@@ -260,6 +260,11 @@ impl Lab {
         self.host_dir(host).join("daemon.pid")
     }
 
+    /// Empty at first. This machine's own settings are not a host's.
+    pub(super) fn settings_file(&self, host: &str) -> PathBuf {
+        self.host_dir(host).join("shoal.toml")
+    }
+
     fn names_file(&self) -> PathBuf {
         self.dir().join("hosts")
     }
@@ -275,6 +280,7 @@ impl Lab {
         command.args(["sh", "-c", ENTER, "sh"]);
         command.arg(cgroup.as_ref().map(|it| it.join("daemon/cgroup.procs")).unwrap_or_default());
         command.arg(host).arg(&self.shoal).args(["daemon", "--socket"]).arg(self.socket(host));
+        command.env("SHOAL_CONFIG", self.settings_file(host));
         command.env("SHOAL_STATE_DIR", self.state_dir(host));
         command.env("SHOAL_PIN_DIR", self.host_dir(host).join("bpf"));
         command.envs(cgroup.map(|cgroup| ("SHOAL_CGROUP_ROOT", cgroup)));

@@ -15,6 +15,7 @@ use anyhow::{Context as _, Result, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use super::hosts::DOCKER0;
 use super::{Lab, checked, daemon::processes, sweep::is_alive, wait_for};
 
 /// What the image is called that every engine of a lab has. Its registry refuses every connection:
@@ -97,7 +98,9 @@ impl Lab {
         wait_for(&format!("the engine of {host}"), DEADLINE, || {
             self.docker(host, &["version"]).map(drop)
         })
-        .map_err(|error| error.context(super::daemon::tail(&log)))
+        .map_err(|error| error.context(super::daemon::tail(&log)))?;
+        // An engine without a bridge deletes that one.
+        self.sh(host, DOCKER0).map(drop)
     }
 
     /// Ends a host's engine and waits until it is gone. What becomes of its containers is its own

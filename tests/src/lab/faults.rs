@@ -3,14 +3,17 @@
 //! Both are nftables rules at the sender's port of the switch, so no host sees their cause. ARP and
 //! neighbour discovery are exempt: without them a partition would cut both directions.
 
+use std::collections::BTreeSet;
+use std::io::Write as _;
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 
 use super::daemon::{DATA_PATH_PORT, MANAGER_PORT};
 use super::delay_line::DelayLine;
 use super::underlay::Underlay;
-use super::{Lab, SWITCH, switch};
+use super::{Lab, SWITCH, switch, wait_for};
 
 /// Which packets a partition drops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,12 +26,11 @@ pub enum Traffic {
     Control,
 }
 
-/// Latency between hosts; it ends with this value.
-pub struct Latency<'a> {
-    lab: &'a Lab,
-    tables: Vec<String>,
-    /// Dropped after the rules that lead to it.
-    line: DelayLine,
+/// Latency between hosts; it ends with this value, or with this process however that ends.
+pub struct Latency {
+    /// Owns the rules: the kernel deletes them when it ends, which it does with its input.
+    nft: Child,
+    _line: DelayLine,
 }
 
 impl Lab {
@@ -41,6 +43,7 @@ impl Lab {
             traffic == Traffic::All || self.underlay != Underlay::Vpn,
             "the switch cannot see ports inside a VPN: block all traffic"
         );
+        ensure!(from != to, "a partition is between two different hosts");
         let actions = match traffic {
             Traffic::All => vec!["drop".to_owned()],
             Traffic::DataPath => vec![format!("udp dport {DATA_PATH_PORT} drop")],
@@ -48,7 +51,8 @@ impl Lab {
                 ["sport", "dport"].map(|port| format!("tcp {port} {MANAGER_PORT} drop")).into()
             }
         };
-        self.add_rules(&format!("block-{from}-{to}"), -1, (from, to), &actions)
+        let chain = self.chain(-1, (from, to), &actions)?;
+        self.sh(SWITCH, &format!("nft 'table netdev block-{from}-{to} {{ {chain}; }}'")).map(drop)
     }
 
     /// Ends every [`Self::block`] from one host to another.
@@ -57,40 +61,55 @@ impl Lab {
     /// There is none.
     pub fn unblock(&self, from: &str, to: &str) -> Result<()> {
         [from, to].into_iter().try_for_each(|host| self.check_host(host))?;
-        let deleted = self.delete_rules(&format!("block-{from}-{to}"));
-        deleted.map_err(|error| error.context(format!("nothing from {from} to {to} is blocked")))
+        let deleted = self.sh(SWITCH, &format!("nft delete table netdev block-{from}-{to}"));
+        ensure!(deleted.is_ok(), "nothing from {from} to {to} is blocked");
+        Ok(())
     }
 
     /// Adds a round-trip time between each two of these nodes.
     ///
     /// # Errors
     /// No such node, or two of them have a latency already.
-    pub fn delay(&self, nodes: &[&str], round_trip: Duration) -> Result<Latency<'_>> {
+    pub fn delay(&self, nodes: &[&str], round_trip: Duration) -> Result<Latency> {
         nodes.iter().try_for_each(|node| self.check_node(node))?;
+        let pairs = nodes.iter().flat_map(|from| nodes.iter().map(move |to| (*from, *to)));
+        let pairs: BTreeSet<_> = pairs.filter(|(from, to)| from != to).collect();
+        ensure!(!pairs.is_empty(), "latency is between two different nodes at least");
         let line =
             self.inside(SWITCH, || DelayLine::new(self.cluster_bridge(), round_trip / 2))??;
-        let mut latency = Latency { lab: self, tables: Vec::new(), line };
-        let forward = [format!("fwd to {}", latency.line.interface())];
-        for from in nodes {
-            for to in nodes.iter().filter(|to| from != *to) {
-                let table = format!("delay-{from}-{to}");
-                let is_taken = self.sh(SWITCH, &format!("nft list table netdev {table}")).is_ok();
-                ensure!(!is_taken, "{from} and {to} have a latency already");
-                self.add_rules(&table, 0, (from, to), &forward)?;
-                latency.tables.push(table);
-            }
+        let forward = [format!("fwd to {}", line.interface())];
+        let (before, mut commands, mut last) = (self.faults()?, String::new(), String::new());
+        for (from, to) in pairs {
+            last = format!("delay {from} {to}");
+            ensure!(!before.contains(&last), "{from} and {to} have a latency already");
+            let chain = self.chain(0, (from, to), &forward)?;
+            commands += &format!("table netdev delay-{from}-{to} {{ flags owner; {chain}; }}\n");
         }
+        let mut nft = Command::new("nft");
+        nft.arg("--interactive").stdin(Stdio::piped()).stdout(Stdio::null());
+        let nft = self.inside(SWITCH, || nft.spawn())?.context("cannot run nft")?;
+        let mut latency = Latency { nft, _line: line };
+        latency.nft.stdin.as_mut().expect("it is a pipe").write_all(commands.as_bytes())?;
+        wait_for("nft to add the rules", Duration::from_secs(20), || {
+            self.faults()?.contains(&last).then_some(()).context("they are not there")
+        })?;
         Ok(latency)
     }
 
+    /// The partitions and latencies in force, as `block n1 n2`.
+    ///
+    /// # Errors
+    /// The lab is not up, or nft is missing.
+    pub fn faults(&self) -> Result<Vec<String>> {
+        let tables = self.sh(SWITCH, "nft list tables netdev")?;
+        let names = tables.lines().filter_map(|line| line.strip_prefix("table netdev "));
+        Ok(names.map(|name| name.replace('-', " ")).collect())
+    }
+
+    /// One line of nft that does `actions` to what one host sends to another.
+    ///
     /// * `priority` - the lower runs first.
-    fn add_rules(
-        &self,
-        table: &str,
-        priority: i32,
-        (from, to): (&str, &str),
-        actions: &[String],
-    ) -> Result<()> {
+    fn chain(&self, priority: i32, (from, to): (&str, &str), actions: &[String]) -> Result<String> {
         [from, to].into_iter().try_for_each(|host| self.check_host(host))?;
         let mut v4 = vec![self.addr(to), self.secondary_addr(to)];
         if let std::net::IpAddr::V4(address) = self.cluster_addr(to) {
@@ -105,25 +124,16 @@ impl Lab {
         // A node and the client meet on the first NIC, whatever the nodes use between them.
         let is_between_nodes = self.check_node(to).is_ok();
         let port = if is_between_nodes { self.cluster_port(from) } else { from.to_owned() };
-        let script = format!(
-            "nft 'table netdev {table} {{ chain sent {{
-                 type filter hook ingress device \"{port}\" priority {priority};
-                 icmpv6 type {{ nd-neighbor-solicit, nd-neighbor-advert }} accept; {rules}
-             }}; }}'"
-        );
-        self.sh(SWITCH, &script).map(drop)
-    }
-
-    fn delete_rules(&self, table: &str) -> Result<()> {
-        self.sh(SWITCH, &format!("nft delete table netdev {table}")).map(drop)
+        Ok(format!(
+            "chain sent {{ type filter hook ingress device \"{port}\" priority {priority}; \
+             icmpv6 type {{ nd-neighbor-solicit, nd-neighbor-advert }} accept; {rules}}}"
+        ))
     }
 }
 
-impl Drop for Latency<'_> {
+impl Drop for Latency {
     fn drop(&mut self) {
-        for table in &self.tables {
-            // The lab may be down already.
-            let _ = self.lab.delete_rules(table);
-        }
+        // Closes its input first.
+        let _ = self.nft.wait();
     }
 }

@@ -15,17 +15,23 @@ use super::{CLIENT, Lab, SWITCH, daemon};
 
 /// The bridge of the hosts' first NICs.
 pub(super) const BRIDGE: &str = "br0";
+/// Creates a Docker Engine's default bridge, unless it is there.
+pub(super) const DOCKER0: &str = "ip link show docker0 || { ip link add docker0 up type bridge
+    ip addr add 172.17.0.1/16 brd + dev docker0; }";
 
 impl Lab {
     /// Makes namespaces, switch, links, addresses, mounts and cgroups.
     pub(super) fn build(&self) -> Result<()> {
         ensure!(crate::is_root(), "a lab needs root: it makes network namespaces and mounts");
+        let has_ipv6 = Path::new("/proc/sys/net/ipv6").exists();
+        ensure!(has_ipv6, "a lab needs IPv6 in the kernel: boot without ipv6.disable=1");
         let switch = Switch::create(self.add_host(SWITCH)?, BRIDGE)?;
         for host in self.hosts() {
             let is_node = host != CLIENT;
             let address = self.addr(&host);
             let nic = Nic { interface: "eth0", address, tx_offload: is_node, xdp_tx: is_node };
             switch.plug(&host, &self.add_host(&host)?, nic)?;
+            fs::write(self.settings_file(&host), "")?;
             mount_bpffs(&self.host_dir(&host).join("bpf"))?;
         }
         daemon::make_cgroups(self)
@@ -48,13 +54,9 @@ impl Lab {
     /// They have it already.
     pub fn furnish(&self) -> Result<()> {
         self.nodes().iter().try_for_each(|host| {
-            let script = format!(
-                "ip link add docker0 up type bridge
-                 ip addr add 172.17.0.1/16 brd + dev docker0
-                 ip addr add {}/24 brd + dev eth0",
-                self.secondary_addr(host)
-            );
-            self.sh(host, &script).map(drop)
+            let secondary = self.secondary_addr(host);
+            self.sh(host, &format!("{DOCKER0}; ip addr add {secondary}/24 brd + dev eth0"))
+                .map(drop)
         })
     }
 

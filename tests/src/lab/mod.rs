@@ -201,6 +201,11 @@ impl Lab {
         self.settings.push((variable, value.to_owned()));
     }
 
+    /// Takes back what [`Self::set`] gave.
+    pub fn unset(&mut self, variable: &str) {
+        self.settings.retain(|(set, _)| *set != variable);
+    }
+
     /// The lab's prefix.
     pub fn prefix(&self) -> &str {
         &self.prefix

@@ -42,10 +42,9 @@ pub(super) fn add(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-/// Forgets a lab; the folder goes with the last one.
+/// Forgets a lab. The directory stays: another lab may be about to use it.
 pub(super) fn remove(prefix: &str) {
     let _ = fs::remove_file(path(prefix));
-    let _ = fs::remove_dir(DIR);
 }
 
 /// Labs of this workspace that lost their owner. Those that users brought up never had one.

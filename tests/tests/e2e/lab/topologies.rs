@@ -80,7 +80,7 @@ fn each_underlay_connects_the_nodes_by_its_own_addresses() {
                 arrives(lab, CLIENT, "n2", 9);
             }
             Underlay::Vpn => {
-                assert!(lab.sh("n2", "ip link show wg0").unwrap().contains("link/none"))
+                assert!(lab.sh("n2", "ip link show wg0").unwrap().contains("link/none"));
             }
             Underlay::SecondNic => {
                 line_across(lab, CLIENT, lab.cluster_addr("n2"), "n2").unwrap_err();
@@ -99,6 +99,7 @@ fn a_partition_drops_one_direction_between_two_hosts_on_every_underlay() {
         let lab = &lab("tc", underlay);
         arrives(lab, "n1", "n2", 9);
         lab.block("n1", "n2", Traffic::All).unwrap();
+        assert_eq!(lab.faults().unwrap(), ["block n1 n2"]);
         assert!(datagram(lab, "n1", "n2", 9).is_err(), "{underlay:?}");
         arrives(lab, "n2", "n1", 9);
         arrives(lab, "n1", "n3", 9);
