@@ -71,7 +71,7 @@ pub fn build(root: &Path) -> Result<()> {
         let object = objects.join(name).with_extension("o");
         std::fs::rename(&new, &object).with_context(|| format!("cannot replace {name}.o"))?;
     }
-    let text = format!("source {:016x}\n{}\n", source(root)?, compiler.says("--version")?);
+    let text = format!("{}{}\n", hashes(root)?, compiler.says("--version")?);
     std::fs::write(root.join(MADE_FROM), text).with_context(|| format!("cannot write {MADE_FROM}"))
 }
 
@@ -82,7 +82,16 @@ pub fn build(root: &Path) -> Result<()> {
 pub fn is_current(root: &Path) -> Result<bool> {
     let Ok(recorded) = std::fs::read_to_string(root.join(MADE_FROM)) else { return Ok(false) };
     let are_there = NAMES.iter().all(|name| object(root, name).exists());
-    Ok(are_there && recorded.starts_with(&format!("source {:016x}\n", source(root)?)))
+    Ok(are_there && recorded.starts_with(&hashes(root)?))
+}
+
+/// Of the source, and of the objects: a commit or a merge may bring only one of them.
+fn hashes(root: &Path) -> Result<String> {
+    let mut objects = made_from::FNV_OFFSET;
+    for name in NAMES {
+        objects = made_from::fnv(objects, &std::fs::read(object(root, name))?);
+    }
+    Ok(format!("source {:016x}\nobjects {objects:016x}\n", source(root)?))
 }
 
 /// Builds the objects anew and compares: what is loaded into kernels must be what the source says.

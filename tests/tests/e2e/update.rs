@@ -123,6 +123,7 @@ fn form_with_former(cluster: &mut Cluster, former: PathBuf) {
     // Those cannot choose an address beside docker0.
     cluster.lab.set("SHOAL_ADVERTISE_ADDR", "eth0");
     cluster.must(cluster.lab.form());
+    cluster.lab.unset("SHOAL_ADVERTISE_ADDR");
 }
 
 /// Kills daemon after daemon, and starts the lab's binary in its place. Tasks must run on.

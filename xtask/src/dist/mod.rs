@@ -48,7 +48,7 @@ struct Tree {
 /// Builds for release, packs both and prints where they are.
 pub fn make() -> Result<()> {
     let dist = target().join("dist");
-    let tree = Tree::lay_out(&build::shoal(true)?, &dist)?;
+    let tree = Tree::lay_out(&build::shoal(true)?, &dist, date()?)?;
     println!("{}", tree.archive(&dist)?.display());
     println!("{}", debian::package(&tree, &dist, "xz")?.display());
     Ok(fs::remove_dir_all(&tree.folder)?)
@@ -59,7 +59,9 @@ pub fn make() -> Result<()> {
 /// * `release` - the one that people get, for machines that are slow themselves.
 pub fn for_test(release: bool) -> Result<()> {
     let to = shoal_tests::debian::packages();
-    let tree = Tree::lay_out(&build::shoal(release)?, &to)?;
+    // Any date will do, where the source is no git checkout.
+    let date = date().unwrap_or_else(|_| "1".to_owned());
+    let tree = Tree::lay_out(&build::shoal(release)?, &to, date)?;
     // Unpacked at once, and a minute faster made.
     debian::package(&tree, &to, "none")?;
     Ok(fs::remove_dir_all(&tree.folder)?)
@@ -67,7 +69,7 @@ pub fn for_test(release: bool) -> Result<()> {
 
 impl Tree {
     /// Puts everything in its place, in a folder below `to`; what an earlier run left there goes.
-    fn lay_out(binary: &Path, to: &Path) -> Result<Self> {
+    fn lay_out(binary: &Path, to: &Path, date: String) -> Result<Self> {
         setup::for_dist()?;
         if to.exists() {
             fs::remove_dir_all(to)?;
@@ -94,7 +96,7 @@ impl Tree {
         let mut files = Vec::new();
         list(&folder, Path::new(""), &mut files)?;
         for_all_to_read(&folder)?;
-        Ok(Self { folder, files, date: date()? })
+        Ok(Self { folder, files, date })
     }
 
     /// Folders are not in it: who unpacks it in `/` has them, and keeps them as they are.

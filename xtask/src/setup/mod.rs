@@ -64,9 +64,11 @@ const PROGRAMS: [Tool; 4] = [
     ("pgbouncer", "pgbouncer"),
 ];
 /// Packages that would run a server from now on, and its unit.
-const SERVERS: [(&str, &str); 7] = [
+const SERVERS: [(&str, &str); 9] = [
     ("docker-registry", "docker-registry"),
     ("docker.io", "docker"),
+    ("docker.io", "docker.socket"),
+    ("docker.io", "containerd"),
     ("haproxy", "haproxy"),
     ("nginx", "nginx"),
     ("pgbouncer", "pgbouncer"),

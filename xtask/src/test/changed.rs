@@ -33,6 +33,8 @@ const MANUAL: &str = "test(/^manual::/)";
 const REFERENCE: &str = "test(=the_reference_is_what_the_binary_says)";
 /// What every crate is built by.
 const ALL: [&str; 4] = ["Cargo.toml", "Cargo.lock", "rust-toolchain.toml", ".cargo/config.toml"];
+/// What every cluster test stands on.
+const LAB: &str = "tests/src/lab/";
 /// Folders of the product.
 const PRODUCT: [&str; 3] = ["ebpf/", "mesh/", "userspace/"];
 
@@ -104,10 +106,13 @@ fn reached(files: &[String], packages: &[Package]) -> Reached {
         let around = packages.iter().filter(|(_, folder)| file.starts_with(folder.as_str()));
         let Some((name, folder)) = around.max_by_key(|(_, folder)| folder.len()) else { continue };
         if let Some(test) = file[folder.len()..].strip_prefix("tests/") {
-            reached.single.insert(of_test(name, test));
+            reached.single.insert(of_test(name, test, has_tests(file)));
             continue;
         }
         reached.crates.insert(format!("rdeps(={name})"));
+        if file.starts_with(LAB) {
+            reached.single.extend([WHOLE.to_owned(), of_modules("lab")]);
+        }
         if PRODUCT.iter().any(|folder| file.starts_with(folder)) {
             reached.single.insert(WHOLE.to_owned());
         }
@@ -117,18 +122,24 @@ fn reached(files: &[String], packages: &[Package]) -> Reached {
     reached
 }
 
+/// A file without is a helper of the others.
+fn has_tests(file: &str) -> bool {
+    let text = std::fs::read_to_string(root().join(file)).unwrap_or_default();
+    text.contains("#[test]") || text.contains("#[tokio::test")
+}
+
 fn of_modules(modules: &str) -> String {
     format!("(binary(=e2e) & test(/^({modules})::/))")
 }
 
 /// * `path` - of a file in the package's folder of tests: `e2e/mesh.rs`.
-fn of_test(package: &str, path: &str) -> String {
+fn of_test(package: &str, path: &str, has_tests: bool) -> String {
     let (binary, module) = path.split_once('/').unwrap_or((path, ""));
     let tests = format!("package(={package}) & binary(={})", binary.trim_end_matches(".rs"));
     match module.strip_suffix(".rs") {
         // Others may use what is in these.
         None | Some("main") => format!("({tests})"),
-        Some(module) if module.contains('/') => format!("({tests})"),
+        Some(module) if module.contains('/') || !has_tests => format!("({tests})"),
         Some(module) => format!("({tests} & test(/^{module}::/))"),
     }
 }
@@ -150,7 +161,8 @@ mod tests {
         check(&["README.md", "docs/security.md"], &[], &[MANUAL]);
         check(&["docs/reference/cli.md"], &[], &[REFERENCE]);
         check(&["vagrant/README.md", "Cargo.lock"], &["all()"], &[WHOLE]);
-        check(&["tests/src/lab/mod.rs"], &["rdeps(=tests)"], &[]);
+        check(&["tests/src/lab/mod.rs"], &["rdeps(=tests)"], &[WHOLE, &of_modules("lab")]);
+        check(&["tests/tests/e2e/helper.rs"], &[], &["(package(=tests) & binary(=e2e))"]);
         check(&["mesh/api/src/id.rs"], &["rdeps(=api)"], &[WHOLE]);
         let of_agent = "(binary(=e2e) & test(/^(exec|files|images|logs|host_network)::/))";
         check(&["userspace/agent/src/task.rs"], &["rdeps(=agent)"], &[WHOLE, of_agent]);

@@ -18,8 +18,14 @@ const RECENT: u64 = 6 * 60 * 60;
 
 /// The share that is due, from 1. The first one where there is no history.
 pub fn share(checkout: &Path) -> u8 {
-    let commits = number(checkout, &["rev-list", "--count", "HEAD"]).unwrap_or(0);
-    let share = commits / COMMITS_PER_SHARE % u64::from(SHARES);
+    let is_shallow = git(checkout, &["rev-parse", "--is-shallow-repository"]);
+    // A shallow clone always has as many commits.
+    let round = if is_shallow.is_ok_and(|lines| lines == ["true"]) {
+        number(checkout, &["log", "-1", "--format=%ct"]).map(|seconds| seconds / RECENT)
+    } else {
+        number(checkout, &["rev-list", "--count", "HEAD"]).map(|it| it / COMMITS_PER_SHARE)
+    };
+    let share = round.unwrap_or(0) % u64::from(SHARES);
     u8::try_from(share).expect("it is below SHARES") + 1
 }
 
@@ -67,6 +73,21 @@ mod tests {
         assert!(!has_changed(checkout, &["unit"]));
         std::fs::write(checkout.join("unit"), "edited").unwrap();
         assert!(has_changed(checkout, &["unit"]));
+    }
+
+    #[test]
+    fn the_share_of_a_shallow_clone_moves_too() {
+        let directory = tempfile::tempdir().unwrap();
+        let origin = directory.path();
+        git(origin, &["init", "-q"]).unwrap();
+        commit(origin, "file", 0);
+        let shares = [6, 12, 18, 24].map(|hour| {
+            commit(origin, "file", hour);
+            let (url, clone) = (format!("file://{}", origin.display()), hour.to_string());
+            git(origin, &["clone", "-q", "--depth=1", &url, &clone]).unwrap();
+            share(&origin.join(clone))
+        });
+        assert!((1..=SHARES).all(|share| shares.contains(&share)), "{shares:?}");
     }
 
     #[test]

@@ -9,7 +9,8 @@ mod history;
 mod junit;
 mod suites;
 
-use std::path::{Path, PathBuf};
+use std::ffi::OsString;
+use std::path::Path;
 use std::process::{ExitCode, Stdio};
 use std::thread::available_parallelism;
 use std::time::Instant;
@@ -78,6 +79,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
     let goes_on = args.all || !args.suites.is_empty();
     let mut table = Table::new(&["SUITE", "SECONDS", "BUDGET", "RESULT"]);
     let (mut notes, mut has_failed) = (Vec::new(), false);
+    let mut has_run_any = false;
     for suite in &SUITES {
         let selection = match select(suite, args, reached.as_ref(), &root()) {
             Ok(_) if has_failed && !goes_on => Err("a suite before it failed".to_owned()),
@@ -90,6 +92,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
                 eprintln!("== {}", suite.name);
                 let outcome = run_suite(suite, &selection, args, &shoal);
                 has_failed |= outcome.as_ref().map_or(true, |outcome| outcome.has_failed);
+                has_run_any |= outcome.as_ref().is_ok_and(|outcome| !outcome.report.is_empty());
                 notes.extend(outcome.iter().flat_map(|outcome| outcome.report.notes()));
                 outcome
                     .map_or_else(|error| format!("FAILED: {error:#}"), |it| it.result(&selection))
@@ -104,6 +107,9 @@ pub fn run(args: &Args) -> Result<ExitCode> {
     // Last, where whoever looks for them looks first.
     println!("{}", table.render());
     notes.iter().for_each(|note| println!("{note}"));
+    if let Some(filter) = &args.filter {
+        ensure!(has_run_any || has_failed, "no test of these suites has {filter:?} in its name");
+    }
     Ok(if has_failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
@@ -147,18 +153,17 @@ fn select(
 fn run_suite(suite: &Suite, selection: &Selection, args: &Args, shoal: &Path) -> Result<Outcome> {
     ensure!(is_root() || !suite.needs_root, "it needs root; `--suites unit` runs without");
     let mut outcome = Outcome::default();
-    let formers = prepare(suite.needs)?;
+    let variants = prepare(suite.needs)?;
     let tests = selection.filter()?;
-    let threads = suite.tests_per_cpu * available_parallelism().map_or(1, usize::from);
-    for former in formers {
+    let cpus = available_parallelism().map_or(1, usize::from);
+    let threads = (suite.tests_per_cpu * cpus).min(tests_that_fit_in_memory());
+    for variables in variants {
         let mut nextest = cargo();
         nextest.args(["nextest", "run", "--workspace", "--no-fail-fast", "--no-tests", "pass"]);
         nextest.args(["--test-threads", &threads.to_string(), "-E", &tests]).args(&args.filter);
         // Daemons inherit them; without, each chooses as on a user's host.
         nextest.env_remove("SHOAL_RUNTIME").env_remove("SHOAL_XDP");
-        nextest.envs((suite.needs == Needs::Containers).then_some(("SHOAL_RUNTIME", "docker")));
-        nextest.envs((suite.needs == Needs::NativeXdp).then_some(("SHOAL_XDP", "native")));
-        nextest.env("SHOAL_BINARY", shoal).envs(former.map(|former| ("SHOAL_FORMER", former)));
+        nextest.env("SHOAL_BINARY", shoal).envs(variables);
         nextest.envs(args.all.then_some(("SHOAL_FULL_LOAD", "1")));
         // Frames of the async runtime would bury the causes of failures.
         nextest.env("RUST_BACKTRACE", "0");
@@ -224,18 +229,34 @@ fn install(needs: Needs) -> Result<()> {
     }
 }
 
-/// Makes what a suite needs. The suite runs once for each of the result, with that former release.
-fn prepare(needs: Needs) -> Result<Vec<Option<PathBuf>>> {
+/// Makes what a suite needs. The suite runs once for each set of variables in the result.
+fn prepare(needs: Needs) -> Result<Vec<Vec<(&'static str, OsString)>>> {
     install(needs)?;
+    let native_xdp = ("SHOAL_XDP", OsString::from("native"));
     match needs {
-        Needs::Nothing | Needs::NativeXdp | Needs::Containers => {}
+        Needs::Nothing => {}
+        Needs::NativeXdp => return Ok(vec![vec![native_xdp]]),
+        Needs::Containers => return Ok(vec![vec![("SHOAL_RUNTIME", "docker".into())]]),
         Needs::Package | Needs::Kernels => dist::for_test(false)?,
         Needs::Machines { release } => dist::for_test(release)?,
         Needs::FormerReleases => {
-            return former::RELEASES.into_iter().map(|it| former::shoal(it).map(Some)).collect();
+            let mut variants = Vec::new();
+            for release in former::RELEASES {
+                let former = ("SHOAL_FORMER", OsString::from(former::shoal(release)?));
+                variants.extend([vec![former.clone()], vec![former, native_xdp.clone()]]);
+            }
+            return Ok(variants);
         }
     }
-    Ok(vec![None])
+    Ok(vec![Vec::new()])
+}
+
+/// A cluster test needs about a gigabyte, most of it for its hosts' BPF maps.
+fn tests_that_fit_in_memory() -> usize {
+    let meminfo = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    let available = meminfo.lines().find_map(|line| line.strip_prefix("MemAvailable:"));
+    let kilobytes = available.and_then(|it| it.trim_end_matches("kB").trim().parse::<usize>().ok());
+    kilobytes.map_or(usize::MAX, |kilobytes| (kilobytes >> 20).max(1))
 }
 
 #[cfg(test)]

@@ -47,7 +47,7 @@ pub enum Needs {
     },
     /// The package, and other kernels.
     Kernels,
-    /// The binaries of former releases. The suite runs once for each.
+    /// The binaries of former releases. The suite runs with each, by TC and by native XDP.
     FormerReleases,
 }
 
@@ -79,6 +79,12 @@ pub const SUITES: [Suite; 13] = [
         when: When::Changed(&[
             "packaging",
             "xtask/src/dist",
+            "xtask/src/setup",
+            "LICENSE-APACHE",
+            "LICENSE-MIT",
+            "README.md",
+            "docs/installation.md",
+            "userspace/node/src/daemon/advertise.rs",
             "tests/src/debian.rs",
             "tests/tests/package.rs",
         ]),
@@ -143,7 +149,7 @@ pub const SUITES: [Suite; 13] = [
     },
     Suite {
         name: "vm",
-        tests: "binary(=machines) & test(/^a_machine/)",
+        tests: "binary(=machines) - test(/^the_tour/)",
         when: When::Changed(&[
             "packaging",
             "xtask/src/dist",
