@@ -21,7 +21,7 @@ pub fn run_all() -> Result<ExitCode> {
         // It waits for downloads and the disk, while the compiler has the processors.
         let tools = scope.spawn(|| step("setup", 420, test::install_for_check));
         let built = verify_ebpf().and_then(|()| {
-            step("build and clippy", 600, || {
+            step("build and clippy", 660, || {
                 let all = ["build", "--workspace", "--all-targets"];
                 run(cargo().args(all).envs(how.clone()))
             })
@@ -29,7 +29,7 @@ pub fn run_all() -> Result<ExitCode> {
         tools.join().expect("it does not panic").and(built)
     })?;
     step("test", 1_500, || chore("test"))?;
-    step("demo", 60, || chore("demo"))?;
+    step("demo", 30, || chore("demo"))?;
     Ok(ExitCode::SUCCESS)
 }
 

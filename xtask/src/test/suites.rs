@@ -62,7 +62,7 @@ pub const SUITES: [Suite; 13] = [
         needs: Needs::Nothing,
         needs_root: false,
         tests_per_cpu: 1,
-        budget: 240,
+        budget: 300,
     },
     Suite {
         name: "packets",
@@ -101,7 +101,7 @@ pub const SUITES: [Suite; 13] = [
         needs: Needs::Nothing,
         needs_root: true,
         tests_per_cpu: 2,
-        budget: 120,
+        budget: 100,
     },
     Suite {
         name: "cluster",
@@ -110,7 +110,7 @@ pub const SUITES: [Suite; 13] = [
         needs: Needs::Nothing,
         needs_root: true,
         tests_per_cpu: 2,
-        budget: 420,
+        budget: 330,
     },
     Suite {
         name: "xdp",
@@ -129,7 +129,7 @@ pub const SUITES: [Suite; 13] = [
         needs: Needs::Nothing,
         needs_root: true,
         tests_per_cpu: 2,
-        budget: 60,
+        budget: 50,
     },
     Suite {
         name: "kernels",
@@ -145,7 +145,7 @@ pub const SUITES: [Suite; 13] = [
         needs: Needs::Kernels,
         needs_root: false,
         tests_per_cpu: 1,
-        budget: 210,
+        budget: 240,
     },
     Suite {
         name: "vm",
@@ -162,7 +162,7 @@ pub const SUITES: [Suite; 13] = [
         needs: Needs::Machines { release: false },
         needs_root: true,
         tests_per_cpu: 1,
-        budget: 270,
+        budget: 240,
     },
     Suite {
         name: "upgrade",
@@ -171,7 +171,7 @@ pub const SUITES: [Suite; 13] = [
         needs: Needs::FormerReleases,
         needs_root: true,
         tests_per_cpu: 1,
-        budget: 300,
+        budget: 400,
     },
     Suite {
         name: "latest-kernel",
