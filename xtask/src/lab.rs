@@ -219,7 +219,7 @@ fn up(
     let binary = binary.map_or_else(|| build::shoal(false), Ok)?;
     let mut lab = lab.with_binary(binary);
     lab.up()?;
-    let formed = lab.furnish().and_then(|()| lab.use_underlay(underlay));
+    let formed = lab.add_extra_addresses().and_then(|()| lab.use_underlay(underlay));
     let formed = formed.and_then(|()| lab.form_with(managers, nodes - managers));
     formed.map_err(|error| stays_up(prefix, &error))?;
     print!("{}", status(&lab));

@@ -65,7 +65,7 @@ enum Chore {
     Dist,
     /// Hosts on one switch, each with its daemon, and a client.
     Lab(lab::Args),
-    /// Virtual machines on one switch, with kernels and network cards of their own.
+    /// Virtual machines on one switch, with kernels and NICs of their own.
     Vm(vm::Args),
     /// A cluster of three hosts, a service, two kills: the promises, shown on real packets.
     Demo(demo::Args),

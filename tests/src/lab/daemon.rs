@@ -24,8 +24,12 @@ use super::{Lab, checked, sweep::is_alive, wait_for};
 pub const MANAGER_PORT: u16 = 2377;
 /// Port of the tunnels between nodes.
 pub const DATA_PATH_PORT: u16 = 4789;
-/// How long a daemon may take until it answers on its socket, or until it has ended.
-const DEADLINE: Duration = Duration::from_secs(20);
+/// How long a daemon may take until it answers on its socket.
+const START_DEADLINE: Duration = Duration::from_secs(15);
+/// How long it may take to shut down in order.
+const EXIT_DEADLINE: Duration = Duration::from_secs(20);
+/// And to end after SIGKILL.
+const KILL_DEADLINE: Duration = Duration::from_secs(5);
 
 /// Enters cgroup `$1`, calls the host `$2`, and becomes the rest: all in one process.
 const ENTER: &str = "[ -z \"$1\" ] || echo $$ >\"$1\"; echo \"$2\" >/proc/sys/kernel/hostname; \
@@ -107,7 +111,7 @@ impl Lab {
         self.exits.lock().expect("nothing panics with it").insert(host.to_owned(), exit.clone());
         let reaped = exit.clone();
         std::thread::spawn(move || child.wait().map(|status| reaped.set(status)));
-        wait_for(&format!("the daemon of {host} to answer"), DEADLINE, || {
+        wait_for(&format!("the daemon of {host} to answer"), START_DEADLINE, || {
             let connected = UnixStream::connect(self.socket(host));
             if connected.is_err() && exit.get().is_some() {
                 return Ok(Err(anyhow::anyhow!("the daemon of {host} ended before it answered")));
@@ -137,7 +141,8 @@ impl Lab {
         self.check_host(host)?;
         let pid = self.daemon_pid(host).with_context(|| format!("no daemon runs on {host}"))?;
         kill(Pid::from_raw(pid), signal)?;
-        wait_for("the daemon to end", DEADLINE, || {
+        let deadline = if signal == Signal::SIGKILL { KILL_DEADLINE } else { EXIT_DEADLINE };
+        wait_for("the daemon to end", deadline, || {
             ensure!(!is_alive(pid), "process {pid} still runs");
             Ok(())
         })
@@ -150,7 +155,7 @@ impl Lab {
     pub fn exit_status(&self, host: &str) -> Result<ExitStatus> {
         let exit = self.exits.lock().expect("nothing panics with it").get(host).cloned();
         let exit = exit.with_context(|| format!("no daemon was started on {host}"))?;
-        wait_for("the daemon to end", DEADLINE, || exit.get().copied().context("it runs"))
+        wait_for("the daemon to end", EXIT_DEADLINE, || exit.get().copied().context("it runs"))
     }
 
     /// Kills a whole host: its link goes and so does every process on it.
@@ -162,7 +167,7 @@ impl Lab {
         let cgroup = self.cgroup(host).context("needs cgroups of version 2")?;
         fs::write(cgroup.join("cgroup.kill"), "1")
             .with_context(|| format!("cannot kill {}", cgroup.display()))?;
-        wait_for(&format!("the processes of {host} to end"), Duration::from_secs(5), || {
+        wait_for(&format!("the processes of {host} to end"), KILL_DEADLINE, || {
             let left = processes(&cgroup);
             ensure!(left.iter().all(|pid| !is_alive(*pid)), "still running: {left:?}");
             Ok(())

@@ -52,7 +52,7 @@ impl Lab {
     ///
     /// # Errors
     /// They have it already.
-    pub fn furnish(&self) -> Result<()> {
+    pub fn add_extra_addresses(&self) -> Result<()> {
         self.nodes().iter().try_for_each(|host| {
             let secondary = self.secondary_addr(host);
             self.sh(host, &format!("{DOCKER0}; ip addr add {secondary}/24 brd + dev eth0"))

@@ -140,7 +140,7 @@ impl Lab {
         lab.sweep().context("cannot take away what an earlier lab of this name left")?;
         registry::add(&lab)?;
         lab.build()?;
-        lab.furnish()?;
+        lab.add_extra_addresses()?;
         Ok(lab)
     }
 
@@ -154,7 +154,8 @@ impl Lab {
         Ok(lab)
     }
 
-    /// Makes the hosts of a lab that stays when this process ends, bare: see [`Self::furnish`].
+    /// Makes the hosts of a lab that stays when this process ends,
+    /// without [`Self::add_extra_addresses`].
     ///
     /// # Errors
     /// A lab with this prefix is up already, or the kernel refuses something.

@@ -148,7 +148,9 @@ fn the_cause_why_a_node_does_not_help_is_one_command_away() {
         let words = std::iter::once("ip").chain(command.split(' ')).collect::<Vec<_>>();
         cluster.must(lab.run("n4", &words));
     }
-    cluster.must(lab.start("n4"));
+    // In the suite `containers` every host has an engine, so this daemon must look elsewhere.
+    let no_engine = lab.host_dir("n4").join("no-engine.sock");
+    cluster.must(lab.start_with("n4", &[("SHOAL_DOCKER_SOCKET", no_engine.to_str().unwrap())]));
     let switch = |command: &[&str]| drop(cluster.must(lab.run("sw", command)));
 
     let old = cluster.must(lab.token("worker"));

@@ -129,13 +129,13 @@ pub(super) fn enter_root(config: &Config, data: OwnedFd) -> Result<OwnedFd, Moun
     call("enter the root", chdir("/"))?;
 
     let old = umask(Mode::empty());
-    let made = furnish(config, &taken);
+    let made = add_extra_addresses(config, &taken);
     umask(old);
     made
 }
 
 /// Everything that is mounted inside the new root.
-fn furnish(config: &Config, taken: &Taken<'_>) -> Result<OwnedFd, MountError> {
+fn add_extra_addresses(config: &Config, taken: &Taken<'_>) -> Result<OwnedFd, MountError> {
     let parameters = own_file_systems(config)?;
     attach::put(taken)?;
     // What programs know a container by, and where they look for its mounts. An image that has its

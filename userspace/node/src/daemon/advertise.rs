@@ -1,7 +1,7 @@
 //! The advertise address, and the others that a node listens at and sends from.
 //!
-//! Without a flag the choice is Docker's: the address by which a joining node reaches its manager,
-//! else the host's only one, not counting secondary addresses and bridges of containers and VMs.
+//! Without a flag it is the address by which a joining node reaches its manager, as in Docker, else
+//! the best one that the host has: see [`choose`].
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
@@ -263,8 +263,8 @@ fn detect(hint: Hint<'_>, addresses: &[Address]) -> Result<IpAddr, AddressError>
     }
 }
 
-/// IPv4 goes before IPv6, a NIC before a tunnel, a spare address last. Two equals
-/// are a choice that is not ours.
+/// Bridges of containers and VMs go last. Else IPv4 goes before IPv6, then a NIC before a tunnel,
+/// then a primary address with carrier before others. Two equals are a choice that is not ours.
 fn choose(preferred: &[IpAddr], addresses: &[Address]) -> Result<IpAddr, AddressError> {
     let usable = || addresses.iter().filter(|it| it.is_usable());
     let rank =

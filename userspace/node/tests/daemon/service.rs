@@ -154,10 +154,9 @@ fn what_cannot_be_done_is_one_sentence_and_leaves_nothing() {
     assert!(wrong.contains("interface eth9 has no IP address"), "{wrong}");
     hosts.assert_untouched("n1");
     let foreign = hosts.fails("n1", &["init", "--advertise-addr", "10.99.0.1"]);
-    assert!(
-        foreign.contains("10.99.0.1 is not an address of this machine (10.88.0.1 on eth0, "),
-        "{foreign}"
-    );
+    let expected = "10.99.0.1 is not an address of this machine (10.88.0.1 on eth0, \
+                    10.88.0.129 on eth0, 172.17.0.1 on docker0, fd88::1 on eth0)";
+    assert!(foreign.contains(expected), "{foreign}");
     hosts.assert_untouched("n1");
     let nothing = hosts.fails("n1", &["leave"]);
     assert!(nothing.contains("This node is not part of a swarm"), "{nothing}");
