@@ -159,7 +159,7 @@ impl Server {
     /// It cannot be started.
     pub fn of_exchanges(lab: &Lab, netns: &Path) -> Result<Self> {
         let mut command = Command::new(std::env::current_exe()?);
-        Self::spawn(lab, netns, command.args(["bench", "serve", &EXCHANGE.to_string()]))
+        Self::spawn(lab, netns, command.args(["serve", &EXCHANGE.to_string()]))
     }
 }
 
