@@ -147,7 +147,8 @@ fn prepare(lab: &Lab) -> Result<()> {
 /// Starts a service, weighs what runs it, and takes it away again.
 fn measure(lab: &Lab, way: Way, tasks: usize) -> Result<Figures> {
     let cgroup = lab.cgroup(way.host()).context("needs cgroups of version 2")?;
-    let before = daemon::processes(&cgroup).len();
+    let count = || daemon::processes(&cgroup).into_iter().filter(|pid| !is_launcher(*pid)).count();
+    let before = count();
     let replicas = tasks.to_string();
     // What is stopped by force does not wait to be asked.
     let create = ["service", "create", "--detach", "--name", "many", "--stop-signal", "SIGKILL"];
@@ -173,11 +174,16 @@ fn measure(lab: &Lab, way: Way, tasks: usize) -> Result<Figures> {
     };
     way.ask(lab, &["service", "rm", "many"])?;
     wait_for("all tasks to go", DEADLINE, || {
-        let left = daemon::processes(&cgroup).len();
+        let left = count();
         ensure!(left <= before, "{left} processes instead of {before}");
         Ok(())
     })?;
     Ok(figures)
+}
+
+/// The native executor starts it with its first task, and keeps it.
+fn is_launcher(pid: i32) -> bool {
+    fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line.ends_with(b"\0--launcher\0"))
 }
 
 fn is_task(pid: i32) -> bool {
