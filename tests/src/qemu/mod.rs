@@ -60,8 +60,9 @@ pub fn processor() -> [&'static str; 4] {
     let about = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     match device.is_ok() && can_lend(&about) {
         true => ["-accel", "kvm", "-cpu", "host"],
-        // The plainest one costs least to emulate.
-        false => ["-accel", "tcg", "-cpu", "qemu64"],
+        // The plainest one costs least to emulate. With a thread for each vCPU, one may run a stale
+        // translation of code that another has patched, and the guest's kernel oopses with `int3`.
+        false => ["-accel", "tcg,thread=single", "-cpu", "qemu64"],
     }
 }
 
