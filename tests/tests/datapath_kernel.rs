@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use shoal_datapath::abi::Stage;
+use shoal_datapath::{Reason, Verdict};
 use shoal_tests::qemu::{self, Guest};
 use shoal_tests::testbed::{Case, Hook, cases, check, kernel, sizes};
 
@@ -106,6 +108,22 @@ fn traced_programs_do_the_same_and_tell_it() {
     for hook in Hook::ALL.into_iter().filter(|hook| *hook != Hook::NamesTc) {
         tell_size(&mut loaded, hook, "traced");
     }
+}
+
+#[test]
+fn a_packet_whose_stage_is_missing_is_dropped_and_counted() {
+    if let Some(why) = kernel::why_not() {
+        eprintln!("SKIPPED: {why}");
+        return;
+    }
+    let is_probe = |case: &Case| case.expected.reasons.contains_key(&Reason::TcProbeStored);
+    let case = cases::all().into_iter().find(is_probe).unwrap();
+    let mut loaded = kernel::Loaded::new(true, 1024).unwrap();
+    loaded.tc(case.hook).unwrap();
+    loaded.lose(Stage::Answer).unwrap();
+    let outcome = kernel::run(&mut loaded, &case).unwrap();
+    assert_eq!(outcome.verdict, Verdict::DROP);
+    assert_eq!(outcome.reasons.into_keys().collect::<Vec<_>>(), [Reason::NoStage]);
 }
 
 /// The test bed's own branches change what the compiler and the verifier make of the rest.

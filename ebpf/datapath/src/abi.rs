@@ -13,15 +13,17 @@ mod names;
 mod own_node;
 mod rings;
 mod sizes;
+mod stages;
 mod wire;
 
 pub use self::{
-    destinations::*, flows::*, frontends::*, names::*, own_node::*, rings::*, sizes::*, wire::*,
+    destinations::*, flows::*, frontends::*, names::*, own_node::*, rings::*, sizes::*, stages::*,
+    wire::*,
 };
 
 /// Grows with every change to this module; kept in [`Config::abi`] so that a daemon recognises the
 /// maps of another release.
-pub const ABI_VERSION: u32 = 29;
+pub const ABI_VERSION: u32 = 30;
 
 const _: () = {
     assert!(size_of::<Frontend>() == 12);

@@ -18,8 +18,8 @@ use crate::{
     echo,
     flow::{Side, begins},
     headers::{UPLINK, read},
-    ingress::{Miss, Origin, choose},
-    ingress_tc::serve,
+    ingress::{Miss, Origin, choose, opens},
+    ingress_tc::{TO_ANSWER, conclude, serve},
     ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, Ip, ParseError, V4, V6, tcp_flags},
     nat::rewrite,
     packet::{Packet, ethertype, macs},
@@ -40,8 +40,7 @@ pub fn host_tc<P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
         ETHERTYPE_IPV6 => decide::<V6, _, _>(packet, tables, add),
         _ => PASSED,
     };
-    tables.count(reason, add);
-    verdict
+    conclude((verdict, reason), tables, add)
 }
 
 #[inline(always)]
@@ -78,10 +77,12 @@ fn decide<F: Family, P: Skb, T: Tables>(
             || rewrite(packet, &ip, Side::Client, ip.source, ip.ports());
         return (if is_home { Verdict::PASS } else { Verdict::DROP }, Reason::HostAnswered);
     }
-    let choice = match choose(&ip, Origin::Host, tables) {
+    let choice = match choose(&ip, Origin::Host, || opens(packet, &ip), tables) {
         Ok(choice) => choice,
         Err(Miss::Foreign | Miss::NotAllowed) => return PASSED,
         Err(Miss::NoBackend) => return (Verdict::PASS, Reason::TcNoBackend),
+        Err(Miss::Unreachable) => return (Verdict::PASS, Reason::TcUnreachable),
+        Err(Miss::Health) => return TO_ANSWER,
     };
     if !name_client(packet, &mut ip, config, tables) {
         return PASSED;

@@ -6,13 +6,14 @@
 use crate::{
     Tables,
     abi::{
-        Address, BY_CLIENT_ADDRESS, Backend, Client, Frontend, LEFT_TO_HOST, PREVIOUS_OWNERS,
-        RESTRICTED, SERVES, Slot,
+        Address, BY_CLIENT_ADDRESS, Backend, Client, Frontend, HEALTH_ENDPOINT, LEFT_TO_HOST,
+        PREVIOUS_OWNERS, REFUSES_NEW, RESTRICTED, SERVES, Slot,
     },
+    flow::begins,
     hash,
-    ip::{Family, Ip},
+    ip::{Coverage, Family, Ip, tcp_flags},
     packet::Packet,
-    protocol::frontend_index,
+    protocol::{Protocol, frontend_index},
 };
 
 /// Where a packet goes.
@@ -49,11 +50,17 @@ pub enum Miss {
     NotAllowed,
     /// The service has no backend.
     NoBackend,
+    /// The packet would open a flow, and this node reaches none of the service's backends.
+    Unreachable,
+    /// The port is the health endpoint's.
+    Health,
 }
 
 /// Chooses the backend of a packet.
 ///
 /// The table that tells most packets apart is asked first, and it is the cheapest.
+///
+/// * `is_new` - whether the packet [`opens`] a flow; asked only where that matters.
 ///
 /// # Errors
 /// [`Miss`], with the packet untouched.
@@ -61,6 +68,7 @@ pub enum Miss {
 pub fn choose<'t, F: Family, T: Tables>(
     ip: &Ip<F>,
     origin: Origin,
+    is_new: impl FnOnce() -> bool,
     tables: &'t T,
 ) -> Result<Choice<'t>, Miss> {
     let index = frontend_index(ip.protocol, ip.destination_port);
@@ -72,10 +80,19 @@ pub fn choose<'t, F: Family, T: Tables>(
     if !is_here(frontend, &F::wide(ip.destination), tables) {
         return Err(Miss::Foreign);
     }
-    if origin == Origin::Network && frontend.flags & RESTRICTED != 0 {
-        let client = Client { service, family: F::VERSION, address: F::wide(ip.source) };
-        if !tables.allows(&client) {
-            return Err(Miss::NotAllowed);
+    // One test for all that most frontends do not have.
+    if frontend.flags & (RESTRICTED | REFUSES_NEW | HEALTH_ENDPOINT) != 0 {
+        if origin == Origin::Network && frontend.flags & RESTRICTED != 0 {
+            let client = Client { service, family: F::VERSION, address: F::wide(ip.source) };
+            if !tables.allows(&client) {
+                return Err(Miss::NotAllowed);
+            }
+        }
+        if frontend.is_health() {
+            return Err(Miss::Health);
+        }
+        if frontend.flags & REFUSES_NEW != 0 && is_new() {
+            return Err(Miss::Unreachable);
         }
     }
     let hash = hash::hash(&F::wide(ip.source), port, service);
@@ -94,6 +111,15 @@ pub fn choose<'t, F: Family, T: Tables>(
         return Err(Miss::Foreign);
     }
     Ok(Choice { service, target_port, hash, slot, backend })
+}
+
+/// Whether a packet may open a flow: a SYN, or any part of a datagram.
+#[inline(always)]
+pub fn opens<F: Family, P: Packet>(packet: &P, ip: &Ip<F>) -> bool {
+    match ip.protocol {
+        Protocol::Tcp => begins(tcp_flags(packet, ip)),
+        Protocol::Udp => ip.coverage != Coverage::Quoted,
+    }
 }
 
 /// Whether what clients send to an address is a frontend's.

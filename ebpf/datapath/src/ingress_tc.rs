@@ -11,11 +11,11 @@ use crate::{
     dnat::{Delivery, Drops, Request, dnat_to_task, send_on},
     echo,
     headers::{UPLINK, read},
-    ingress::{Choice, Miss, Origin, choose, is_for_frontend},
+    ingress::{Choice, Miss, Origin, choose, is_for_frontend, opens},
     ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, Ip, ParseError, V4, V6},
     packet::{ethertype, put_macs},
     previous_owners::PreviousOwners,
-    snat,
+    probe, snat,
     tunnel::{decapsulate, encapsulate},
 };
 
@@ -33,7 +33,23 @@ pub fn ingress_tc<P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
         ETHERTYPE_IPV6 if is_ours => decide::<V6, _, _>(packet, tables, add),
         _ => (Verdict::PASS, Reason::TcForeign),
     };
-    tables.count(reason, add);
+    conclude((verdict, reason), tables, add)
+}
+
+/// What a hook decides for a packet that is [`answer_tc`](crate::answer_tc)'s. The reason holds if
+/// that stage is missing.
+pub(crate) const TO_ANSWER: (Verdict, Reason) = (Verdict::ANSWER, Reason::NoStage);
+
+/// Counts a hook's reason, unless a stage will count its own.
+#[inline(always)]
+pub(crate) fn conclude<T: Tables>(
+    (verdict, reason): (Verdict, Reason),
+    tables: &T,
+    add: Counter,
+) -> Verdict {
+    if verdict.action != Action::Answer {
+        tables.count(reason, add);
+    }
     verdict
 }
 
@@ -60,13 +76,16 @@ fn decide<F: Family, P: Skb, T: Tables>(
             return (Verdict::DROP, reason);
         }
     }
-    match choose(&ip, Origin::Network, tables) {
+    match choose(&ip, Origin::Network, || opens(packet, &ip), tables) {
         // No wire leads to the loopback's address, which serves the host's own clients.
         Ok(_) if F::is_host_local(ip.destination) => (Verdict::PASS, Reason::TcForeign),
         Ok(choice) => serve(packet, &ip, &choice, tables, add),
+        Err(Miss::Foreign) if probe::may_be(packet, &ip, tables) => TO_ANSWER,
         Err(Miss::Foreign) => answered(snat::answer_to_task(packet, &ip, tables)),
         Err(Miss::NotAllowed) => (Verdict::DROP, Reason::TcNotAllowed),
         Err(Miss::NoBackend) => (Verdict::PASS, Reason::TcNoBackend),
+        Err(Miss::Unreachable) => (Verdict::PASS, Reason::TcUnreachable),
+        Err(Miss::Health) => TO_ANSWER,
     }
 }
 

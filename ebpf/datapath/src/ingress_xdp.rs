@@ -10,7 +10,7 @@ use crate::{
     Frame, Reason, Tables, Verdict,
     abi::{Counter, OVERHEAD, VNI_INGRESS},
     bytes::mac_words,
-    ingress::{Choice, Miss, Origin, choose},
+    ingress::{Choice, Miss, Origin, choose, opens},
     ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, ParseError, V4, V6},
     packet::{ethertype, macs},
     previous_owners::PreviousOwners,
@@ -65,7 +65,7 @@ fn forward<F: Family, P: Frame, T: Tables>(
         Err(ParseError::Options) => return Err((Verdict::PASS, Reason::XdpOptions)),
         Err(ParseError::Fragment) => return Err((Verdict::PASS, Reason::XdpFragment)),
     };
-    let choice = match choose(&ip, Origin::Network, tables) {
+    let choice = match choose(&ip, Origin::Network, || opens(packet, &ip), tables) {
         // No wire leads to the loopback's address, which serves the host's own clients.
         Ok(_) if F::is_host_local(ip.destination) => {
             return Err((Verdict::PASS, Reason::XdpForeign));
@@ -74,6 +74,8 @@ fn forward<F: Family, P: Frame, T: Tables>(
         Err(Miss::Foreign) => return Err((Verdict::PASS, Reason::XdpForeign)),
         Err(Miss::NotAllowed) => return Err((Verdict::DROP, Reason::XdpNotAllowed)),
         Err(Miss::NoBackend) => return Err((Verdict::PASS, Reason::XdpNoBackend)),
+        Err(Miss::Unreachable) => return Err((Verdict::PASS, Reason::XdpUnreachable)),
+        Err(Miss::Health) => return Err((Verdict::PASS, Reason::XdpHealth)),
     };
     let Some(config) = tables.config() else {
         return Err((Verdict::PASS, Reason::NoConfig));

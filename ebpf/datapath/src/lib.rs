@@ -14,6 +14,9 @@
 //! 6. [`host_tc`] at the host's loopback: the host's own clients, and tasks that ask their host.
 //! 7. [`names_tc`] at a task's own loopback: its questions for names, and their answers.
 //!
+//! A hook hands rare packets over to a [stage](abi::Stage), which then decides and counts in its
+//! place: [`answer_tc`] has what the node answers itself.
+//!
 //! What they share: [`ingress`] chooses a backend, [`dnat`] takes a request to its task and
 //! [`reply`] its answer back, [`snat`] is the tasks' way to outside networks, and [`tunnel`] the
 //! way between nodes.
@@ -28,6 +31,7 @@
 #![no_std]
 
 pub mod abi;
+mod answer_tc;
 mod bytes;
 pub mod checksum;
 mod client_port;
@@ -38,6 +42,7 @@ mod echo;
 mod flow;
 pub mod hash;
 mod headers;
+mod health;
 mod host_tc;
 pub mod ingress;
 mod ingress_tc;
@@ -51,10 +56,12 @@ mod owner_search;
 pub mod packet;
 mod port_search;
 pub mod previous_owners;
+pub mod probe;
 pub mod protocol;
 mod reason;
 mod reply;
 mod reply_xdp;
+mod segment;
 mod sender;
 mod skb;
 mod snat;
@@ -66,6 +73,7 @@ pub mod tunnel;
 #[cfg(feature = "user")]
 mod user;
 
+pub use answer_tc::answer_tc;
 pub use client_port::ClientPort;
 pub use flow::Side;
 pub use host_tc::host_tc;

@@ -43,11 +43,15 @@ pub enum Action {
     Transmit,
     /// It came out of a tunnel: let [`mesh_tc`](crate::mesh_tc) decide.
     Inside,
+    /// Let the stage [`answer_tc`](crate::answer_tc) decide.
+    Answer,
+    /// Free it: it was for the programs themselves, so it is not lost.
+    Consume,
 }
 
 impl Action {
     /// All of them, by their numbers.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 10] = [
         Self::Pass,
         Self::Redirect,
         Self::Peer,
@@ -56,6 +60,8 @@ impl Action {
         Self::Drop,
         Self::Transmit,
         Self::Inside,
+        Self::Answer,
+        Self::Consume,
     ];
 }
 
@@ -70,6 +76,10 @@ impl Verdict {
     pub const HOST: Self = Self::of(Action::Host, 0);
     /// See [`Action::Inside`].
     pub const INSIDE: Self = Self::of(Action::Inside, 0);
+    /// See [`Action::Answer`].
+    pub const ANSWER: Self = Self::of(Action::Answer, 0);
+    /// See [`Action::Consume`].
+    pub const CONSUME: Self = Self::of(Action::Consume, 0);
 
     /// See [`Action::Redirect`].
     #[inline(always)]

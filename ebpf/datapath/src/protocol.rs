@@ -6,6 +6,8 @@ pub const FIN: u8 = 1;
 pub const SYN: u8 = 2;
 /// TCP: the connection is broken off.
 pub const RST: u8 = 4;
+/// TCP: the data is to be handed on at once.
+pub const PSH: u8 = 8;
 /// TCP: the acknowledgement counts.
 pub const ACK: u8 = 16;
 

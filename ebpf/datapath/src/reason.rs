@@ -1,7 +1,8 @@
 //! Why a packet went where it went: the index into `COUNTERS`.
 //!
-//! Each run of a program counts exactly one reason, so that a hook's counters add up to the packets
-//! that it saw; those whose fate is [`Fate::Extra`] come on top.
+//! Each run of a hook counts exactly one reason, itself or in the stage that it hands the packet
+//! to, so that its counters add up to the packets that it saw; those whose fate is [`Fate::Extra`]
+//! come on top.
 
 /// What a reason says of the packet's fate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -10,6 +11,8 @@ enum Fate {
     Sent,
     /// It goes on to whoever comes next: TC after XDP, the host's stack after TC.
     Passed,
+    /// It was for the programs themselves.
+    Consumed,
     /// It is lost.
     Dropped,
     /// Nothing: the reason is counted beside another one.
@@ -220,6 +223,29 @@ reasons! {
     /// TC behind the tunnel dropped it: it has a node's address, but came by another interface or
     /// from another MAC than lead to that node, and `data_path_allow` does not allow that.
     MeshWrongWay = 74, "mesh_wrong_way", Dropped;
+
+    /// XDP left it to TC: a new connection or a datagram for a service with no reachable task.
+    XdpUnreachable = 75, "xdp_unreachable", Passed;
+    /// TC passed it: a new connection or a datagram for a service with no reachable task; the stack
+    /// refuses.
+    TcUnreachable = 76, "tc_unreachable", Passed;
+    /// XDP left it to TC: it is for the health endpoint.
+    XdpHealth = 77, "xdp_health", Passed;
+    /// TC responded to a segment for the health endpoint.
+    TcHealthAnswered = 78, "tc_health_answered", Sent;
+    /// TC consumed it: an acknowledgement or a reset for the health endpoint needs no response.
+    TcHealthConsumed = 79, "tc_health_consumed", Consumed;
+    /// TC passed it: for the health endpoint's port, but of none of its connections; the stack
+    /// refuses.
+    TcHealthStray = 80, "tc_health_stray", Passed;
+    /// TC at the uplink responded to another node's probe.
+    TcProbeAnswered = 81, "tc_probe_answered", Sent;
+    /// TC at the uplink consumed it: a response to this node's probe, whose round it stored.
+    TcProbeStored = 82, "tc_probe_stored", Consumed;
+    /// TC at the uplink dropped it: a response to a probe, from another node than the one it names.
+    TcProbeMisnamed = 83, "tc_probe_misnamed", Dropped;
+    /// A program dropped it: the stage that decides on such packets is not loaded.
+    NoStage = 84, "no_stage", Dropped;
 }
 
 impl Reason {

@@ -67,6 +67,13 @@ pub trait Skb: Packet {
     /// Makes the first bytes readable, where a packet has so many; forgets nothing of it.
     fn reach(&mut self, bytes: u32);
 
+    /// Cuts or extends the packet to so many bytes, all of them readable; false when the kernel
+    /// refuses. It stands for one segment then.
+    fn resize(&mut self, bytes: u32) -> bool;
+
+    /// Writes bytes from an offset on; false where the packet is too short.
+    fn store<const N: usize>(&mut self, at: u32, bytes: &[u8; N]) -> bool;
+
     /// Keeps the protocol's checksum right while an address of the pseudo header changes.
     ///
     /// A UDP checksum of zero, "none", stays zero; a computed one never becomes zero.

@@ -105,6 +105,9 @@ pub trait Tables {
     /// Number of the node that has this data-path address.
     fn node_number(&self, address: &Address) -> Option<u32>;
 
+    /// Stores the round of a node's response to a [probe](crate::probe).
+    fn note_probe(&self, node: u16, round: u64);
+
     /// The [millisecond](Self::milliseconds) until which the flows of this index take the VXLAN
     /// device; 0 where they do not.
     fn detour(&self, index: u32) -> u32;

@@ -24,10 +24,6 @@ use crate::{
     sender,
 };
 
-/// Name of the map by which `ingress_tc` finds `mesh_tc`, which goes on with what came out of the
-/// tunnel.
-pub const INSIDE: &str = "INSIDE";
-
 /// Bytes that are written: the outer headers and the inner frame's own.
 const WRITTEN: usize = OVERHEAD as usize + 14;
 /// Bytes that are read of what arrives: up to the inner TCP header's flags.
@@ -37,7 +33,7 @@ const READ_V6: usize = 118;
 /// First word of the outer IPv4 header: version 4, five words of header.
 const VERSION: u32 = 0x4500_0000;
 /// Third word: 64 hops, UDP.
-const HOPS_AND_UDP: u32 = 0x4011_0000;
+pub(crate) const HOPS_AND_UDP: u32 = 0x4011_0000;
 
 /// What the outer headers say of a packet.
 #[derive(Clone, Copy)]

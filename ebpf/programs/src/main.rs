@@ -1,5 +1,5 @@
-//! The datapath's programs, one per hook: each binds a decision of `shoal-datapath` to the
-//! kernel's packet and the maps, and acts on the verdict. No decision is made here.
+//! The datapath's programs, one per hook and stage: each binds a decision of `shoal-datapath` to
+//! the kernel's packet and the maps, and acts on the verdict. No decision is made here.
 #![no_std]
 #![no_main]
 
@@ -8,6 +8,7 @@ mod maps;
 mod notes;
 mod routes;
 mod skb;
+mod stages;
 #[cfg_attr(not(feature = "traced"), path = "untraced/trace.rs")]
 mod trace;
 mod xdp;
@@ -17,7 +18,7 @@ use aya_ebpf::{
     programs::{TcContext, XdpContext},
 };
 use maps::Maps;
-use shoal_datapath::{Action, trace::Hook};
+use shoal_datapath::{Action, abi::Stage, trace::Hook};
 
 /// Read by the kernel: which helpers the programs may call.
 #[unsafe(link_section = "license")]
@@ -41,10 +42,14 @@ pub fn ingress_tc(ctx: TcContext) -> i32 {
     let mut skb = skb::Skb::new(ctx);
     trace::begin(Hook::IngressTc, &skb);
     let verdict = shoal_datapath::ingress_tc(&mut skb, &Maps);
+    if matches!(verdict.action, Action::Answer) {
+        stages::go_on(&skb, Stage::Answer);
+    }
     let answer = skb.act(verdict);
     trace::end(&skb);
-    if matches!(verdict.action, Action::Inside) {
-        maps::go_inside(&skb);
+    // The test bed looks at what was decapsulated.
+    if matches!(verdict.action, Action::Inside) && skb::TEST.load() != 1 {
+        stages::go_on(&skb, Stage::Mesh);
     }
     answer
 }
@@ -92,6 +97,9 @@ pub fn host_tc(ctx: TcContext) -> i32 {
     let mut skb = skb::Skb::new(ctx);
     trace::begin(Hook::HostTc, &skb);
     let verdict = shoal_datapath::host_tc(&mut skb, &Maps);
+    if matches!(verdict.action, Action::Answer) {
+        stages::go_on(&skb, Stage::Answer);
+    }
     let answer = skb.act(verdict);
     trace::end(&skb);
     answer
@@ -103,6 +111,17 @@ pub fn names_tc(ctx: TcContext) -> i32 {
     let mut skb = skb::Skb::new(ctx);
     let verdict = shoal_datapath::names_tc(&mut skb);
     skb.act(verdict)
+}
+
+/// The stage for what the node answers itself. It ends the trace that its hook began.
+#[classifier]
+#[inline(always)] // a function's frame more would take from the stack
+pub fn answer_tc(ctx: TcContext) -> i32 {
+    let mut skb = skb::Skb { ctx };
+    let verdict = shoal_datapath::answer_tc(&mut skb, &Maps);
+    let answer = skb.act(verdict);
+    trace::end(&skb);
+    answer
 }
 
 #[panic_handler]

@@ -12,7 +12,7 @@ use core::ptr;
 use aya_ebpf::{
     Global,
     bindings::{BPF_F_NO_PREALLOC, bpf_map_type::BPF_MAP_TYPE_ARRAY},
-    btf_maps::{Array, ArrayOfMaps, HashMap, LpmTrie, LruHashMap, PerCpuArray, ProgramArray},
+    btf_maps::{Array, ArrayOfMaps, HashMap, LpmTrie, LruHashMap, PerCpuArray},
     helpers::{bpf_ktime_get_coarse_ns, bpf_map_lookup_elem},
     macros::btf_map,
 };
@@ -28,10 +28,7 @@ use shoal_datapath::{
     hash::{big_slot, slot},
 };
 
-use crate::{
-    notes,
-    skb::{Skb, TEST},
-};
+use crate::{notes, skb::TEST};
 
 #[btf_map]
 static FRONTENDS: Array<Frontend, { FRONTENDS_MAX as usize }> = Array::new();
@@ -78,24 +75,12 @@ static SNAT_UNANSWERED: LruHashMap<SnatKey, SnatEntry, { SNAT_UNANSWERED_MAX as 
     LruHashMap::new();
 #[btf_map]
 static CONFIG: Array<Config, 1> = Array::new();
-/// The one program for what came out of a tunnel.
 #[btf_map]
-static INSIDE: ProgramArray<1> = ProgramArray::new();
+static PROBES: Array<u64, { NODES_MAX as usize }> = Array::new();
 #[btf_map]
 static COUNTERS: PerCpuArray<Counter, { COUNTERS_MAX as usize }> = PerCpuArray::new();
 #[btf_map]
 static SERVICES: PerCpuArray<Counter, { SERVICES_MAX as usize }> = PerCpuArray::new();
-
-/// Lets the program for what came out of a tunnel go on. Comes back only where there is none.
-#[inline(always)]
-pub fn go_inside(skb: &Skb) {
-    if TEST.load() == 1 {
-        return;
-    }
-    // SAFETY: nothing here needs to be dropped.
-    unsafe { INSIDE.tail_call(&skb.ctx, 0) };
-    Maps.count(Reason::TcRefused, Counter { packets: 1, bytes: 0 });
-}
 
 /// The map of one ring, an array of one value. It tells the sizes of key and value and not their
 /// types: those that the daemon makes have none, and Linux before 6.2 refuses them where this has.
@@ -222,6 +207,14 @@ impl Tables for Maps {
         }
         // SAFETY: copied out before anything else runs.
         unsafe { NODE_NUMBERS.get(Aligned::new(address).bytes()) }.copied()
+    }
+
+    #[inline(always)]
+    fn note_probe(&self, node: u16, round: u64) {
+        if let Some(entry) = PROBES.get_ptr_mut(u32::from(node)) {
+            // SAFETY: an array's memory stays, and a word is written whole.
+            unsafe { *entry = round };
+        }
     }
 
     #[inline(always)]

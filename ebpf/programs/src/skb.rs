@@ -14,14 +14,16 @@ use aya_ebpf::{
         BPF_F_ADJ_ROOM_ENCAP_L3_IPV4, BPF_F_ADJ_ROOM_ENCAP_L4_UDP, BPF_F_ADJ_ROOM_FIXED_GSO,
         BPF_F_INGRESS, BPF_F_MARK_MANGLED_0, BPF_F_PSEUDO_HDR, BPF_F_ZERO_CSUM_TX, TC_ACT_SHOT,
         TC_ACT_UNSPEC,
-        bpf_func_id::{BPF_FUNC_skb_adjust_room, BPF_FUNC_skb_set_tunnel_key},
+        bpf_func_id::{
+            BPF_FUNC_skb_adjust_room, BPF_FUNC_skb_change_tail, BPF_FUNC_skb_set_tunnel_key,
+        },
         bpf_tunnel_key, bpf_tunnel_key__bindgen_ty_1, bpf_tunnel_key__bindgen_ty_2,
         bpf_tunnel_key__bindgen_ty_3,
     },
     helpers::{
         bpf_csum_update, bpf_get_prandom_u32, bpf_l4_csum_replace, bpf_redirect,
-        bpf_redirect_neigh, bpf_redirect_peer, bpf_skb_adjust_room, bpf_skb_change_type,
-        bpf_skb_get_tunnel_key, bpf_skb_set_tunnel_key,
+        bpf_redirect_neigh, bpf_redirect_peer, bpf_skb_adjust_room, bpf_skb_change_tail,
+        bpf_skb_change_type, bpf_skb_get_tunnel_key, bpf_skb_set_tunnel_key, bpf_skb_store_bytes,
     },
     programs::TcContext,
 };
@@ -137,12 +139,13 @@ impl Skb {
                 self.note_way(action, LOOPBACK);
                 answer
             }
-            // Who calls this goes on to the next program; without one, it is dropped.
-            Action::Inside => {
+            // With what is inside, the caller goes on to `mesh_tc`; without that, it is dropped.
+            // Not "stolen" for what is consumed, which tcx takes for "go on".
+            Action::Inside | Action::Consume => {
                 self.note_way(action, 0);
                 TC_ACT_SHOT as i32
             }
-            Action::Drop | Action::Transmit => {
+            Action::Drop | Action::Transmit | Action::Answer => {
                 notes::verdict(Action::Drop, 0);
                 TC_ACT_SHOT as i32
             }
@@ -417,6 +420,18 @@ impl shoal_datapath::Skb for Skb {
             // A failure leaves the packet short, which the datapath sees.
             let _ = self.ctx.skb.pull_data(if length < bytes { length } else { bytes });
         }
+    }
+
+    #[inline(always)]
+    fn resize(&mut self, bytes: u32) -> bool {
+        // SAFETY: no reference into the packet outlives the exclusive borrow of `self`.
+        is_done(BPF_FUNC_skb_change_tail, unsafe { bpf_skb_change_tail(self.skb(), bytes, 0) })
+    }
+
+    #[inline(always)]
+    fn store<const N: usize>(&mut self, at: u32, bytes: &[u8; N]) -> bool {
+        // SAFETY: as above; the helper reads as many bytes as it is told.
+        unsafe { bpf_skb_store_bytes(self.skb(), at, bytes.as_ptr().cast(), N as u32, 0) == 0 }
     }
 
     #[inline(always)]

@@ -155,6 +155,10 @@ fn tell<P: Watched>(packet: &P) {
     };
     // SAFETY: as above.
     unsafe {
+        // While links are switched, a stage may be called by a hook that has noted nothing.
+        if (*run).at_ns == 0 {
+            return;
+        }
         // What came out of a tunnel is shorter now.
         let came = (*run).length;
         (&raw mut (*run).length).write_volatile(packet.length());
@@ -166,6 +170,7 @@ fn tell<P: Watched>(packet: &P) {
         {
             *lost += 1;
         }
+        (*run).at_ns = 0;
     }
 }
 

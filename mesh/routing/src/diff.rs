@@ -84,7 +84,9 @@ pub fn diff(held: &Plan, want: &Plan) -> Vec<Step> {
         let stays = want.frontends.get(key).is_some_and(|next| {
             (next.service, next.backend) == (frontend.service, frontend.backend)
         });
-        if !stays || all_dark || dark(frontend.service) || unready.contains(frontend.backend) {
+        // The health endpoint has no ring, whichever service shares its number.
+        let is_dark = !frontend.is_health() && dark(frontend.service);
+        if !stays || all_dark || is_dark || unready.contains(frontend.backend) {
             away.insert(*key);
             steps.push(Step::DropFrontend(*key));
         }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use shoal_datapath::abi::Mac;
 pub use shoal_datapath::abi::{NAME_SERVER, NAME_SERVER_PORT};
+pub use shoal_datapath::probe;
 pub use shoal_datapath::trace::{Event, Filter};
 
 use crate::plan::Plan;
@@ -65,6 +66,10 @@ pub enum Told<'a> {
 /// Gets the events. Must not block.
 pub type Teller = Arc<dyn Fn(Told<'_>) + Send + Sync>;
 
+/// Gives the round of the latest response to a [`probe`] of the node with this number; 0 for none.
+/// One system call, from any thread.
+pub type ProbeResponses = Arc<dyn Fn(u16) -> u64 + Send + Sync>;
+
 /// One node's kernel.
 ///
 /// All calls are idempotent. Errors name the map, interface or link that failed. The caller reports
@@ -115,6 +120,12 @@ pub trait Lower: Send + 'static {
     /// # Errors
     /// A counter could not be read.
     fn counters(&self) -> Result<BTreeMap<String, (u64, u64)>, Self::Error>;
+
+    /// Reads what the kernel has stored of responses to reachability probes. `None` if it stores
+    /// none.
+    fn probe_responses(&self) -> Option<ProbeResponses> {
+        None
+    }
 
     /// Whether its replies depend on [`probed`](Self::probed).
     fn wants_probe(&self) -> bool {

@@ -31,6 +31,10 @@ pub fn run(case: &Case) -> Outcome {
         Hook::HostTc => shoal_datapath::host_tc(&mut packet, &tables),
         Hook::NamesTc => shoal_datapath::names_tc(&mut packet),
     };
+    let verdict = match verdict.action {
+        Action::Answer => shoal_datapath::answer_tc(&mut packet, &tables),
+        _ => verdict,
+    };
     // Only the kernel's stack behind the VXLAN device would refuse the task's frame.
     assert_eq!(
         packet.claimed,
@@ -52,6 +56,7 @@ pub fn run(case: &Case) -> Outcome {
         fragments: tables.fragments.into_inner(),
         detours: tables.detours.into_inner().into_iter().filter(|(_, until)| *until != 0).collect(),
         snat: tables.snat.into_inner().into_iter().map(|(key, flow)| (key, *flow)).collect(),
+        probes: tables.probes.into_inner(),
     }
 }
 
@@ -222,6 +227,16 @@ impl Skb for Buffer {
 
     fn reach(&mut self, _bytes: u32) {}
 
+    fn resize(&mut self, bytes: u32) -> bool {
+        self.bytes.resize(bytes as usize, 0);
+        true
+    }
+
+    fn store<const N: usize>(&mut self, at: u32, bytes: &[u8; N]) -> bool {
+        let place = self.bytes.get_mut(at as usize..at as usize + N);
+        place.map(|place| place.copy_from_slice(bytes)).is_some()
+    }
+
     fn replace_address_sum<F: Family>(&mut self, protocol: Protocol, difference: u32) -> bool {
         self.replace_sum::<F>(protocol, difference.into())
     }
@@ -248,6 +263,7 @@ struct Memory<'w> {
     fragments: RefCell<BTreeMap<FragmentKey, u32>>,
     detours: RefCell<BTreeMap<u32, u32>>,
     snat: RefCell<BTreeMap<SnatKey, &'static SnatEntry>>,
+    probes: RefCell<BTreeMap<u16, u64>>,
     reasons: RefCell<BTreeMap<Reason, Counter>>,
     services: RefCell<BTreeMap<u16, Counter>>,
 }
@@ -262,6 +278,7 @@ impl<'w> Memory<'w> {
             detours: RefCell::new(world.detours.clone()),
             flows: RefCell::new(flows.collect()),
             snat: RefCell::new(snat.collect()),
+            probes: RefCell::default(),
             reasons: RefCell::default(),
             services: RefCell::default(),
         }
@@ -315,6 +332,10 @@ impl Tables for Memory<'_> {
 
     fn node_number(&self, address: &Address) -> Option<u32> {
         self.world.node_numbers.get(address).copied()
+    }
+
+    fn note_probe(&self, node: u16, round: u64) {
+        self.probes.borrow_mut().insert(node, round);
     }
 
     fn detour(&self, index: u32) -> u32 {

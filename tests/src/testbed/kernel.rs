@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use aya::maps::lpm_trie::{Key, LpmTrie};
-use aya::maps::{Array, ArrayOfMaps, HashMap, MapData, PerCpuArray, PerCpuValues, RingBuf};
+use aya::maps::{
+    Array, ArrayOfMaps, HashMap, MapData, PerCpuArray, PerCpuValues, ProgramArray, RingBuf,
+};
 use aya::programs::{Program, SchedClassifier, TestRun as _, TestRunOptions, Xdp};
 use aya::util::{KernelVersion, nr_cpus};
 use aya::{Ebpf, EbpfLoader};
@@ -16,7 +18,7 @@ use log::{Log, Metadata, Record};
 use parking_lot::Mutex;
 use shoal_datapath::abi::{
     BIG_RING_SIZE, Client, Config, Counter, DETOURS_MAX, EndpointKey, Flow, FlowKey, FragmentKey,
-    Frontend, Mac, RING_SIZE, Ring, Slot, SnatEntry, SnatKey, UNCONFIRMED, maps, node_hint,
+    Frontend, Mac, RING_SIZE, Ring, Slot, SnatEntry, SnatKey, Stage, UNCONFIRMED, maps, node_hint,
     programs,
 };
 use shoal_datapath::protocol::frontend_index;
@@ -56,6 +58,8 @@ pub struct Loaded {
     ebpf: Ebpf,
     /// What the tables hold.
     world: Option<World>,
+    /// The stages that hooks find.
+    stages: Vec<Stage>,
     /// What the programs tell, if they do.
     events: Option<RingBuf<MapData>>,
     /// What they say to developers, and where it is kept.
@@ -135,7 +139,7 @@ impl Loaded {
             .map_max_entries(maps::FLOWS, flows)
             .load_file(object(name))
             .with_context(|| format!("cannot load ebpf/objects/{name}.o"))?;
-        Ok(Self { ebpf, world: None, events: None, said: None })
+        Ok(Self { ebpf, world: None, stages: Vec::new(), events: None, said: None })
     }
 
     /// The XDP program, loaded.
@@ -146,13 +150,39 @@ impl Loaded {
         xdp(&mut self.ebpf, programs::INGRESS_XDP)
     }
 
-    /// A TC program, loaded.
+    /// A TC program, loaded with the stages that its cases need.
     ///
     /// # Errors
     /// The verifier's, with its log.
     pub fn tc(&mut self, hook: Hook) -> Result<&mut SchedClassifier> {
         ensure!(hook != Hook::IngressXdp, "XDP is no TC program");
+        for stage in stages_of(hook) {
+            self.stage(*stage)?;
+        }
         tc(&mut self.ebpf, hook.program())
+    }
+
+    /// A stage, loaded and where hooks find it.
+    ///
+    /// # Errors
+    /// The verifier's, with its log.
+    pub fn stage(&mut self, stage: Stage) -> Result<&mut SchedClassifier> {
+        if !self.stages.contains(&stage) {
+            let program = tc(&mut self.ebpf, stage.program())?.fd()?.try_clone()?;
+            let map = self.ebpf.map_mut(maps::STAGES).context("no stages")?;
+            ProgramArray::try_from(map)?.set(stage as u32, &program, 0)?;
+            self.stages.push(stage);
+        }
+        tc(&mut self.ebpf, stage.program())
+    }
+
+    /// Takes a stage that was loaded away from the hooks, for good.
+    ///
+    /// # Errors
+    /// It was not there.
+    pub fn lose(&mut self, stage: Stage) -> Result<()> {
+        let map = self.ebpf.map_mut(maps::STAGES).context("no stages")?;
+        Ok(ProgramArray::try_from(map)?.clear_index(&(stage as u32))?)
     }
 
     /// Makes all tables hold this world and nothing else, and all counters zero.
@@ -358,7 +388,22 @@ impl Loaded {
             fragments,
             detours,
             snat,
+            probes: self.take_probes(case)?,
         })
+    }
+
+    /// Reads and clears the rounds of a case's nodes.
+    fn take_probes(&mut self, case: &Case) -> Result<BTreeMap<u16, u64>> {
+        let mut map = self.array::<u64>(maps::PROBES)?;
+        let mut probes = BTreeMap::new();
+        for node in case.world.nodes.keys() {
+            let round = map.get(&u32::from(*node), 0)?;
+            if round != 0 {
+                probes.insert(*node, round);
+                map.set(u32::from(*node), 0, 0)?;
+            }
+        }
+        Ok(probes)
     }
 
     /// Reads and clears the detours that a case can have touched: all would take too long.
@@ -377,6 +422,14 @@ impl Loaded {
             }
         }
         Ok(detours)
+    }
+}
+
+/// The stages that a hook calls in tests. Only those are loaded: an emulated verifier is slow.
+const fn stages_of(hook: Hook) -> &'static [Stage] {
+    match hook {
+        Hook::IngressTc | Hook::HostTc => &[Stage::Answer],
+        _ => &[],
     }
 }
 
@@ -579,10 +632,12 @@ fn run_tc(program: &SchedClassifier, case: &Case) -> Result<Run> {
         (7, 4) => Verdict::HOST,
         // There is no program to go on.
         (2, 7) => Verdict::INSIDE,
+        (2, 9) => Verdict::CONSUME,
         (answer, kind) => bail!("TC answered {answer} and noted {kind}"),
     };
     let tunnel = matches!(verdict.action, Action::Redirect | Action::Inside)
-        .then(|| (after.control(0), Ipv4Addr::from_bits(after.control(1))));
+        .then(|| (after.control(0), Ipv4Addr::from_bits(after.control(1))))
+        .filter(|(vni, _)| *vni != 0);
     output.truncate(usize::try_from(result.data_size_out)?);
     let vouched = u16::try_from(after.control(4) >> 4 & 0xfff)?;
     let decap_refused = after.control(4) & 4 != 0;

@@ -2,7 +2,8 @@
 //!
 //! A [`Case`] is a hook, a packet, tables and what must come of them: verdict, bytes, counters,
 //! remembered flows, the tunnel chosen. [`host`] runs it on `shoal-datapath` with tables in
-//! memory, [`kernel`] through `BPF_PROG_TEST_RUN` with the real programs and maps.
+//! memory, [`kernel`] through `BPF_PROG_TEST_RUN` with the real programs and maps. Where the hook
+//! hands the packet over to a stage, both run that too; only `mesh_tc` has cases of its own.
 //!
 //! What the kernel's run cannot show by itself: the kernel neither puts a test packet in a tunnel
 //! nor tells where a redirection leads nor lets a test tag it. With the global `TEST` set, the
@@ -98,6 +99,8 @@ pub struct Outcome {
     pub detours: BTreeMap<u32, u32>,
     /// All flows to the outside remembered.
     pub snat: BTreeMap<SnatKey, SnatEntry>,
+    /// Rounds of responses to probes, by node.
+    pub probes: BTreeMap<u16, u64>,
 }
 
 impl Case {
@@ -121,6 +124,7 @@ impl Case {
             fragments: BTreeMap::new(),
             detours: BTreeMap::new(),
             snat: BTreeMap::new(),
+            probes: BTreeMap::new(),
         };
         Self { name, hook, packet, context: Context::default(), world, expected }
     }
@@ -279,6 +283,13 @@ impl Case {
         self
     }
 
+    /// The round that must be stored for a node.
+    #[must_use]
+    pub fn stores(mut self, node: u16, round: u64) -> Self {
+        self.expected.probes.insert(node, round);
+        self
+    }
+
     /// The number of bytes that the counters must show, where padding makes it another.
     #[must_use]
     pub fn of_bytes(mut self, bytes: u64) -> Self {
@@ -352,6 +363,9 @@ impl fmt::Display for Difference<'_> {
         }
         if want.snat != got.snat {
             writeln!(f, "  source NAT {:?}, not {:?}", got.snat, want.snat)?;
+        }
+        if want.probes != got.probes {
+            writeln!(f, "  probes {:?}, not {:?}", got.probes, want.probes)?;
         }
         if want.packet != got.packet {
             writeln!(f, "  {} bytes, {} expected", got.packet.len(), want.packet.len())?;

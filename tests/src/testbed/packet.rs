@@ -6,10 +6,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use shoal_datapath::abi::Mac;
-use shoal_datapath::protocol::ACK;
-
-/// TCP: what came is to be handed on at once.
-const PSH: u8 = 8;
+use shoal_datapath::protocol::{ACK, PSH};
 
 /// A frame under construction.
 #[derive(Clone, Debug)]
@@ -19,6 +16,10 @@ pub struct Packet {
     ethertype: u16,
     ip: Option<Ip>,
     transport: Transport,
+    /// TCP's sequence number, and the one that it acknowledges.
+    numbers: [u32; 2],
+    /// Words of TCP's header; those above five are in the payload.
+    tcp_words: u8,
     payload: Vec<u8>,
     /// Cut to this many bytes in the end.
     cut: Option<usize>,
@@ -73,6 +74,8 @@ pub fn frame(destination: Mac, source: Mac) -> Packet {
         ethertype: 0x0800,
         ip: None,
         transport: Transport::None,
+        numbers: [0x0102_0304, 0x0506_0708],
+        tcp_words: 5,
         payload: Vec::new(),
         cut: None,
         padding: 0,
@@ -123,6 +126,20 @@ impl Packet {
     #[must_use]
     pub fn tcp_with(mut self, flags: u8, source: u16, destination: u16) -> Self {
         self.transport = Transport::Tcp { source, destination, flags };
+        self
+    }
+
+    /// TCP's sequence number, and the one that it acknowledges.
+    #[must_use]
+    pub const fn numbers(mut self, sequence: u32, acknowledged: u32) -> Self {
+        self.numbers = [sequence, acknowledged];
+        self
+    }
+
+    /// A TCP header that claims so many words: the payload begins with its options.
+    #[must_use]
+    pub const fn tcp_words(mut self, words: u8) -> Self {
+        self.tcp_words = words;
         self
     }
 
@@ -308,9 +325,8 @@ impl Packet {
             Transport::None => return self.payload.clone(),
             Transport::Tcp { source, destination, flags } => {
                 let mut bytes = [source.to_be_bytes(), destination.to_be_bytes()].concat();
-                bytes.extend(0x0102_0304_u32.to_be_bytes());
-                bytes.extend(0x0506_0708_u32.to_be_bytes());
-                bytes.extend([0x50, flags, 0xff, 0xff, 0, 0, 0, 0]);
+                bytes.extend(self.numbers.map(u32::to_be_bytes).concat());
+                bytes.extend([self.tcp_words << 4, flags, 0xff, 0xff, 0, 0, 0, 0]);
                 (bytes, 16, 6)
             }
             Transport::Udp { source, destination, .. } => {

@@ -6,7 +6,9 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
+use aya::programs::ProgramInfo;
 use serde::{Deserialize, Serialize};
+use shoal_datapath::abi::Stage;
 
 use super::Hook;
 use super::kernel::Loaded;
@@ -27,6 +29,15 @@ pub struct Size {
     pub verified: u32,
     /// Bytes of machine code.
     pub machine: u32,
+}
+
+impl Size {
+    fn of(info: &ProgramInfo) -> Self {
+        Self {
+            verified: info.verified_instruction_count().unwrap_or(0),
+            machine: info.size_jitted(),
+        }
+    }
 }
 
 /// Where the committed figures are.
@@ -65,6 +76,9 @@ pub fn measure() -> Result<Sizes> {
     for hook in Hook::ALL {
         programs.insert(hook.program().to_owned(), of(&mut loaded, hook)?);
     }
+    for stage in Stage::ALL {
+        programs.insert(stage.program().to_owned(), of_stage(&mut loaded, stage)?);
+    }
     Ok(Sizes { kernel: kernel_version()?, programs })
 }
 
@@ -77,8 +91,15 @@ pub fn of(loaded: &mut Loaded, hook: Hook) -> Result<Size> {
         Hook::IngressXdp => loaded.xdp()?.info()?,
         _ => loaded.tc(hook)?.info()?,
     };
-    let verified = info.verified_instruction_count().unwrap_or(0);
-    Ok(Size { verified, machine: info.size_jitted() })
+    Ok(Size::of(&info))
+}
+
+/// One stage's figures.
+///
+/// # Errors
+/// It does not load.
+pub fn of_stage(loaded: &mut Loaded, stage: Stage) -> Result<Size> {
+    Ok(Size::of(&loaded.stage(stage)?.info()?))
 }
 
 /// What grew by more than a fifth, one sentence each.

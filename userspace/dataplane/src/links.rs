@@ -12,8 +12,7 @@ use aya::maps::{MapData, ProgramArray};
 use aya::programs::links::{FdLink, PinnedLink};
 use aya::programs::tc::{SchedClassifierLink, TcAttachOptions, TcHandle};
 use aya::programs::{LinkOrder, SchedClassifier, TcAttachType};
-use shoal_datapath::abi::programs;
-use shoal_datapath::tunnel;
+use shoal_datapath::abi::{Stage, maps::STAGES, programs};
 use tracing::{debug, info};
 
 use crate::clsact::{attach_clsact, clsact_handle, detach_clsact};
@@ -91,13 +90,15 @@ impl Links {
         &mut self.xdp
     }
 
-    /// Tells the uplinks' programs who goes on with what they take out of the tunnel.
-    pub(crate) fn lead_inside(&mut self) -> Result<(), Error> {
-        let mut map: ProgramArray<MapData> =
-            maps::open(&self.pins.maps().join(tunnel::INSIDE), tunnel::INSIDE)?;
-        let program = classifier(&mut self.ebpf, programs::MESH_TC)?;
-        let cause = |cause| Error::Program { name: programs::MESH_TC.to_owned(), cause };
-        map.set(0, program.fd().map_err(cause)?, 0).map_err(maps::failed(tunnel::INSIDE))
+    /// Puts the stages where hooks look for them. Must precede every attachment of a hook.
+    pub(crate) fn put_stages(&mut self) -> Result<(), Error> {
+        let mut map: ProgramArray<MapData> = maps::open(&self.pins.maps().join(STAGES), STAGES)?;
+        for stage in Stage::ALL {
+            let program = classifier(&mut self.ebpf, stage.program())?;
+            let cause = |cause| Error::Program { name: stage.program().to_owned(), cause };
+            map.set(stage as u32, program.fd().map_err(cause)?, 0).map_err(maps::failed(STAGES))?;
+        }
+        Ok(())
     }
 
     /// Puts a TC program on the one interface that has it as `name`. True if there was none.

@@ -122,6 +122,10 @@ impl Dataplane {
         let (own, sources) = (take(&mut ebpf, maps::ADDRESSES)?, take(&mut ebpf, maps::UPLINKS)?);
         let known = (settings, Addresses::new(own, sources, &options));
         let links = Arc::new(Mutex::new(Links::new(ebpf, pins.clone(), &options)));
+        if changing_over {
+            // A task that starts before the first plan gets the new programs already.
+            links.lock().put_stages()?;
+        }
         let uplinks = Uplinks::new(options.clone(), Arc::clone(&links), known, data_path);
         let uplinks = Arc::new(uplinks);
         uplinks.follow(&net).await?;
@@ -165,9 +169,10 @@ impl Dataplane {
         self.tables.service_counter(service)
     }
 
-    /// Attaches every program, swapping those that are attached: tasks and tunnel first, so that
-    /// no packet comes in before it could be delivered. Returns how many were not attached.
+    /// Attaches every program, swapping those that are attached: stages, tasks and tunnel first, so
+    /// that no packet comes in before it could be delivered. Returns how many were not attached.
     pub(crate) async fn attach_all(&mut self) -> Result<usize, LoadError> {
+        self.links.lock().put_stages()?;
         let tasks = self.task_interfaces().await?;
         if self.changing_over {
             self.adopt_endpoints(&tasks);
@@ -197,7 +202,6 @@ impl Dataplane {
         // a neighbour's packet.
         let up = self.net.set_up(self.vxlan.index).await;
         up.map_err(|error| vxlan_failed(error, &self.options, "set it up"))?;
-        self.links.lock().lead_inside()?;
         let host = loopback::find(&self.net).await?;
         anew += attach(programs::HOST_TC, HOST_LINK, &host)?;
         loopback::open(&self.pins);

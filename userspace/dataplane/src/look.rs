@@ -59,6 +59,12 @@ pub enum Refusal {
     /// Its ring is empty.
     #[error("the service has no task that could answer")]
     NoBackend,
+    /// Its frontend refuses new flows.
+    #[error("this node reaches none of the service's tasks, and refuses new connections")]
+    Unreachable,
+    /// The programs answer themselves.
+    #[error("the port is this node's health endpoint, which no task serves")]
+    Health,
 }
 
 /// A task that a client's packets may go to.
@@ -189,13 +195,15 @@ impl Look {
         }
         let is_here = F::is_host_local(ip.source) || live.is_own(&F::wide(ip.source));
         let origin = if is_here { Origin::Host } else { Origin::Network };
-        let choice = choose(&ip, origin, &live);
+        let choice = choose(&ip, origin, || true, &live);
         if let Some(error) = live.failed.take() {
             return Err(error);
         }
         let Choice { service, target_port, hash, slot: chosen, .. } = match choice {
             Ok(choice) => choice,
             Err(Miss::NoBackend) => return Ok(Err(Refusal::NoBackend)),
+            Err(Miss::Unreachable) => return Ok(Err(Refusal::Unreachable)),
+            Err(Miss::Health) => return Ok(Err(Refusal::Health)),
             Err(Miss::NotAllowed) => return Ok(Err(Refusal::NotAllowed)),
             Err(Miss::Foreign) => return Ok(Err(live.why_foreign(&ip))),
         };
@@ -357,6 +365,8 @@ impl Tables for Live {
     fn node_number(&self, _: &Address) -> Option<u32> {
         None
     }
+
+    fn note_probe(&self, _: u16, _: u64) {}
 
     fn detour(&self, _: u32) -> u32 {
         0

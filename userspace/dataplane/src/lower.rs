@@ -7,7 +7,7 @@ use std::time::Instant;
 use shoal_datapath::abi::{Backend, Frontend, Slot};
 use shoal_datapath::protocol::Protocol;
 use shoal_routing::diff::{Step, diff};
-use shoal_routing::lower::Filter;
+use shoal_routing::lower::{Filter, ProbeResponses};
 use shoal_routing::{Lower, Plan, TaskLink, TaskPort, Teller};
 use tracing::warn;
 
@@ -85,6 +85,10 @@ impl Lower for Dataplane {
 
     async fn trace(&mut self, filter: Option<Filter>, teller: &Teller) -> Result<(), Error> {
         self.trace_with(filter, teller).await
+    }
+
+    fn probe_responses(&self) -> Option<ProbeResponses> {
+        Some(self.tables.probe_responses())
     }
 
     fn wants_probe(&self) -> bool {

@@ -17,7 +17,6 @@ use aya::util::nr_cpus;
 use aya::{Ebpf, EbpfLoader};
 use aya_obj::programs::XdpAttachType;
 use shoal_datapath::abi::{FRAGMENTS_MAX, maps};
-use shoal_datapath::tunnel;
 use tracing::{debug, warn};
 
 use crate::error::{Error, LoadError};
@@ -48,7 +47,7 @@ pub(crate) fn load(pins: &Pins, options: &Options) -> Result<Ebpf, LoadError> {
     if let Err(error) = make_only(&pins.programs(), &dir) {
         warn!(%error, "the next start will verify all programs again");
     }
-    let pinned = pinned_maps().map(|name| MapInfo::from_pin(pins.maps().join(name)));
+    let pinned = maps::ALL.iter().map(|name| MapInfo::from_pin(pins.maps().join(name)));
     let map_ids = pinned.filter_map(|map| Some(map.ok()?.id())).collect();
     put_all(&mut ebpf, Some(&Kept { dir, map_ids }))?;
     Ok(ebpf)
@@ -61,14 +60,9 @@ pub(crate) fn load_traced(pins: &Pins, options: &Options) -> Result<Ebpf, LoadEr
     Ok(ebpf)
 }
 
-/// Names of the maps that outlive this process.
-fn pinned_maps() -> impl Iterator<Item = &'static str> {
-    maps::ALL.into_iter().chain([tunnel::INSIDE])
-}
-
 fn open(pins: &Pins, options: &Options, object: &[u8]) -> Result<Ebpf, LoadError> {
     let mut loader = EbpfLoader::new();
-    for name in pinned_maps() {
+    for name in maps::ALL {
         loader.map_pin_path(name, pins.maps().join(name));
     }
     loader.map_max_entries(maps::FLOWS, options.flows_max);

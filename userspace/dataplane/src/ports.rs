@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::resource::{Resource, getrlimit};
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrStorage, bind, socket};
-use shoal_datapath::abi::{ANY_IPV4, ANY_IPV6, LEFT_TO_HOST};
+use shoal_datapath::abi::{ANY_IPV4, ANY_IPV6, Frontend, LEFT_TO_HOST};
 use shoal_datapath::protocol::Protocol;
 use shoal_routing::Plan;
 use tracing::{info, warn};
@@ -100,12 +100,11 @@ impl Ports {
         let troubles = keys.into_iter().map(|key| {
             let place = place(left(&key), serving);
             let name = name(key);
-            (
-                key,
-                format!(
-                    "port {name} is not published {place}: a process of the host listens on it"
-                ),
-            )
+            let what = match plan.frontends.get(&key).is_some_and(Frontend::is_health) {
+                true => format!("health port {name} is not served"),
+                false => format!("port {name} is not published"),
+            };
+            (key, format!("{what} {place}: a process of the host listens on it"))
         });
         let before = std::mem::replace(&mut self.troubles, troubles.collect());
         for (_, trouble) in self.troubles.iter().filter(|(key, it)| before.get(key) != Some(it)) {
@@ -248,8 +247,6 @@ fn bind_to(address: SocketAddr) -> Option<OwnedFd> {
 #[cfg(test)]
 mod tests {
     use std::net::TcpListener;
-
-    use shoal_datapath::abi::Frontend;
 
     use super::*;
 

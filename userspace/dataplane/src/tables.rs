@@ -21,6 +21,7 @@ use shoal_datapath::abi::{
 };
 use shoal_datapath::ip::{mapped, unmapped};
 use shoal_routing::Plan;
+use shoal_routing::lower::ProbeResponses;
 
 use crate::error::Error;
 use crate::maps::{failed, fd, gone, io_failed, open, remove, sum, take};
@@ -51,6 +52,7 @@ pub(crate) struct Tables {
     pub(crate) settings: Settings,
     counters: PerCpuArray<MapData, Counter>,
     services: PerCpuArray<MapData, Counter>,
+    probes: Arc<Array<MapData, u64>>,
 }
 
 /// `CONFIG`, shared by all who know a part of it.
@@ -99,6 +101,7 @@ impl Tables {
             settings: Settings(Arc::new(Mutex::new(take(ebpf, maps::CONFIG)?))),
             counters: take(ebpf, maps::COUNTERS)?,
             services: take(ebpf, maps::SERVICES)?,
+            probes: Arc::new(take(ebpf, maps::PROBES)?),
         })
     }
 
@@ -124,7 +127,8 @@ impl Tables {
             Some(known) => known.rings.keys().copied().collect(),
             // A ring is written after its tasks, and goes before them.
             None => {
-                let frontends = plan.frontends.values().map(|frontend| frontend.service);
+                let frontends = plan.frontends.values().filter(|frontend| !frontend.is_health());
+                let frontends = frontends.map(|frontend| frontend.service);
                 let backends = plan.backends.values().map(|backend| backend.service);
                 let addresses = plan.peers.values().map(|peer| peer.ring);
                 let services: BTreeSet<u16> = frontends.chain(backends).chain(addresses).collect();
@@ -293,6 +297,13 @@ impl Tables {
             dropped += theirs.len();
         }
         Ok(dropped)
+    }
+
+    /// Reads `PROBES`, also after the tables are dropped.
+    pub(crate) fn probe_responses(&self) -> ProbeResponses {
+        let probes = Arc::clone(&self.probes);
+        // Only a number that no node can have is an error.
+        Arc::new(move |node| probes.get(&node.into(), 0).unwrap_or(0))
     }
 
     /// Packets and bytes by reason, for the reasons that occurred.

@@ -13,8 +13,22 @@ pub struct Frontend {
     /// Number of the one backend that answers, without a ring: a task of this node that has the
     /// port for itself. 0 means that the service's ring says which.
     pub backend: u32,
-    /// [`BY_CLIENT_ADDRESS`] and [`RESTRICTED`], or zero, and bits of [`LEFT_TO_HOST`].
+    /// [`BY_CLIENT_ADDRESS`], [`RESTRICTED`], [`REFUSES_NEW`] and [`HEALTH_ENDPOINT`], or zero, and
+    /// bits of [`LEFT_TO_HOST`].
     pub flags: u32,
+}
+
+impl Frontend {
+    /// The health endpoint, for a TCP port. It has no ring and no backend: its numbers only say
+    /// that the port is taken, and that no request for it comes out of a tunnel.
+    pub const HEALTH: Self =
+        Self { service: u16::MAX, target_port: 0, backend: u32::MAX, flags: HEALTH_ENDPOINT };
+
+    /// Whether it is [`Self::HEALTH`], whatever addresses are left to the host.
+    #[must_use]
+    pub const fn is_health(&self) -> bool {
+        self.flags & HEALTH_ENDPOINT != 0
+    }
 }
 
 /// Flags of a frontend: a process of this host has the port at those of the node's own addresses
@@ -33,6 +47,13 @@ pub const BY_CLIENT_ADDRESS: u32 = 1;
 
 /// Flag of a frontend: only clients that `ALLOWED` knows may ask, but for those of this host.
 pub const RESTRICTED: u32 = 4;
+
+/// Flag of a frontend: TCP SYNs and UDP datagrams pass to the host's stack, which refuses them.
+/// Open connections go on. Requests that another node has forwarded are served all the same.
+pub const REFUSES_NEW: u32 = 8;
+
+/// Flag of [`Frontend::HEALTH`]: the programs answer themselves.
+pub const HEALTH_ENDPOINT: u32 = 16;
 
 /// A client of a service, as `ALLOWED` is asked for it: a trie, whose keys are these and how many
 /// of their bits count. The service and the family always do.

@@ -48,8 +48,12 @@ pub mod maps {
     pub const COUNTERS: &str = "COUNTERS";
     /// Counters by service, at the ingress node.
     pub const SERVICES: &str = "SERVICES";
+    /// By node number, the round of the latest response to a [probe](crate::probe), or 0.
+    pub const PROBES: &str = "PROBES";
+    /// Programs by [`Stage`](crate::abi::Stage).
+    pub const STAGES: &str = "STAGES";
     /// All of them.
-    pub const ALL: [&str; 21] = [
+    pub const ALL: [&str; 23] = [
         FRONTENDS,
         ADDRESSES,
         UPLINKS,
@@ -71,6 +75,8 @@ pub mod maps {
         CONFIG,
         COUNTERS,
         SERVICES,
+        PROBES,
+        STAGES,
     ];
 }
 
@@ -90,4 +96,6 @@ pub mod programs {
     pub const HOST_TC: &str = "host_tc";
     /// TC ingress at the loopback of a task that has a name server.
     pub const NAMES_TC: &str = "names_tc";
+    /// The stage for what the node answers itself.
+    pub const ANSWER_TC: &str = "answer_tc";
 }

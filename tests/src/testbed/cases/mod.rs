@@ -4,6 +4,7 @@ mod allowed;
 mod errors;
 mod flows;
 mod fragments;
+mod health;
 mod host;
 mod ingress_tc;
 mod ingress_xdp;
@@ -12,10 +13,12 @@ mod mesh_tc;
 mod names;
 mod overlay;
 mod previous_owners;
+mod probes;
 mod reply_xdp;
 mod snat;
 mod task_tc;
 mod tunnel;
+mod unreachable;
 
 use shoal_datapath::protocol::Protocol;
 
@@ -39,6 +42,9 @@ pub fn all() -> Vec<Case> {
         snat::cases(),
         host::cases(),
         tunnel::cases(),
+        probes::cases(),
+        health::cases(),
+        unreachable::cases(),
     ]
     .concat();
     let twins: Vec<Case> = cases.iter().filter_map(twin::of).collect();

@@ -1,0 +1,43 @@
+//! The stage for what a node answers itself: other nodes' [probes](crate::probe), and checks of its
+//! [health](crate::health).
+//!
+//! A node forwards while its daemon is down, so it must not look dead then. `ingress_tc` and
+//! `host_tc` hand such packets over unchanged.
+
+use crate::{
+    Reason, Skb, Tables, Verdict,
+    abi::Counter,
+    health,
+    ip::{ETHERTYPE_IPV4, Family, V4, V6},
+    packet::ethertype,
+    probe,
+    protocol::Protocol,
+};
+
+/// Decides on a packet that a hook has handed over.
+#[inline(always)] // the program's body: a call would cost and gain nothing
+pub fn answer_tc<P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
+    let add = Counter { packets: packet.segments().into(), bytes: packet.length().into() };
+    let (verdict, reason) = match ethertype(packet) {
+        ETHERTYPE_IPV4 => decide::<V4, _, _>(packet, tables),
+        _ => decide::<V6, _, _>(packet, tables),
+    };
+    tables.count(reason, add);
+    verdict
+}
+
+#[inline(always)]
+fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T) -> (Verdict, Reason) {
+    let Some(config) = tables.config().filter(|config| config.node != 0 && config.uplink != 0)
+    else {
+        return (Verdict::PASS, Reason::NoConfig);
+    };
+    match F::parse(packet) {
+        Ok(ip) if ip.protocol == Protocol::Tcp => health::answer(packet, &ip, config),
+        Ok(ip) if probe::may_be(packet, &ip, tables) => {
+            probe::answer(packet, ip.length, config, tables)
+        }
+        // Also fragments and ICMP errors, which hooks take for packets of their flow.
+        _ => (Verdict::PASS, Reason::TcForeign),
+    }
+}

@@ -1,0 +1,22 @@
+//! Tail calls from a hook to a stage.
+
+use aya_ebpf::{btf_maps::ProgramArray, macros::btf_map};
+use shoal_datapath::{
+    Packet as _, Reason, Tables as _,
+    abi::{Counter, Stage},
+};
+
+use crate::{maps::Maps, skb::Skb};
+
+#[btf_map]
+static STAGES: ProgramArray<{ Stage::ALL.len() }> = ProgramArray::new();
+
+/// Lets a stage go on with the packet. Comes back, and counts that, only where it is missing.
+///
+/// Only from a program's top function, and with a constant: the kernel makes a plain jump of that.
+#[inline(always)]
+pub fn go_on(skb: &Skb, stage: Stage) {
+    // SAFETY: nothing here needs to be dropped.
+    unsafe { STAGES.tail_call(&skb.ctx, stage as u32) };
+    Maps.count(Reason::NoStage, Counter { packets: 1, bytes: skb.length().into() });
+}

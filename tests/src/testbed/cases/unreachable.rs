@@ -1,0 +1,74 @@
+//! Frontends that refuse new flows, because the node reaches none of their tasks.
+
+use shoal_datapath::abi::{NO_PREVIOUS_OWNERS, REFUSES_NEW, VNI_INGRESS};
+use shoal_datapath::protocol::{Protocol, SYN};
+use shoal_datapath::{Reason, Verdict, hash};
+
+use super::super::{Case, Hook, packet::Packet, packet::frame, world::*};
+use super::{datagram, from_client, request};
+
+fn refusing(hook: Hook, name: &'static str, packet: &Packet) -> Case {
+    Case::new(hook, name, packet).when(|world| {
+        world.frontends.values_mut().for_each(|frontend| frontend.flags |= REFUSES_NEW);
+    })
+}
+
+pub fn cases() -> Vec<Case> {
+    let syn = |port| from_client().tcp_with(SYN, 40_000, port);
+    let on_host = |packet: Packet| packet.between([0; 6], [0; 6]).ipv4(HERE, HERE);
+    let to_task = |packet: &Packet| packet.clone().between(REMOTE_MAC, NO_PREVIOUS_OWNERS);
+    let forwarded = |hook, name, packet: &Packet| {
+        refusing(hook, name, packet)
+            .is(Verdict::redirect(VXLAN), Reason::TcForwarded)
+            .serves(REMOTE_SERVICE)
+            .leaves_through(VNI_INGRESS, THERE)
+            .becomes(&to_task(packet))
+    };
+    let answer = from_client().ipv4(HERE, CLIENT).udp(5353, 40_000);
+    let error = from_client().icmp(3, 3, 0).quotes(&answer, 8);
+    let outer_port = hash::source_port(hash::hash(&bytes(CLIENT), 40_000, REMOTE_SERVICE));
+    let wrapped = frame(THERE_MAC, UPLINK_MAC).ipv4(HERE, THERE).id(0).fragment(0);
+    let wrapped = wrapped.udp_without_checksum(outer_port, VXLAN_PORT);
+    let tunneled = syn(9090).between(TASK_MAC, NO_PREVIOUS_OWNERS).ipv4(CLIENT, THERE);
+    let mut cases = vec![
+        forwarded(
+            Hook::IngressTc,
+            "an open connection to an unreachable service goes on",
+            &request(8080),
+        ),
+        forwarded(Hook::IngressTc, "so does an error about its datagram", &error),
+        forwarded(
+            Hook::HostTc,
+            "the host's connection to an unreachable service goes on",
+            &on_host(request(8080)),
+        ),
+        refusing(
+            Hook::IngressXdp,
+            "an open connection to an unreachable service goes on",
+            &request(8080),
+        )
+        .is(Verdict::TRANSMIT, Reason::XdpForwarded)
+        .serves(REMOTE_SERVICE)
+        .becomes(&wrapped.vxlan(VNI_INGRESS, &to_task(&request(8080)))),
+        refusing(Hook::IngressTc, "a client that is not allowed hears no refusal", &syn(8080))
+            .when(|world| world.restrict(&[STRANGER], 32))
+            .is(Verdict::DROP, Reason::TcNotAllowed),
+        refusing(Hook::MeshTc, "what another node has accepted is not refused", &tunneled)
+            .through(VNI_INGRESS, THERE)
+            .is(Verdict::peer(INTERFACE), Reason::MeshDelivered)
+            .counts(Reason::FlowNew)
+            .remembers(flow(Protocol::Tcp, 90, THERE, 9090, 2))
+            .becomes(&frame(TASK_MAC, GATEWAY_MAC).ipv4(CLIENT, TASK).tcp_with(SYN, 40_000, 90)),
+    ];
+    for (name, packet) in [
+        ("a SYN for an unreachable service is left to the stack", syn(8080)),
+        ("a datagram for an unreachable service is left to the stack", datagram(5353)),
+    ] {
+        cases.extend([
+            refusing(Hook::IngressXdp, name, &packet).is(Verdict::PASS, Reason::XdpUnreachable),
+            refusing(Hook::IngressTc, name, &packet).is(Verdict::PASS, Reason::TcUnreachable),
+            refusing(Hook::HostTc, name, &on_host(packet)).is(Verdict::PASS, Reason::TcUnreachable),
+        ]);
+    }
+    cases
+}
