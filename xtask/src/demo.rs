@@ -15,7 +15,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use shoal_tests::lab::asker::{Ask, Asker, TIMEOUT, last_failure};
+use shoal_tests::lab::asker::{Ask, Asker, PATIENCE, TIMEOUT, last_failure, last_lost_syn};
 use shoal_tests::lab::tasks::Task;
 use shoal_tests::lab::wait::{PAUSE_MIN, poll};
 use shoal_tests::lab::{CLIENT, CLIENT_ADDR, Lab, http};
@@ -34,8 +34,8 @@ const REQUESTS: usize = 30;
 const EVERY: Duration = Duration::from_millis(20);
 /// A dead task is known at once and leaves every ring in well under a second.
 const TASK_BOUND: Duration = Duration::from_secs(2);
-/// A dead host is known after three missed heartbeats of one second.
-const HOST_BOUND: Duration = Duration::from_secs(4);
+/// The other hosts miss a dead one's responses to their probes within 300 ms.
+const HOST_BOUND: Duration = Duration::from_millis(500);
 /// How long a replacement may take: the restart delay is five seconds.
 const REPLACED: Duration = Duration::from_secs(30);
 /// How long everything must have been well before the next kill.
@@ -112,7 +112,7 @@ impl Demo {
     /// The two kills, under steady requests.
     fn kills(&mut self, victim: &str) -> Result<()> {
         let hosts = self.lab.nodes();
-        let asker = Asker::start(&self.lab, &hosts, PORT, EVERY);
+        let asker = Asker::patient(&self.lab, &hosts, PORT, EVERY);
         std::thread::sleep(QUIET);
 
         let task = self.lab.tasks().into_iter().next().context("no task is running")?;
@@ -124,13 +124,14 @@ impl Demo {
         std::thread::sleep(QUIET);
 
         let victim = self.victim(victim)?;
+        self.lab.cut(&victim)?;
         let host_killed = Instant::now();
         self.lab.kill_host(&victim)?;
         self.say(&format!("host {victim} is killed: its link and every process on it"));
         let replaced = self.wait_for_tasks(|task| task.host != victim)?;
         self.say(&format!("all tasks run on the other hosts after {}", seconds(replaced)));
         // A request begun before now may still be waiting for its failure.
-        std::thread::sleep(TIMEOUT + QUIET);
+        std::thread::sleep(PATIENCE);
         let asks = asker.stop()?;
 
         let rest: Vec<String> = hosts.into_iter().filter(|host| *host != victim).collect();
@@ -142,8 +143,21 @@ impl Demo {
         self.no_failures("while nothing is broken, no request fails", &calm);
         self.failures(&format!("after the kill of {}", task.name), before, task_killed, TASK_BOUND);
         let others: Vec<Ask> = asks.into_iter().filter(|ask| ask.host != victim).collect();
-        self.failures(&format!("after the kill of {victim}"), &others, host_killed, HOST_BOUND);
+        self.failover(&format!("after the kill of {victim}"), &others, host_killed);
         Ok(())
+    }
+
+    /// Requests that the dead host had accepted are lost. No other one is.
+    fn failover(&mut self, when: &str, asks: &[Ask], since: Instant) {
+        let window: Vec<Ask> = asks.iter().filter(|ask| ask.sent >= since).cloned().collect();
+        let last = last_lost_syn(&window, since).unwrap_or_default();
+        let text = format!("{when}, the last SYN goes to it within {} ms", HOST_BOUND.as_millis());
+        self.promise(&text, &format!("{} ms", last.as_millis()), last < HOST_BOUND);
+        let failed = window.iter().filter(|ask| ask.connected.is_none()).count();
+        let text =
+            format!("{when}, no client that waits {} s fails to connect", PATIENCE.as_secs());
+        let kept = failed == 0 && !window.is_empty();
+        self.promise(&text, &format!("{failed} of {}", window.len()), kept);
     }
 
     fn victim(&self, wanted: &str) -> Result<String> {

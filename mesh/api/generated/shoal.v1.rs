@@ -342,6 +342,10 @@ pub struct Placement {
     /// Platforms that the image supports. Empty means any.
     #[prost(message, repeated, tag = "4")]
     pub platforms: ::prost::alloc::vec::Vec<Platform>,
+    /// How long a task's node must be down before the task is replaced; 2^64-1 means never. Unset
+    /// means at once, or 5 minutes for tasks with a node-local volume and those of global services.
+    #[prost(uint64, optional, tag = "5")]
+    pub reschedule_after_ns: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LogDriver {
@@ -505,6 +509,10 @@ pub struct ClusterSpec {
     /// After a restart, managers need the unlock key.
     #[prost(bool, tag = "7")]
     pub autolock: bool,
+    /// TCP port on which each node's kernel answers health checks while the node can serve. 0 means
+    /// none.
+    #[prost(uint32, tag = "8")]
+    pub health_port: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NetworkSpec {
@@ -953,6 +961,9 @@ pub struct NodeDescription {
     /// of them.
     #[prost(string, repeated, tag = "11")]
     pub subnets: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Which features the daemon has: each level includes those below it. 0 for older releases.
+    #[prost(uint32, tag = "12")]
+    pub feature_level: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NodeStatus {
@@ -966,6 +977,10 @@ pub struct NodeStatus {
     /// As the node said last.
     #[prost(enumeration = "Obstacle", tag = "4")]
     pub obstacle: i32,
+    /// When the leader gave a silent node its present state, by the leader's clock. 0 for a node that
+    /// is ready, has never been ready, or has left.
+    #[prost(uint64, tag = "5")]
+    pub silent_since_ns: u64,
 }
 /// The newest certificate that the cluster gave to a node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1064,6 +1079,9 @@ pub struct UpdateStatus {
     /// Number of new tasks that failed while they were watched.
     #[prost(uint64, tag = "6")]
     pub failed: u64,
+    /// The spec has not changed: tasks only move to other nodes, so there is nothing to roll back.
+    #[prost(bool, tag = "7")]
+    pub rebalances: bool,
 }
 /// A service's address on one of its networks. Connections to it, on any port, reach one of the
 /// service's tasks.
@@ -1236,6 +1254,13 @@ pub struct Task {
     /// The service has one task for each node, so the task is named by its node, not by its slot.
     #[prost(bool, tag = "20")]
     pub per_node: bool,
+    /// Why the managers no longer wait for the task's silent node. The task is then replaced. Empty
+    /// again if the node returns before the replacement has a node.
+    #[prost(string, tag = "21")]
+    pub evicted: ::prost::alloc::string::String,
+    /// A rebalance moves the task: it is replaced like one that is out of date.
+    #[prost(bool, tag = "22")]
+    pub surplus: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Network {
@@ -1392,7 +1417,9 @@ pub struct Cluster {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum NodeState {
+    /// The node has not connected yet, or its daemon is silent and nothing shows that its host is down.
     Unknown = 0,
+    /// Neither the managers nor the other nodes reach the host, or the node has left.
     Down = 1,
     Ready = 2,
 }
@@ -1692,6 +1719,9 @@ pub struct UpdateServiceRequest {
     /// Restores the previous spec. `spec` is ignored.
     #[prost(bool, tag = "4")]
     pub rollback: bool,
+    /// Keeps the spec, and moves as few tasks as it takes to spread them evenly. `spec` is ignored.
+    #[prost(bool, tag = "5")]
+    pub rebalance: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpdateServiceResponse {
@@ -4329,6 +4359,17 @@ pub struct RouteNode {
     /// Without a port.
     #[prost(string, tag = "3")]
     pub data_path_addr: ::prost::alloc::string::String,
+    /// For logs.
+    #[prost(string, tag = "4")]
+    pub hostname: ::prost::alloc::string::String,
+    /// The node's kernel answers reachability probes. Other nodes are never suspected.
+    #[prost(bool, tag = "5")]
+    pub answers_probes: bool,
+    /// As in `ClusterSpec`.
+    #[prost(uint32, tag = "6")]
+    pub health_port: u32,
+    #[prost(bool, tag = "7")]
+    pub drained: bool,
 }
 /// A service's frontends. Key: number.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4462,6 +4503,21 @@ pub struct HeartbeatRequest {
     pub kernel: ::core::option::Option<KernelReport>,
     #[prost(enumeration = "Obstacle", tag = "5")]
     pub obstacle: i32,
+    #[prost(message, optional, tag = "6")]
+    pub reachability: ::core::option::Option<Reachability>,
+    /// The daemon stops in order, and is expected back soon.
+    #[prost(bool, tag = "7")]
+    pub restarts: bool,
+}
+/// What a node's probes over the data path have just found, by node number.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Reachability {
+    /// Nodes whose kernels responded within the last moments. In a large cluster these are few of all.
+    #[prost(uint32, repeated, tag = "1")]
+    pub reached: ::prost::alloc::vec::Vec<u32>,
+    /// Nodes that have stopped responding.
+    #[prost(uint32, repeated, tag = "2")]
+    pub unreachable: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HeartbeatResponse {
@@ -6182,6 +6238,18 @@ pub struct InfoResponse {
     /// To the other nodes, but for those that are open.
     #[prost(message, repeated, tag = "15")]
     pub ways: ::prost::alloc::vec::Vec<Way>,
+    /// Since when the node has had no session with a manager. 0 while it has one.
+    #[prost(uint64, tag = "16")]
+    pub no_manager_since_ns: u64,
+    /// Host names of the nodes that do not respond to this node's probes.
+    #[prost(string, repeated, tag = "17")]
+    pub unreachable_nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The cluster's health port. 0 if it has none.
+    #[prost(uint32, tag = "18")]
+    pub health_port: u32,
+    /// Why this node fails health checks. Empty if it passes them.
+    #[prost(string, tag = "19")]
+    pub unhealthy: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Counter {

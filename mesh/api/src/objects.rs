@@ -169,6 +169,38 @@ impl Task {
     }
 }
 
+impl crate::ServiceSpec {
+    /// How long its tasks wait for a node that is down, if the spec says.
+    #[must_use]
+    pub fn reschedule_after_ns(&self) -> Option<u64> {
+        self.placement()?.reschedule_after_ns
+    }
+
+    /// Sets that.
+    pub fn set_reschedule_after_ns(&mut self, after: Option<u64>) {
+        if self.reschedule_after_ns() != after {
+            let task = self.task.get_or_insert_default();
+            task.placement.get_or_insert_default().reschedule_after_ns = after;
+        }
+    }
+}
+
+impl crate::TaskSpec {
+    /// Whether a task keeps data that only its own node has: a named volume of the local driver.
+    /// With options, that driver mounts a file system such as NFS, which other nodes mount too.
+    #[must_use]
+    pub fn has_local_volume(&self) -> bool {
+        let mut mounts = self.container.iter().flat_map(|container| &container.mounts);
+        mounts.any(|mount| {
+            let kind = mount.driver_options.get("type").map_or("", String::as_str);
+            mount.r#type() == crate::MountType::Volume
+                && !mount.source.is_empty()
+                && matches!(mount.driver.as_str(), "" | "local")
+                && !matches!(kind, "nfs" | "nfs4" | "cifs" | "ceph" | "tmpfs")
+        })
+    }
+}
+
 impl Service {
     /// The spec's name; empty while there is no spec.
     #[must_use]
@@ -182,6 +214,13 @@ impl Node {
     #[must_use]
     pub fn state(&self) -> NodeState {
         self.status.as_ref().map_or(NodeState::Unknown, crate::NodeStatus::state)
+    }
+
+    /// Since when a node that was ready once has been `UNKNOWN` or `DOWN` for its silence.
+    #[must_use]
+    pub fn silent_since(&self) -> Option<crate::time::Timestamp> {
+        let since = self.status.as_ref().map_or(0, |status| status.silent_since_ns);
+        (since != 0 && self.state() != NodeState::Ready).then_some(crate::time::Timestamp(since))
     }
 
     /// What keeps it from running new tasks, as it said last.

@@ -112,6 +112,12 @@ pub enum Invalid {
     /// With a shorter period no node could keep up, and all would count as down.
     #[error("dispatcher heartbeat period must be at least 100ms")]
     HeartbeatTooShort,
+    /// No such TCP port.
+    #[error("invalid health port {port}: use 1 to 65535, or 0 for none")]
+    HealthPort { port: u32 },
+    /// A label that sets an option is refused.
+    #[error(transparent)]
+    OptionLabel(#[from] crate::labels::InvalidLabel),
     /// Without an interval the managers would do nothing but write snapshots.
     #[error("snapshot interval must be at least 1 entry")]
     SnapshotInterval,

@@ -14,6 +14,7 @@ use shoal_api::{
 
 use crate::answer::WriteAnswer;
 use crate::draft::Draft;
+use crate::ports;
 use crate::refusal::Refusal;
 
 /// Stages an update of the cluster.
@@ -32,6 +33,7 @@ pub(crate) fn update(
         spec.name = validate::CLUSTER_NAME.into();
     }
     validate::cluster_spec(&spec)?;
+    ports::check_health_port(draft, spec.health_port)?;
     cluster.unlock_key = unlock_key(cluster, &spec, &request, &write)?;
     let mut root = cluster.root_ca.clone().unwrap_or_default();
     roll_over(&mut root, &spec, &request, &mut write)?;

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_api::id::IdSource;
 use shoal_api::time::Timestamp;
 use shoal_api::{
-    Assignments, Batch, JoinRequest, NodeProgress, Obstacle, SessionRequest, TaskStatusUpdate,
-    Write,
+    Assignments, Batch, JoinRequest, NodeProgress, Obstacle, Reachability, SessionRequest,
+    TaskStatusUpdate, Write,
 };
 
 use crate::answer::WriteAnswer;
@@ -18,9 +18,11 @@ use crate::certificate_policy::CertificatePolicy;
 use crate::dispatcher::{Dispatcher, Heartbeat};
 use crate::draft::{Draft, Touched};
 use crate::founding::{self, Founding};
+use crate::log::{self, LogLine};
 use crate::membership::{self, Reachable};
 use crate::refusal::Refusal;
 use crate::requests;
+use crate::role::StepContext;
 use crate::roles::Roles;
 use crate::store::Store;
 
@@ -87,6 +89,22 @@ pub enum Input {
         /// What it is.
         obstacle: Obstacle,
     },
+    /// A node reports which hosts its probes reach.
+    Reachability {
+        /// The session.
+        session_id: String,
+        /// Node id of the caller's certificate.
+        caller: String,
+        /// What the probes found.
+        report: Reachability,
+    },
+    /// A node's daemon stops in order, and is expected back soon.
+    Restarts {
+        /// The session.
+        session_id: String,
+        /// Node id of the caller's certificate.
+        caller: String,
+    },
     /// A node reports the states of its tasks.
     TaskStatuses {
         /// Ticket: the answer carries the same number, and comes once the statuses are committed.
@@ -129,6 +147,8 @@ pub struct Step {
     pub on_commit: Vec<(u64, WriteAnswer)>,
     /// Sessions to end at once, and why. The node must open a new one.
     pub closed: Vec<(String, Refusal)>,
+    /// Lines to log when the batch is committed.
+    pub log: Vec<LogLine>,
 }
 
 impl Step {
@@ -166,7 +186,7 @@ impl Control {
     /// The control of a new leader. Its first step looks at everything.
     ///
     /// * `ids` - each leader needs one with another key.
-    /// * `last_seen` - when each node was last heard of, where that is known. A node counts as down
+    /// * `last_seen` - when each node was last heard of, where that is known. A node is silent
     ///   three missed heartbeats after that, or after `now`.
     #[must_use]
     pub fn new(
@@ -208,13 +228,17 @@ impl Control {
         if self.forget_at.is_some_and(|at| at <= now) {
             membership::forget_removed(&mut draft);
         }
-        step.closed.extend(self.roles.run(&mut draft, &mut self.ids));
+        let mut context = StepContext::new(&mut self.ids);
+        self.roles.run(&mut draft, &mut context);
+        step.closed.append(&mut context.closed);
+        step.log.append(&mut context.log);
         step.answer(self.roles.dispatcher_mut().fill(&mut draft));
         self.roles.end_step(&draft);
         self.more_at = self.roles.has_more().then_some(now);
         if draft.touched_since(0).contains(&Touched::Cluster) {
             self.forget_at = membership::next_forgotten(&draft);
         }
+        step.log.extend(log::of_changes(&draft));
         (step.batch, self.staged) = draft.finish();
         self.in_flight = step.batch.is_some();
         step
@@ -286,7 +310,7 @@ impl Control {
                 return;
             }
             Input::SessionClosed { session_id } => {
-                return self.roles.dispatcher_mut().closed(&session_id);
+                return self.roles.dispatcher_mut().closed(draft, &session_id, now);
             }
             Input::Heartbeat { session_id, caller, held_index, issuer_digest } => {
                 let heartbeat = Heartbeat { held_index, issuer_digest, now };
@@ -297,6 +321,14 @@ impl Control {
             Input::Obstacle { session_id, caller, obstacle } => {
                 let dispatcher = self.roles.dispatcher_mut();
                 return dispatcher.obstacle(draft, &session_id, &caller, obstacle);
+            }
+            Input::Reachability { session_id, caller, report } => {
+                let dispatcher = self.roles.dispatcher_mut();
+                return dispatcher.reachability(draft, &session_id, &caller, &report);
+            }
+            Input::Restarts { session_id, caller } => {
+                let dispatcher = self.roles.dispatcher_mut();
+                return step.log.extend(dispatcher.restarts(draft, &session_id, &caller));
             }
             Input::Reachable { node_ids } => {
                 self.reachable = Some(node_ids);

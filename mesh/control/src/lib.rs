@@ -17,11 +17,11 @@
 //! | --- | --- |
 //! | `manager/state/store` | `store`, `draft` |
 //! | `manager/controlapi` | `services`, `networks`, `secrets`, `cluster`, `membership` |
-//! | `manager/orchestrator` | `orchestrator`, `enforcer`, `reaper` |
+//! | `manager/orchestrator` | `orchestrator`, `enforcer`, `evictor`, `reaper` |
 //! | `manager/allocator` | `allocator`, `pool`, `ports` |
 //! | `manager/resourceapi` | `attached` |
 //! | `manager/scheduler` | `scheduler` |
-//! | `manager/dispatcher` | `dispatcher`, `sessions`, `node_liveness`, `assignments` |
+//! | `manager/dispatcher` | `dispatcher`, `sessions`, `node_liveness`, `node_judge`, `assignments` |
 //! | `ca/reconciler.go` | `root_rotation`, `certificate_policy` |
 
 mod allocator;
@@ -36,12 +36,16 @@ mod data_path;
 mod dispatcher;
 mod draft;
 mod enforcer;
+mod evictor;
+mod features;
 mod founding;
 mod id;
 mod instances;
+mod log;
 mod membership;
 mod networks;
 mod node_input;
+mod node_judge;
 mod node_liveness;
 mod node_registration;
 mod orchestrator;
@@ -49,6 +53,7 @@ mod orphans;
 mod pool;
 mod ports;
 mod reaper;
+mod rebalance;
 mod refusal;
 mod requests;
 mod role;
@@ -66,8 +71,10 @@ pub use answer::WriteAnswer;
 pub use certificate_policy::CertificatePolicy;
 pub use clock::cluster_time;
 pub use control::{Control, Input, Step};
+pub use features::check_features;
 pub use founding::Founding;
 pub use id::{ID_BYTES, Id};
+pub use log::LogLine;
 pub use refusal::{Refusal, RefusalKind};
 pub use scheduler::schedule_alone;
 pub use service_status::service_statuses;

@@ -75,7 +75,9 @@ pub(crate) fn admit(
         // A node that was never ready has not started Raft: the answer to its first join was lost.
         // It keeps its Raft id. Any other manager that joins again has lost its Raft log, so Raft
         // must take it for a new member.
-        let known = node.manager.as_ref().filter(|_| node.state() == NodeState::Unknown);
+        let known = node.manager.as_ref();
+        let known =
+            known.filter(|_| node.state() == NodeState::Unknown && node.silent_since().is_none());
         let known = known.map(|manager| manager.raft_id);
         let raft_id = known.unwrap_or_else(|| allocator::raft_id(draft));
         node.manager = Some(ManagerStatus { raft_id, addr: request.addr.clone() });
@@ -334,6 +336,7 @@ pub(crate) fn leave(
     node.status = Some(NodeStatus {
         state: NodeState::Down.into(),
         message: "node left the swarm".into(),
+        silent_since_ns: 0,
         ..node.status.unwrap_or_default()
     });
     draft.put(node);

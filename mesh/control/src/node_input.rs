@@ -64,6 +64,7 @@ fn description(stated: NodeDescription) -> Result<NodeDescription, Invalid> {
         labels: stated.labels.iter().map(|(key, value)| (text(key), text(value))).collect(),
         generic: stated.generic.into_iter().map(resource).collect(),
         subnets: names(&stated.subnets),
+        feature_level: stated.feature_level,
     })
 }
 

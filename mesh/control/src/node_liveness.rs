@@ -1,10 +1,10 @@
-//! Decides which nodes are up: a node is down when it was silent for three heartbeat periods. The
-//! leader's own node has [longer](OWN_PATIENCE).
+//! Keeps each node's deadline: a node is silent when it has missed three heartbeats. What that
+//! means is for [`crate::node_judge`] to say.
 //!
 //! Heartbeats are many and deadlines are few, so a heartbeat only notes its time. The queue of
 //! deadlines is corrected when it is read: however often a node sends heartbeats, it is put back
-//! into the queue about once per deadline. The dispatcher writes `DOWN` into the store
-//! (`Dispatcher::mark_silent_nodes_down`).
+//! into the queue about once per deadline. The dispatcher writes the node's state into the store
+//! (`Dispatcher::judge_silent_nodes`).
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
@@ -19,11 +19,6 @@ use crate::store::Store;
 /// After this time a node that is down will not come back with its tasks, so they are given up.
 pub(crate) const ORPHANED_AFTER: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// How long the leader's own node may be silent, at least. Its agent is part of the process that
-/// judges, so its silence says that the host is busy, and new tasks would make it busier: on a
-/// cluster of one without end. Not for ever: an agent that is refused runs no tasks.
-pub(crate) const OWN_PATIENCE: Duration = Duration::from_secs(30);
-
 /// Whether a node is up, and until when that holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Liveness {
@@ -34,6 +29,13 @@ pub(crate) enum Liveness {
         /// How long the node may be silent: three of the heartbeat periods that it was told.
         patience: Duration,
     },
+    /// The node has missed its heartbeats, and is not known to be down.
+    Silent {
+        /// When the node was last heard of.
+        seen: Timestamp,
+        /// When it is judged again.
+        next: Timestamp,
+    },
     /// The node is down. Its tasks are given up at this instant, if that is still to come.
     Down(Option<Timestamp>),
 }
@@ -42,8 +44,7 @@ impl Liveness {
     /// A node that was just heard of. Its patience follows from the heartbeat period that the
     /// cluster's spec has now.
     pub(crate) fn alive(store: &Store, seen: Timestamp) -> Self {
-        let period = store.cluster().map_or(HEARTBEAT_PERIOD, |cluster| cluster.heartbeat_period());
-        Self::Alive { seen, patience: period.saturating_mul(HEARTBEATS_MISSED) }
+        Self::Alive { seen, patience: period(store).saturating_mul(HEARTBEATS_MISSED) }
     }
 
     /// What holds for a node in the store: one that is down stays so until it opens a session.
@@ -59,9 +60,15 @@ impl Liveness {
     fn due(self) -> Option<Timestamp> {
         match self {
             Self::Alive { seen, patience } => Some(seen + patience),
+            Self::Silent { next, .. } => Some(next),
             Self::Down(orphaned_at) => orphaned_at,
         }
     }
+}
+
+/// The time between two heartbeats, as the cluster's spec has it now.
+pub(crate) fn period(store: &Store) -> Duration {
+    store.cluster().map_or(HEARTBEAT_PERIOD, |cluster| cluster.heartbeat_period())
 }
 
 /// Which nodes are up, and whose deadline is next.
@@ -102,6 +109,16 @@ impl NodeLiveness {
         if let Some((_, Some(at))) = self.nodes.remove(id) {
             self.queue.remove(&(at, *id));
         }
+    }
+
+    /// How many nodes were not heard after `since`, and how many there are. Those that are down do
+    /// not count.
+    pub(crate) fn silent_of_all(&self, since: Timestamp) -> (usize, usize) {
+        self.nodes.values().fold((0, 0), |(silent, all), (liveness, _)| match liveness {
+            Liveness::Alive { seen, .. } => (silent + usize::from(*seen <= since), all + 1),
+            Liveness::Silent { .. } => (silent + 1, all + 1),
+            Liveness::Down(_) => (silent, all),
+        })
     }
 
     /// Forgets the nodes that `keep` does not want.

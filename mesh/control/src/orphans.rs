@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use shoal_api::{TaskState, TaskStatus};
+use shoal_api::{Task, TaskState, TaskStatus};
 
 use crate::draft::Draft;
+use crate::orchestrator::is_wanted;
 use crate::store::Store;
 
 /// The node was down for so long that it is not expected back.
@@ -39,7 +40,15 @@ impl Orphans {
     pub(crate) fn step(&mut self, draft: &mut Draft<'_>) {
         while let Some((node_id, why)) = self.nodes.pop_first() {
             let running = draft.tasks_of_node(&node_id).filter(|task| !task.state().is_terminal());
-            let running: Vec<_> = running.map(|task| task.id.clone()).collect();
+            // A service may have asked to wait for longer.
+            let waits = |task: &Task| {
+                why == LONG_DOWN
+                    && is_wanted(task)
+                    && task.evicted.is_empty()
+                    && !task.service_id.is_empty()
+            };
+            let running: Vec<_> =
+                running.filter(|task| !waits(task)).map(|task| task.id.clone()).collect();
             let status = TaskStatus {
                 state: TaskState::Orphaned.into(),
                 timestamp_ns: draft.now().nanos(),

@@ -87,6 +87,25 @@ pub(crate) fn choose(
     Ok(chosen)
 }
 
+/// The cluster's health port; 0 if it has none.
+pub(crate) fn health_port(store: &Store) -> u32 {
+    store.cluster().and_then(|cluster| cluster.spec.as_ref()).map_or(0, |spec| spec.health_port)
+}
+
+/// Checks that no service and no manager has the port that is to be the health port.
+pub(crate) fn check_health_port(store: &Store, port: u32) -> Result<(), Refusal> {
+    if port == 0 || port == health_port(store) {
+        return Ok(());
+    }
+    let is_it = |it: &PortConfig| it.protocol() == Protocol::Tcp && it.is_published_as(port);
+    let mut services = store.services().filter(|service| !service.pending_delete);
+    let service = services.find(|service| service.ports.iter().any(is_it));
+    let service = service.map(|it| format!("published by service '{}'", it.name()));
+    let node = store.nodes().find(|node| node.manager_port() == Some(port));
+    let node = node.map(|it| format!("the manager port of node {}", it.hostname()));
+    service.or(node).map_or(Ok(()), |user| Err(Refusal::HealthPortTaken { port, user }))
+}
+
 impl Chosen {
     /// Takes the ports away from services that are being removed, and stores which one was chosen
     /// last.
@@ -164,6 +183,15 @@ impl<'s> TakenPorts<'s> {
             id: service.id.clone(),
             mode,
         };
+        if key == (Protocol::Tcp.into(), health_port(self.store)) {
+            let node = self.store.nodes().next().map_or("", |node| node.hostname()).to_owned();
+            return Err(Refusal::PortReserved {
+                port: number,
+                protocol: "tcp",
+                what: "health",
+                node,
+            });
+        }
         // In host mode the scheduler avoids the nodes that use the port themselves.
         if let Some((what, node)) = self.own.get(&key).filter(|_| !port.is_host()) {
             return Err(Refusal::PortReserved {

@@ -359,6 +359,15 @@ pub enum Refusal {
         /// The older session.
         session_id: String,
     },
+    /// A node's release would ignore or lose an option.
+    #[error("{feature} needs a newer release on node {node}: upgrade or remove that node first")]
+    OldNode { feature: &'static str, node: String },
+    /// The health port is answered on every node, so nothing else can have it.
+    #[error("port {port}/tcp is {user}: choose another health port")]
+    HealthPortTaken { port: u32, user: String },
+    /// The service's tasks cannot be moved now, or at all.
+    #[error("cannot rebalance service {service}: {why}")]
+    NoRebalance { service: String, why: &'static str },
     /// The node sent no heartbeat for too long.
     #[error("session {session_id} expired: no heartbeat for {silent_ms} ms")]
     Expired {
@@ -410,6 +419,9 @@ impl Refusal {
             | Self::NoSession { .. }
             | Self::Replaced { .. }
             | Self::Expired { .. }
+            | Self::OldNode { .. }
+            | Self::HealthPortTaken { .. }
+            | Self::NoRebalance { .. }
             | Self::Left { .. }
             | Self::LastManager
             | Self::LastManagerLeaves

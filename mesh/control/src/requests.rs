@@ -9,9 +9,10 @@ use shoal_api::{FileKind, Write, write};
 
 use crate::answer::WriteAnswer;
 use crate::draft::Draft;
+use crate::features::check_features;
 use crate::membership::{self, Reachable};
 use crate::refusal::Refusal;
-use crate::{attached, cluster, networks, secrets, services};
+use crate::{attached, cluster, networks, rebalance, secrets, services};
 
 /// Stages one write. Whether the caller may ask for it was checked before.
 ///
@@ -22,7 +23,10 @@ pub(crate) fn write(
     write: Write,
     reachable: &Reachable,
 ) -> Result<WriteAnswer, Refusal> {
-    match write.write.ok_or(Refusal::Empty)? {
+    let write = write.write.ok_or(Refusal::Empty)?;
+    check_features(draft, &write)?;
+    match write {
+        write::Write::UpdateService(it) if it.rebalance => rebalance::begin(draft, &it),
         write::Write::CreateService(request) => services::create(draft, ids, request),
         write::Write::UpdateService(request) => services::update(draft, request),
         write::Write::RemoveService(request) => services::remove(draft, &request),

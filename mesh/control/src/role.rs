@@ -11,6 +11,7 @@ use shoal_api::id::IdSource;
 use shoal_api::time::Timestamp;
 
 use crate::draft::{Draft, Touched};
+use crate::log::LogLine;
 use crate::refusal::Refusal;
 use crate::store::Store;
 
@@ -50,11 +51,16 @@ pub(crate) struct StepContext<'a> {
     pub(crate) held_by_all: u64,
     /// Sessions to end, and why.
     pub(crate) closed: Vec<(String, Refusal)>,
+    /// The managers may be cut off, or the leader is new: silent nodes may be well. The dispatcher
+    /// sets it.
+    pub(crate) is_in_doubt: bool,
+    /// Lines for the leader's log that do not follow from the batch.
+    pub(crate) log: Vec<LogLine>,
 }
 
 impl<'a> StepContext<'a> {
     pub(crate) fn new(ids: &'a mut IdSource) -> Self {
-        Self { ids, held_by_all: 0, closed: Vec::new() }
+        Self { ids, held_by_all: 0, closed: Vec::new(), is_in_doubt: false, log: Vec::new() }
     }
 }
 

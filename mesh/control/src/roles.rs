@@ -7,16 +7,15 @@
 use std::iter;
 
 use shoal_api::ServiceMode;
-use shoal_api::id::IdSource;
 use shoal_api::time::Timestamp;
 
 use crate::allocator::Allocator;
 use crate::dispatcher::Dispatcher;
 use crate::draft::Draft;
 use crate::enforcer::Enforcer;
+use crate::evictor::Evictor;
 use crate::orchestrator::{Global, Jobs, Replicated};
 use crate::reaper::Reaper;
-use crate::refusal::Refusal;
 use crate::role::{Role, Seat, StepContext};
 use crate::root_rotation::RootRotationReconciler;
 use crate::scheduler::Scheduler;
@@ -41,6 +40,8 @@ impl Roles {
             others: vec![
                 // Marks tasks whose node no longer fits, and the orchestrators replace them.
                 seat(Enforcer::default()),
+                // Marks tasks that have waited long enough for a silent node.
+                seat(Evictor::default()),
                 // The orchestrators make and end tasks, each for services of its mode.
                 seat(Replicated::default()),
                 seat(Global::new(ServiceMode::Global)),
@@ -71,22 +72,15 @@ impl Roles {
         self.seats().for_each(|seat| seat.reset(store));
     }
 
-    /// Gives the roles turns until none of them changes anything, or the batch is full. Returns the
-    /// sessions to end, and why.
-    pub(crate) fn run(
-        &mut self,
-        draft: &mut Draft<'_>,
-        ids: &mut IdSource,
-    ) -> Vec<(String, Refusal)> {
-        let mut context = StepContext::new(ids);
+    /// Gives the roles turns until none of them changes anything, or the batch is full.
+    pub(crate) fn run(&mut self, draft: &mut Draft<'_>, context: &mut StepContext<'_>) {
         for _ in 0..ROUNDS {
             let before = draft.touches();
-            self.seats().for_each(|seat| seat.take_turn(draft, &mut context));
+            self.seats().for_each(|seat| seat.take_turn(draft, context));
             if draft.touches() == before || !draft.has_room() {
                 break;
             }
         }
-        context.closed
     }
 
     /// The step ends: each role keeps the news that it has not heard for the next one.

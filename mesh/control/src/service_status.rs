@@ -33,7 +33,7 @@ fn of(store: &Store, service: &Service, down: &BTreeSet<&str>) -> ServiceStatus 
         let is_running = task.state() == TaskState::Running;
         status.running_tasks += u64::from(is_running && !down.contains(task.node_id.as_str()));
         status.completed_tasks += u64::from(mode.is_job() && task.state() == TaskState::Complete);
-        if is_due(task, mode) {
+        if is_due(task, mode) && !down.contains(task.node_id.as_str()) {
             nodes.insert(task.node_id.as_str());
         }
     }

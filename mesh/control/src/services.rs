@@ -7,9 +7,10 @@
 //! Source: `SwarmKit`, manager/controlapi/service.go.
 
 use shoal_api::id::IdSource;
+use shoal_api::validate::Invalid;
 use shoal_api::{
     ContainerSpec, CreateServiceRequest, JobStatus, Reference, RemoveServiceRequest, Service,
-    ServiceSpec, UpdateServiceRequest, UpdateState, UpdateStatus, validate,
+    ServiceSpec, UpdateServiceRequest, UpdateState, UpdateStatus, labels, validate,
 };
 
 use crate::answer::WriteAnswer;
@@ -26,6 +27,7 @@ pub(crate) fn create(
 ) -> Result<WriteAnswer, Refusal> {
     let mut spec = request.spec.ok_or(Refusal::Empty)?;
     spec.join_ports();
+    labels::apply(&mut spec, None).map_err(Invalid::from)?;
     validate::service_spec(&spec)?;
     keep_login(&mut spec, None);
     if draft.service_by_name(&spec.name).is_some() {
@@ -67,6 +69,7 @@ pub(crate) fn update(
         let mut spec = request.spec.ok_or(Refusal::Empty)?;
         keep_login(&mut spec, service.spec.as_ref());
         spec.join_ports();
+        labels::apply(&mut spec, service.spec.as_ref()).map_err(Invalid::from)?;
         spec
     };
     validate::service_spec(&spec)?;
@@ -180,7 +183,7 @@ pub(crate) fn remove(
 }
 
 /// Finds a service by id, else by name. Users do not see services that are being removed.
-fn find(store: &Store, id: &str) -> Result<Service, Refusal> {
+pub(crate) fn find(store: &Store, id: &str) -> Result<Service, Refusal> {
     let by_id = store.service(id).filter(|service| !service.pending_delete);
     let service = by_id.or_else(|| store.service_by_name(id));
     let missing = || Refusal::NotFound { what: "service", id: id.to_owned() };

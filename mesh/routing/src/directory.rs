@@ -195,7 +195,12 @@ mod tests {
     #[test]
     fn a_task_is_found_by_number_and_mac_under_the_name_that_its_users_know() {
         let address = "10.0.0.1".to_owned();
-        let node = RouteNode { number: 1, node_id: "n1".into(), data_path_addr: address };
+        let node = RouteNode {
+            number: 1,
+            node_id: "n1".into(),
+            data_path_addr: address,
+            ..Default::default()
+        };
         let service = |number, name: &str, places| {
             let port = PortConfig { published_port: 8080, ..PortConfig::default() };
             let name = name.to_owned();

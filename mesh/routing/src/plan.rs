@@ -9,6 +9,9 @@
 //! refuses connections to the port, so a client need not wait for a timeout. If all backends of a
 //! service drain, they still get new connections until they are gone.
 //!
+//! The node's own [`Outlook`] takes further backends out of the rings. If it leaves a service none,
+//! the service's frontends refuse new connections.
+//!
 //! A port in host mode is a frontend on the task's own node only. It names the task instead of a
 //! ring.
 //!
@@ -16,12 +19,13 @@
 //! task.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use shoal_api::{
     Affinity, AssignmentChange, Assignments, AssignmentsType, BackendState, Protocol, RouteBackend,
-    RouteNode, RouteService, RouteVirtualIp,
+    RouteNetwork, RouteNode, RouteService, RouteVirtualIp,
     assignment_change::Item,
     limits::{MOST_BACKENDS, MOST_NODES, MOST_RINGS},
     single_ports,
@@ -29,15 +33,18 @@ use shoal_api::{
 };
 use shoal_datapath::abi::{
     ALLOWED_MAX, Address, BACKENDS_MAX, BY_CLIENT_ADDRESS, Backend, Client, Frontend, NODES_MAX,
-    Peer, PeerKey, RESTRICTED, SERVICES_MAX, Slot, VNI_OVERLAY_MAX, VNI_OVERLAY_MIN,
+    Peer, PeerKey, REFUSES_NEW, RESTRICTED, SERVICES_MAX, Slot, VNI_OVERLAY_MAX, VNI_OVERLAY_MIN,
 };
 
 use crate::directory::Directory;
 use crate::keys::{address_bytes, frontend_key, parse_mac};
 use crate::names::Names;
+use crate::outlook::{Condition, Outlook, Reach, Unhealthy};
 use crate::ring::{self, Member};
 
+mod health;
 mod problem;
+mod saved;
 
 pub use problem::Problem;
 
@@ -86,7 +93,10 @@ pub struct Gap {
 #[derive(Debug, Default)]
 pub struct State {
     index: u64,
+    /// Index of the last assignments that changed a route.
+    routes_index: u64,
     nodes: BTreeMap<u32, RouteNode>,
+    networks: BTreeMap<u32, RouteNetwork>,
     services: BTreeMap<u32, RouteService>,
     backends: BTreeMap<u32, RouteBackend>,
     virtual_ips: BTreeMap<u32, RouteVirtualIp>,
@@ -96,6 +106,9 @@ pub struct State {
     /// The last plan's backends, which the numbers in its rings refer to.
     named: BTreeMap<u32, Backend>,
     problems: Vec<Problem>,
+    outlook: Outlook,
+    /// Why the last plan has no health endpoint.
+    unhealthy: Option<Unhealthy>,
 }
 
 /// A ring, and what it was computed from.
@@ -137,21 +150,34 @@ impl State {
     /// # Errors
     /// [`Gap`] if earlier changes are missing. The state is unchanged then.
     pub fn apply(&mut self, assignments: &Assignments) -> Result<(), Gap> {
+        let mut before = None;
         match assignments.r#type() {
             AssignmentsType::Complete => {
-                self.nodes.clear();
-                self.services.clear();
-                self.backends.clear();
-                self.virtual_ips.clear();
                 self.names = Names::default();
+                self.networks.clear();
+                before = Some((
+                    take(&mut self.nodes),
+                    take(&mut self.services),
+                    take(&mut self.backends),
+                    take(&mut self.virtual_ips),
+                ));
             }
             AssignmentsType::Changes if assignments.applies_to != self.index => {
                 return Err(Gap { held: self.index, applies_to: assignments.applies_to });
             }
             AssignmentsType::Changes => {}
         }
+        let mut is_news = false;
         for change in &assignments.changes {
-            self.change(change);
+            is_news |= self.change(change);
+        }
+        if let Some((nodes, services, backends, virtual_ips)) = &before {
+            is_news = (nodes, services, backends, virtual_ips)
+                != (&self.nodes, &self.services, &self.backends, &self.virtual_ips);
+        }
+        // After a restore from a backup, indexes are lower than they were.
+        if is_news || assignments.results_in < self.routes_index {
+            self.routes_index = assignments.results_in;
         }
         self.index = assignments.results_in;
         Ok(())
@@ -173,6 +199,25 @@ impl State {
     #[must_use]
     pub fn index(&self) -> u64 {
         self.index
+    }
+
+    /// Raft index from which on the routes have been as they are. Of two nodes, the one with the
+    /// higher index knows all that the other does.
+    #[must_use]
+    pub fn routes_index(&self) -> u64 {
+        self.routes_index
+    }
+
+    /// Sets what the node knows by itself, for the next plans. Returns whether that is news.
+    pub fn set_outlook(&mut self, outlook: Outlook) -> bool {
+        let is_news = self.outlook != outlook;
+        self.outlook = outlook;
+        is_news
+    }
+
+    /// All backends, as of the last assignments.
+    pub fn backends(&self) -> impl Iterator<Item = &RouteBackend> {
+        self.backends.values()
     }
 
     /// The names on the overlay networks, as of the last assignments. Cheap to clone.
@@ -206,11 +251,23 @@ impl State {
     pub fn plan(&mut self, node_id: &str) -> Plan {
         self.problems.clear();
         let (node, nodes) = self.plan_nodes(node_id);
-        let (backends, members) = self.plan_backends(&nodes);
+        let (backends, mut members) = self.plan_backends(&nodes);
+        let mut unreached = BTreeMap::new();
+        for (number, ring) in &mut members {
+            let node_of = |backend| backends.get(&backend).map_or(0, |backend| backend.node);
+            unreached.extend(self.outlook.choose(ring, node_of).map(|reach| (*number, reach)));
+        }
         let mut plan = Plan { index: self.index, node, nodes, backends, ..Plan::default() };
         if node != 0 {
             self.plan_frontends(&mut plan, &members);
+            let mut serves_all = true;
+            for frontend in plan.frontends.values_mut() {
+                let reach = unreached.get(&frontend.service.into());
+                serves_all &= reach.is_none();
+                frontend.flags |= if reach == Some(&Reach::Lost) { REFUSES_NEW } else { 0 };
+            }
             self.plan_host_ports(&mut plan);
+            self.plan_health(&mut plan, serves_all);
             self.plan_peers(&mut plan, &members);
         }
         self.rings.retain(|number, _| plan.rings.contains_key(number));
@@ -218,7 +275,8 @@ impl State {
         plan
     }
 
-    fn change(&mut self, change: &AssignmentChange) {
+    /// Returns whether the item is a route.
+    fn change(&mut self, change: &AssignmentChange) -> bool {
         self.names.change(change);
         match &change.item {
             Some(Item::Node(node)) => put(&mut self.nodes, node.number, node, change.remove),
@@ -231,9 +289,12 @@ impl State {
             Some(Item::VirtualIp(virtual_ip)) => {
                 put(&mut self.virtual_ips, virtual_ip.number, virtual_ip, change.remove);
             }
-            Some(Item::Network(_)) => {}
-            Some(Item::Task(_) | Item::Secret(_) | Item::Config(_)) | None => {}
+            Some(Item::Network(network)) => {
+                put(&mut self.networks, network.vni, network, change.remove);
+            }
+            Some(Item::Task(_) | Item::Secret(_) | Item::Config(_)) | None => return false,
         }
+        true
     }
 
     fn plan_nodes(&mut self, node_id: &str) -> (u16, BTreeMap<u16, Address>) {
@@ -299,7 +360,7 @@ impl State {
     }
 
     fn plan_frontends(&mut self, plan: &mut Plan, members: &BTreeMap<u32, Vec<Member>>) {
-        let services = std::mem::take(&mut self.services);
+        let services = take(&mut self.services);
         for (number, service) in &services {
             let Some(number) = u16::try_from(*number).ok().filter(|number| *number != 0) else {
                 let name = service.name.clone();
@@ -378,7 +439,9 @@ impl State {
                 continue;
             };
             let active = backend.state() == BackendState::Active;
-            let flags = self.services.get(&planned.service.into()).map_or(0, restricted);
+            let has_ended = self.outlook.backends.get(number) == Some(&Condition::Ended);
+            let flags = self.services.get(&planned.service.into()).map_or(0, restricted)
+                | if has_ended { REFUSES_NEW } else { 0 };
             for port in single_ports(&backend.host_ports) {
                 let published = u16::try_from(port.published_port).ok().filter(|port| *port != 0);
                 let target = u16::try_from(port.target_port).ok().filter(|port| *port != 0);
@@ -425,7 +488,7 @@ impl State {
                 plan.peers.insert(key, Peer { backend: *number, ..Peer::default() });
             }
         }
-        let virtual_ips = std::mem::take(&mut self.virtual_ips);
+        let virtual_ips = take(&mut self.virtual_ips);
         for (number, virtual_ip) in &virtual_ips {
             let ring = u16::try_from(*number).ok().filter(|number| *number != 0);
             let overlay = (VNI_OVERLAY_MIN..=VNI_OVERLAY_MAX).contains(&virtual_ip.vni);

@@ -3,7 +3,7 @@
 //! Several lanes per host ask in turn, so that one request that waits for its timeout does not
 //! hide what happens meanwhile. Every other one asks by IPv6.
 
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -16,6 +16,10 @@ use super::{CLIENT, Lab};
 
 /// A request that is not answered within this time has failed.
 pub const TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a patient client waits: long enough to repeat its SYN once.
+pub const PATIENCE: Duration = Duration::from_secs(2);
+/// A connection that takes so long has had its first SYN lost.
+const SYN_REPEATED: Duration = Duration::from_millis(950);
 /// Lanes per host: one is free again long before all the others wait for their timeout.
 const LANES: u32 = 10;
 
@@ -28,6 +32,8 @@ pub struct Ask {
     pub sent: Instant,
     /// How long it took to its answer or failure.
     pub took: Duration,
+    /// How long it took to connect, if it did.
+    pub connected: Option<Duration>,
     /// The answer, or why there was none.
     pub outcome: Result<Answer, String>,
 }
@@ -42,17 +48,33 @@ pub struct Asker {
 impl Asker {
     /// Asks `port` of each host from the client, one new connection per host every `every`.
     pub fn start(lab: &Lab, hosts: &[String], port: u16, every: Duration) -> Self {
+        Self::start_with(lab, hosts, port, (every, LANES), TIMEOUT)
+    }
+
+    /// The same with clients that wait for [`PATIENCE`], and keep their rate meanwhile.
+    pub fn patient(lab: &Lab, hosts: &[String], port: u16, every: Duration) -> Self {
+        let lanes = u32::try_from(PATIENCE.as_millis() / every.as_millis()).unwrap_or(LANES);
+        Self::start_with(lab, hosts, port, (every, lanes), PATIENCE)
+    }
+
+    fn start_with(
+        lab: &Lab,
+        hosts: &[String],
+        port: u16,
+        (every, count): (Duration, u32),
+        timeout: Duration,
+    ) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let mut lanes = Vec::new();
         for host in hosts {
-            for (lane, address) in (0..LANES).zip(lab.addrs(host).into_iter().cycle()) {
+            for (lane, address) in (0..count).zip(lab.addrs(host).into_iter().cycle()) {
                 let addr = SocketAddr::new(address, port);
                 let (host, stop) = (host.clone(), Arc::clone(&stop));
                 let netns = lab.netns(CLIENT);
                 lanes.push(std::thread::spawn(move || {
                     let first = Instant::now() + every * lane;
                     super::netns::inside(&netns, || {
-                        ask_on(&host, addr, first, every * LANES, &stop)
+                        ask_on(&host, addr, first, (every * count, timeout), &stop)
                     })
                 }));
             }
@@ -83,11 +105,17 @@ pub fn last_failure(asks: &[Ask], since: Instant) -> Option<Duration> {
         .max()
 }
 
+/// When the last connection whose first SYN was lost began, as time after `since`.
+pub fn last_lost_syn(asks: &[Ask], since: Instant) -> Option<Duration> {
+    let lost = asks.iter().filter(|ask| ask.connected.unwrap_or(ask.took) >= SYN_REPEATED);
+    lost.map(|ask| ask.sent.saturating_duration_since(since)).max()
+}
+
 fn ask_on(
     host: &str,
     addr: SocketAddr,
     first: Instant,
-    every: Duration,
+    (every, timeout): (Duration, Duration),
     stop: &AtomicBool,
 ) -> Vec<Ask> {
     let mut asks = Vec::new();
@@ -95,8 +123,15 @@ fn ask_on(
     while !stop.load(Ordering::Relaxed) {
         std::thread::sleep(next.saturating_duration_since(Instant::now()));
         let sent = Instant::now();
-        let outcome = http::ask(addr, TIMEOUT).map_err(|error| format!("{error:#}"));
-        asks.push(Ask { host: host.to_owned(), sent, took: sent.elapsed(), outcome });
+        let stream = TcpStream::connect_timeout(&addr, timeout).context("no connection");
+        let connected = stream.is_ok().then(|| sent.elapsed());
+        let outcome = stream.and_then(|mut stream| {
+            stream.set_nodelay(true)?;
+            let left = timeout.saturating_sub(sent.elapsed());
+            http::parse_answer(&http::get_on(&mut stream, "/", left, false)?)
+        });
+        let outcome = outcome.map_err(|error| format!("{error:#}"));
+        asks.push(Ask { host: host.to_owned(), sent, took: sent.elapsed(), connected, outcome });
         next = (next + every).max(Instant::now());
     }
     asks
@@ -110,7 +145,7 @@ mod tests {
         let client = "10.88.0.100:1".parse().unwrap();
         let answer = Answer { task: "web.1".into(), node: "n1".into(), client };
         let outcome = if failed { Err("no connection".into()) } else { Ok(answer) };
-        Ask { host: "n1".into(), sent, took: Duration::from_millis(5), outcome }
+        Ask { host: "n1".into(), sent, took: Duration::from_millis(5), connected: None, outcome }
     }
 
     #[test]

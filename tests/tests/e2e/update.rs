@@ -129,8 +129,6 @@ fn form_with_former(cluster: &mut Cluster, former: PathBuf) {
 /// Kills daemon after daemon, and starts the lab's binary in its place. Tasks must run on.
 fn restart_daemons(cluster: &Cluster) {
     let tasks = running(cluster);
-    // As the manual says: each daemon's first start verifies its programs.
-    cluster.shoal(&["update", "--dispatcher-heartbeat", "5s"]);
     for host in cluster.lab.nodes() {
         cluster.must(cluster.lab.kill(&host));
         cluster.must(cluster.lab.start(&host));
@@ -142,7 +140,6 @@ fn restart_daemons(cluster: &Cluster) {
         });
         assert_eq!(running(cluster), tasks, "tasks run on");
     }
-    cluster.shoal(&["update", "--dispatcher-heartbeat", "1s"]);
 }
 
 fn drain(cluster: &Cluster, host: &str) {

@@ -7,6 +7,8 @@
 //!
 //! A node whose replies are to go straight to clients where they can sends a third one, under
 //! another node's address as those replies would be.
+//!
+//! The socket also gets the datagrams of [`crate::peers`], and passes them on.
 
 mod probe;
 
@@ -21,7 +23,8 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-use self::probe::{Kind, Probe, open};
+pub(crate) use self::probe::Datagram;
+use self::probe::{Kind, Probe, READ, open};
 use crate::kernel::{Kernel, Nodes};
 
 /// Between two rounds.
@@ -32,6 +35,9 @@ const PATIENCE: Duration = Duration::from_secs(1);
 const MISSED: u32 = 3;
 /// Nodes of one kind in one round; in a large cluster they take turns.
 const PEERS: usize = 64;
+
+/// Takes a datagram that is not this module's. Must not block.
+pub(crate) type Others = Box<dyn Fn(Ipv4Addr, &Datagram<'_>) + Send + Sync>;
 
 /// What this node found, by the other nodes' addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -97,7 +103,8 @@ pub(crate) struct DataPath {
 
 impl DataPath {
     /// * `own` - this node's data-path address and port, if it has one by IPv4.
-    pub(crate) fn watch(own: Option<SocketAddrV4>, kernel: Kernel) -> Self {
+    /// * `others` - gets the datagrams of other kinds, with their senders.
+    pub(crate) fn watch(own: Option<SocketAddrV4>, kernel: Kernel, others: Others) -> Self {
         let (tell, found) = watch::channel(Paths::default());
         let mut looking = JoinSet::new();
         match own.map(|own| (own, open(own))) {
@@ -106,6 +113,7 @@ impl DataPath {
                 tell.send_modify(|paths| paths.answers = true);
                 let prober = Prober {
                     socket,
+                    others,
                     own,
                     nodes: kernel.nodes(),
                     kernel,
@@ -159,6 +167,7 @@ impl Peer {
 
 struct Prober {
     socket: UdpSocket,
+    others: Others,
     own: SocketAddrV4,
     kernel: Kernel,
     nodes: watch::Receiver<Nodes>,
@@ -274,7 +283,7 @@ impl Prober {
         all: usize,
     ) -> BTreeSet<(Ipv4Addr, Kind)> {
         let mut answered = BTreeSet::new();
-        let mut packet = [0; 128];
+        let mut packet = [0; READ as usize];
         loop {
             let received = tokio::select! {
                 received = self.socket.recv_from(&mut packet) => received,
@@ -284,7 +293,10 @@ impl Prober {
             let std::net::IpAddr::V4(from) = from.ip() else { continue };
             // Strangers get no answer.
             let is_node = |address| self.nodes.borrow().contains_key(&address);
-            match Probe::read(&packet[..length]).filter(|_| is_node(from)) {
+            let datagram = Datagram::read(&packet[..length]).filter(|_| is_node(from));
+            let Some(datagram) = datagram else { continue };
+            match Probe::read(&datagram) {
+                None => (self.others)(from, &datagram),
                 Some(probe) if !probe.is_answer => {
                     if let Some(asker) = probe.asker(from).filter(|asker| is_node(*asker)) {
                         let answer = Probe { is_answer: true, ..probe };

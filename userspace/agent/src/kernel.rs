@@ -2,40 +2,41 @@
 //! one thing at a time.
 //!
 //! Assignments become a plan, and the plan is applied; when that fails it is tried again with
-//! growing delays, and newer assignments take the failed plan's place. Before the first full set
-//! nothing is applied: what an earlier daemon left pinned goes on forwarding untouched. What drifts
-//! from the plan afterwards (another program's doing, an interface made anew) is repaired in turn.
+//! growing delays, and newer assignments take the failed plan's place. The plan also follows what
+//! the node finds out by itself about its tasks and its peers. Before the first full set, only
+//! [saved] routes that match the kernel's tables are used: what an earlier daemon left pinned goes
+//! on forwarding. What drifts from the plan (another program's doing, an interface made anew) is
+//! repaired in turn.
+
+mod owner;
+mod routes;
+mod saved;
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_api::{Assignments, KernelReport, RouteNode};
-use shoal_loops::{End, lasting};
+use shoal_api::{Assignments, KernelReport};
+use shoal_loops::lasting;
 use shoal_routing::lower::Filter;
 use shoal_routing::plan::Gap;
-use shoal_routing::{Directory, Lower, Names, State, TaskLink};
+use shoal_routing::{Directory, Lower, Names, Outlook, TaskLink, Unhealthy};
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::{Instant, sleep_until};
 
-use crate::backoff::Backoff;
-use crate::traces::{self, Sighting, Traces};
+use self::owner::{Outputs, Owner};
+pub(crate) use self::routes::Routes;
+use crate::conditions::ByTask;
+use crate::traces::{self, Sighting};
 
 /// Commands that may wait; more senders than that wait themselves.
 const QUEUE: usize = 64;
-/// First delay before a failed plan is tried again.
-const RETRY_FIRST: Duration = Duration::from_millis(100);
-/// Longest delay: an operator who repaired the cause sees the effect soon.
-const RETRY_MOST: Duration = Duration::from_secs(5);
 
 /// How often the kernel is compared with the plan: it takes some milliseconds, and what it mends is
 /// rare.
 const RESYNC: Duration = Duration::from_secs(30);
-
-/// Troubles that the managers are told of: the first ones say enough.
-const TROUBLES_MAX: usize = 10;
 
 /// Ids of the other nodes, by their data-path addresses.
 pub(crate) type Nodes = BTreeMap<Ipv4Addr, String>;
@@ -62,7 +63,43 @@ pub struct Kernel {
     names: watch::Receiver<Names>,
     nodes: watch::Receiver<Nodes>,
     report: watch::Receiver<KernelReport>,
+    routes: watch::Receiver<Arc<Routes>>,
+    health: watch::Receiver<Health>,
     wants_probe: bool,
+}
+
+/// How a node answers health checks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Health {
+    /// The cluster's health port, if it has one.
+    pub port: Option<u16>,
+    /// Why the node fails them.
+    pub unhealthy: Option<Unhealthy>,
+}
+
+/// What the owner starts with.
+pub(crate) struct Setup {
+    pub(crate) node_id: String,
+    /// Where the routes are saved.
+    pub(crate) file: PathBuf,
+    /// What is known of this node's own tasks.
+    pub(crate) conditions: watch::Receiver<ByTask>,
+    /// What is known of the other nodes.
+    pub(crate) outlook: watch::Receiver<Outlook>,
+    pub(crate) resync_every: Duration,
+}
+
+impl Setup {
+    /// For a node that finds out nothing by itself.
+    pub(crate) fn new(node_id: &str, state_dir: &Path) -> Self {
+        Self {
+            node_id: node_id.to_owned(),
+            file: state_dir.join(crate::ROUTES),
+            conditions: watch::channel(ByTask::new()).1,
+            outlook: watch::channel(Outlook::default()).1,
+            resync_every: RESYNC,
+        }
+    }
 }
 
 type Answer<T> = oneshot::Sender<Result<T, KernelError>>;
@@ -84,37 +121,32 @@ enum Command {
 
 impl Kernel {
     /// Gives the lower half to its owner, a task of the current runtime.
-    pub(crate) fn start<L: Lower>(lower: L, node_id: String) -> Self {
-        Self::start_with(lower, node_id, RESYNC)
+    pub(crate) fn start<L: Lower>(lower: L, setup: Setup) -> Self {
+        let (commands, inbox) = mpsc::channel(QUEUE);
+        let (wants_probe, outputs) = (lower.wants_probe(), Outputs::default());
+        let kernel = Self {
+            commands,
+            held: outputs.held.subscribe(),
+            names: outputs.names.subscribe(),
+            nodes: outputs.nodes.subscribe(),
+            report: outputs.report.subscribe(),
+            routes: outputs.routes.subscribe(),
+            health: outputs.health.subscribe(),
+            wants_probe,
+        };
+        tokio::spawn(lasting("kernel", Owner::new(lower, setup, outputs).run(inbox)));
+        kernel
     }
 
-    fn start_with<L: Lower>(lower: L, node_id: String, resync_every: Duration) -> Self {
-        let (commands, inbox) = mpsc::channel(QUEUE);
-        let (held, held_seen) = watch::channel(0);
-        let (names, names_seen) = watch::channel(Names::default());
-        let (nodes, nodes_seen) = watch::channel(Nodes::default());
-        let (report, report_seen) = watch::channel(KernelReport::default());
-        let wants_probe = lower.wants_probe();
-        let owner = Owner {
-            lower,
-            node_id,
-            state: State::default(),
-            held,
-            names,
-            nodes,
-            report,
-            repairs: 0,
-            refusal: None,
-            backoff: Backoff::new(RETRY_FIRST, RETRY_MOST),
-            recalled: false,
-            retry_at: None,
-            resync_at: None,
-            resync_every,
-            traces: Traces::default(),
-        };
-        tokio::spawn(lasting("kernel", owner.run(inbox)));
-        let (held, names, nodes) = (held_seen, names_seen, nodes_seen);
-        Self { commands, held, names, nodes, report: report_seen, wants_probe }
+    /// The routes of the plan that the kernel holds, as far as probes need them.
+    pub(crate) fn routes(&self) -> watch::Receiver<Arc<Routes>> {
+        self.routes.clone()
+    }
+
+    /// How this node answers health checks.
+    #[must_use]
+    pub fn health(&self) -> Health {
+        *self.health.borrow()
     }
 
     /// Raft index of the plan that the kernel holds; 0 before the first one.
@@ -231,237 +263,12 @@ impl Kernel {
     }
 }
 
-/// Who holds the lower half.
-struct Owner<L> {
-    lower: L,
-    node_id: String,
-    state: State,
-    held: watch::Sender<u64>,
-    names: watch::Sender<Names>,
-    nodes: watch::Sender<Nodes>,
-    report: watch::Sender<KernelReport>,
-    /// Steps that repairs took.
-    repairs: u64,
-    /// What the kernel said when it was asked last, if it refused.
-    refusal: Option<String>,
-    /// Whether the plans go on from what the kernel held before.
-    recalled: bool,
-    backoff: Backoff,
-    /// When a failed plan is tried again.
-    retry_at: Option<Instant>,
-    /// When the kernel is compared with the plan next; not before a plan was applied.
-    resync_at: Option<Instant>,
-    resync_every: Duration,
-    traces: Traces,
-}
-
-impl<L: Lower> Owner<L> {
-    async fn run(mut self, mut inbox: mpsc::Receiver<Command>) -> End {
-        self.tell();
-        loop {
-            let (retry_at, resync_at) = (self.retry_at, self.resync_at);
-            tokio::select! {
-                command = inbox.recv() => match command {
-                    Some(Command::Stop(done)) => {
-                        if self.traces.filter().is_some() {
-                            self.stop_tracing().await;
-                        }
-                        drop(self.lower);
-                        // Nobody may be waiting any more.
-                        let _ = done.send(Ok(()));
-                        return End::Told;
-                    }
-                    Some(command) => self.serve(command).await,
-                    None => return End::Told,
-                },
-                () = sleep_until(retry_at.unwrap_or_else(Instant::now)), if retry_at.is_some() => {
-                    self.apply().await;
-                }
-                // Not while a newer plan is tried again: the old one is not to be repaired.
-                () = sleep_until(resync_at.unwrap_or_else(Instant::now)),
-                    if resync_at.is_some() && retry_at.is_none() =>
-                {
-                    self.resync().await;
-                }
-            }
-        }
-    }
-
-    /// Does one thing. Who asked may have gone: then the answer is dropped.
-    async fn serve(&mut self, command: Command) {
-        match command {
-            Command::Assign(assignments, done) => {
-                let taken = self.state.apply(&assignments);
-                if taken.is_ok() {
-                    self.backoff.reset();
-                    self.apply().await;
-                }
-                let _ = done.send(taken);
-            }
-            Command::Attach(link, netns, done) => {
-                let result = self.lower.attach(&link, netns.as_fd()).await;
-                let _ = done.send(result.map(drop).map_err(lower_error));
-            }
-            Command::Detach(task_id, kept, done) => {
-                let result = self.lower.detach(&task_id, &kept).await;
-                let _ = done.send(result.map_err(lower_error));
-            }
-            Command::Probed(carries_foreign, done) => {
-                let result = self.lower.probed(carries_foreign).await;
-                self.tell();
-                let _ = done.send(result.map_err(lower_error));
-            }
-            Command::Counters(done) => {
-                let _ = done.send(self.lower.counters().map_err(lower_error));
-            }
-            Command::Choices(done) => {
-                let _ = done.send(Ok(self.lower.choices()));
-            }
-            Command::Directory(done) => {
-                let _ = done.send(Ok(self.state.directory()));
-            }
-            Command::Trace(filter, to, done) => {
-                self.traces.add(filter, to);
-                let teller = self.traces.teller();
-                let result = self.lower.trace(self.traces.filter(), &teller).await;
-                let _ = done.send(result.map_err(lower_error));
-            }
-            Command::Untrace => {
-                self.traces.sweep();
-                match self.traces.filter() {
-                    None => self.stop_tracing().await,
-                    filter => {
-                        let teller = self.traces.teller();
-                        if let Err(error) = self.lower.trace(filter, &teller).await {
-                            tracing::warn!(%error, "a trace keeps a wider filter than it needs");
-                        }
-                    }
-                }
-            }
-            Command::Stop(_) => unreachable!("taken by the loop"),
-        }
-    }
-
-    async fn stop_tracing(&mut self) {
-        if let Err(error) = self.lower.trace(None, &self.traces.teller()).await {
-            tracing::warn!(%error, "traced programs stay until the next repair");
-        }
-    }
-
-    async fn apply(&mut self) {
-        if !self.recalled {
-            match self.lower.held() {
-                Ok(held) => self.state.recall(&held),
-                Err(error) => tracing::warn!(
-                    error = %lower_error(error),
-                    "what the kernel held cannot be read: connections of tasks that own their \
-                     part of the ring no more may break"
-                ),
-            }
-            self.recalled = true;
-        }
-        let plan = self.state.plan(&self.node_id);
-        for problem in self.state.problems() {
-            tracing::warn!(%problem, index = plan.index, "an assignment cannot be used");
-        }
-        match self.lower.apply(&plan).await {
-            Ok(steps) => {
-                tracing::debug!(index = plan.index, steps, "plan applied");
-                self.retry_at = None;
-                self.resync_at.get_or_insert_with(|| Instant::now() + self.resync_every);
-                self.backoff.reset();
-                self.names.send_replace(self.state.names().clone());
-                let others = self.others();
-                self.nodes.send_if_modified(|nodes| {
-                    let is_news = *nodes != others;
-                    *nodes = others;
-                    is_news
-                });
-                self.refusal = None;
-                // Before the index: whoever hears of that hears of this.
-                self.tell();
-                self.held.send_replace(plan.index);
-            }
-            Err(error) => {
-                let delay = self.backoff.next_delay();
-                tracing::warn!(
-                    index = plan.index, %error, ?delay,
-                    "plan not applied; it is tried again"
-                );
-                self.retry_at = Some(Instant::now() + delay);
-                self.refusal = Some(format!("it refuses its tables: {error}"));
-                self.tell();
-            }
-        }
-    }
-
-    fn others(&self) -> Nodes {
-        let others = self.state.nodes().filter(|node| node.node_id != self.node_id);
-        let by_address =
-            |node: &RouteNode| Some((node.data_path_addr.parse().ok()?, node.node_id.clone()));
-        others.filter_map(by_address).collect()
-    }
-
-    /// Says how the kernel is, where that is news.
-    fn tell(&self) {
-        let problems = self.state.problems().iter().map(ToString::to_string);
-        let choices = self.lower.choices().into_iter();
-        let report = KernelReport {
-            dataplane: choices.map(|(key, value)| format!("{key}={value}")).collect(),
-            repairs: self.repairs,
-            troubles: self
-                .refusal
-                .iter()
-                .cloned()
-                .chain(self.lower.troubles())
-                .chain(problems)
-                .take(TROUBLES_MAX)
-                .collect(),
-            ..KernelReport::default()
-        };
-        self.report.send_if_modified(|told| {
-            let news = *told != report;
-            *told = report;
-            news
-        });
-    }
-
-    /// Repairs what differs from the plan that is held.
-    async fn resync(&mut self) {
-        self.refusal = None;
-        match self.lower.resync().await {
-            Ok(0) => {}
-            Ok(steps) => {
-                tracing::warn!(steps, "the kernel had drifted from the plan");
-                self.repairs += steps as u64;
-            }
-            Err(error) => {
-                let error = lower_error(error);
-                tracing::warn!(%error, "the kernel cannot be compared");
-                self.refusal = Some(format!("it cannot be compared with its plan: {error}"));
-            }
-        }
-        self.tell();
-        self.resync_at = Some(Instant::now() + self.resync_every);
-    }
-}
-
-fn lower_error(error: impl std::error::Error) -> KernelError {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        text.push_str(": ");
-        text.push_str(&cause.to_string());
-        source = cause.source();
-    }
-    KernelError::Lower(text)
-}
-
 #[cfg(test)]
 mod tests {
     use std::os::fd::BorrowedFd;
 
     use shoal_routing::{Plan, TaskPort};
+    use tokio::time::Instant;
 
     use super::*;
 
@@ -505,7 +312,9 @@ mod tests {
     async fn a_kernel_that_holds_a_plan_is_repaired_in_turn_and_not_before() {
         let (asked, mut seen) = watch::channel(0);
         let every = Duration::from_millis(20);
-        let kernel = Kernel::start_with(Drifting(asked), "n1".into(), every);
+        let dir = tempfile::tempdir().unwrap();
+        let setup = Setup { resync_every: every, ..Setup::new("n1", dir.path()) };
+        let kernel = Kernel::start(Drifting(asked), setup);
         // Longer than some turns, and nothing is held.
         tokio::time::timeout(every * 5, seen.changed()).await.unwrap_err();
         let start = Instant::now();

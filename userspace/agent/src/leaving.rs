@@ -15,7 +15,7 @@ use crate::executor::mixed::{Mixed, Runtime};
 use crate::executor::native::{self, Native};
 use crate::executor::{Controller, Executor, ExecutorError, Standing};
 use crate::worker::KILL;
-use crate::{MANAGERS, StartError, TASKS};
+use crate::{MANAGERS, ROUTES, StartError, TASKS};
 
 /// Removes the tasks of a node whose agent does not run, and what the agent keeps on disk, as
 /// [`Agent::remove_all`](crate::Agent::remove_all) does: each task is asked to stop and has its
@@ -84,7 +84,8 @@ pub(crate) fn remove_files(state_dir: &Path) {
     let tasks = remove_tree(&state_dir.join(TASKS));
     let attached = remove_tree(&state_dir.join(attached::DIR));
     let managers = fs::remove_file(state_dir.join(MANAGERS));
-    for removed in [tasks, attached, managers] {
+    let routes = fs::remove_file(state_dir.join(ROUTES));
+    for removed in [tasks, attached, managers, routes] {
         match removed {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 tracing::warn!(dir = %state_dir.display(), %error, "files of the agent are left");

@@ -6,7 +6,9 @@
 //! not a stop. Whoever embeds it must route the hidden subcommand `shim` to [`shoal_shim::main`]
 //! before any thread starts.
 
+mod accepting;
 mod backoff;
+mod conditions;
 mod data_path;
 mod dial;
 mod disk;
@@ -23,6 +25,7 @@ mod managers;
 mod network;
 mod news;
 mod obstacle;
+mod peers;
 pub mod priority;
 mod publisher;
 mod reception;
@@ -38,8 +41,9 @@ mod worker;
 
 use std::io;
 use std::net::SocketAddrV4;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use shoal_api::template::NodeFacts;
 use shoal_api::{NodeDescription, SessionRequest, Standing};
@@ -51,6 +55,7 @@ use shoal_transport::Credentials;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
+use crate::conditions::Conditions;
 use crate::data_path::DataPath;
 pub use crate::data_path::Ways;
 use crate::disk::TaskFiles;
@@ -60,12 +65,15 @@ use crate::executor::docker::{self, Docker};
 use crate::executor::mixed::Mixed;
 pub use crate::executor::mixed::Runtime;
 use crate::executor::native::{self, Native};
-pub use crate::kernel::{Counters, Kernel, KernelError};
+use crate::kernel::Setup;
+pub use crate::kernel::{Counters, Health, Kernel, KernelError};
 pub use crate::leaving::remove_tasks;
 pub use crate::lookup::{LookupError, RunningTask, own_tasks, running_task};
 use crate::managers::Managers;
 use crate::news::News;
 use crate::obstacle::Obstacles;
+pub use crate::peers::Peers;
+use crate::peers::Wiring;
 use crate::publisher::Publisher;
 pub use crate::reception::Answer;
 use crate::reception::Reception;
@@ -73,7 +81,8 @@ use crate::reporter::Reporter;
 #[cfg(feature = "fuzzing")]
 pub use crate::resolver::fuzzing;
 use crate::room::Room;
-use crate::session::Session;
+pub use crate::session::hold_session;
+use crate::session::{Farewell, Session};
 use crate::task::Sinks;
 pub use crate::traces::Sighting;
 use crate::worker::Worker;
@@ -82,13 +91,21 @@ use crate::worker::Worker;
 const TASKS: &str = "tasks";
 /// File in the daemon's folder.
 const MANAGERS: &str = "managers.json";
+/// Another one.
+const ROUTES: &str = "routes.pb";
+
+/// How long a daemon that stops waits for the leader to hear of it.
+const FAREWELL: Duration = Duration::from_millis(500);
+/// How long a host that shuts down serves on: until the other nodes avoid its tasks, and with a
+/// health port, until load balancers with the usual settings have noticed.
+const SHUTDOWN: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
 
 /// What an agent needs to know.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// This node's id.
     pub node_id: String,
-    /// The daemon's folder; the agent uses `tasks/` and `managers.json` in it.
+    /// The daemon's folder; the agent uses `tasks/`, `managers.json` and `routes.pb` in it.
     pub state_dir: PathBuf,
     /// `HOST:PORT` of managers to begin with, and to come back to: names are looked up at each try.
     /// Without any, those of the last start.
@@ -144,6 +161,9 @@ pub struct Agent {
     state_dir: PathBuf,
     attached_containers: Option<AttachedContainers>,
     ways: Ways,
+    peers: Peers,
+    alone_since: watch::Receiver<Option<SystemTime>>,
+    farewell: watch::Sender<Farewell>,
 }
 
 impl Agent {
@@ -209,9 +229,13 @@ impl Agent {
         let file = config.state_dir.join(MANAGERS);
         let managers = Managers::open(file.clone(), config.managers).map_err(error(&file))?;
 
-        let kernel = Kernel::start(lower, config.node_id.clone());
+        let (news, conditions) = (News::new(), Conditions::default());
+        let own = config.data_path_addr.parse().ok();
+        let own = own.map(|address| SocketAddrV4::new(address, config.data_path_port));
+        let (kernel, peers) =
+            start_routing(&config.node_id, &config.state_dir, own, lower, (&news, &conditions));
         let reporter = Reporter::default();
-        let sinks = Sinks { files, reporter: reporter.clone() };
+        let sinks = Sinks { files, reporter: reporter.clone(), conditions };
         let publisher = Publisher {
             executor: Arc::clone(&executor),
             node_id: config.node_id.clone(),
@@ -231,9 +255,7 @@ impl Agent {
         let mut worker =
             Worker::new(node, executor, kernel.clone(), sinks, room, Arc::clone(&obstacles));
         worker.adopt().map_err(error(&tasks))?;
-        let own = config.data_path_addr.parse().ok();
-        let own = own.map(|address| SocketAddrV4::new(address, config.data_path_port));
-        let data_path = DataPath::watch(own, kernel.clone());
+        let data_path = DataPath::watch(own, kernel.clone(), peers.receiver());
         let ways = data_path.ways(&kernel, config.data_path_port);
         let request = SessionRequest {
             node_id: config.node_id,
@@ -243,10 +265,10 @@ impl Agent {
             addr: config.addr,
             ..SessionRequest::default()
         };
-        let news = News::new();
         news.managers.send_replace(managers.all());
         let (standing, refused) = (news.standing.subscribe(), news.refused.subscribe());
-        let known = news.managers.subscribe();
+        let (known, alone_since) = (news.managers.subscribe(), news.alone_since.subscribe());
+        let farewell = watch::Sender::default();
         let session = Session {
             request,
             credentials: config.credentials,
@@ -259,6 +281,8 @@ impl Agent {
             reporter,
             data_path,
             obstacles,
+            peers: peers.clone(),
+            farewell: farewell.clone(),
         };
         let (remove, removed) = oneshot::channel();
         Ok(Self {
@@ -271,6 +295,9 @@ impl Agent {
             state_dir: config.state_dir,
             attached_containers: None,
             ways,
+            peers,
+            alone_since,
+            farewell,
         })
     }
 
@@ -310,6 +337,36 @@ impl Agent {
     #[must_use]
     pub fn ways(&self) -> Ways {
         self.ways.clone()
+    }
+
+    /// What this node's probes find, to be kept apart from the agent.
+    #[must_use]
+    pub fn peers(&self) -> Peers {
+        self.peers.clone()
+    }
+
+    /// Since when the node has had no session with a manager.
+    #[must_use]
+    pub fn alone_since(&self) -> watch::Receiver<Option<SystemTime>> {
+        self.alone_since.clone()
+    }
+
+    /// Tells the leader that the daemon is expected back soon, so that the node stays ready.
+    pub async fn announce_restart(&self) {
+        if self.alone_since.borrow().is_none() {
+            self.farewell.send_replace(Farewell::Due);
+            let mut farewell = self.farewell.subscribe();
+            let heard = farewell.wait_for(|farewell| *farewell == Farewell::Heard);
+            let _ = tokio::time::timeout(FAREWELL, heard).await;
+        }
+    }
+
+    /// For a host that shuts down: turns new connections away from the node and its tasks, and
+    /// returns when that has had its time.
+    pub async fn shed_traffic(&self) {
+        self.peers.shut_down();
+        let has_health_port = self.kernel.health().port.is_some();
+        tokio::time::sleep(if has_health_port { SHUTDOWN.1 } else { SHUTDOWN.0 }).await;
     }
 
     /// Raft index of the plan that the kernel holds; 0 before the first one.
@@ -355,6 +412,30 @@ impl Agent {
         let _ = (&mut self.session).await;
         self.kernel.stop().await;
     }
+}
+
+/// Starts the owner of the lower half and the probes, each of which follows the other.
+fn start_routing<L: Lower>(
+    node_id: &str,
+    state_dir: &Path,
+    own: Option<SocketAddrV4>,
+    lower: L,
+    (news, conditions): (&News, &Conditions),
+) -> (Kernel, Peers) {
+    let (outlook, responses) = (watch::Sender::default(), lower.probe_responses());
+    let setup = Setup {
+        conditions: conditions.subscribe(),
+        outlook: outlook.subscribe(),
+        ..Setup::new(node_id, state_dir)
+    };
+    let kernel = Kernel::start(lower, setup);
+    let wiring = Wiring {
+        routes: kernel.routes(),
+        conditions: conditions.subscribe(),
+        alone_since: news.alone_since.subscribe(),
+        outlook,
+    };
+    (kernel, Peers::watch(own, responses, wiring))
 }
 
 impl Drop for Agent {

@@ -1,8 +1,8 @@
-//! Which managers there are, and which to try next.
+//! Which managers there are, and in which order to try them.
 //!
 //! The managers say who they are; that is kept on disk, and beside it the names by which the
 //! operator knows them. Names are looked up anew at each try: where all managers have moved, they
-//! lead to the new addresses. A leader that a follower named is tried first, once.
+//! lead to the new addresses. A leader that a follower named is tried alone, once.
 
 use std::fs;
 use std::io;
@@ -97,22 +97,22 @@ impl Managers {
         all
     }
 
-    /// The address to try now, another than `dead` if there is one; `None` when there is none at
-    /// all.
-    pub(crate) fn next(&mut self, dead: Option<&str>) -> Option<String> {
+    /// The addresses to try now, the most promising first: those that the managers said, beginning
+    /// with another one each time, and then those that were given.
+    ///
+    /// * `tried` - those to leave out, unless that leaves none.
+    pub(crate) fn next(&mut self, tried: &[String]) -> Vec<String> {
         if let Some(leader) = self.leader.take() {
-            return Some(leader);
+            return vec![leader];
         }
-        let all = self.all();
-        let mut addr = None;
-        for _ in 0..2 {
-            addr = Some(all.get(self.turn % all.len().max(1))?);
-            self.turn = self.turn.wrapping_add(1);
-            if addr.map(String::as_str) != dead {
-                break;
-            }
+        let mut all = self.all();
+        let known = all.iter().take_while(|addr| self.kept.known.contains(addr)).count();
+        all[..known].rotate_left(self.turn % known.max(1));
+        self.turn = self.turn.wrapping_add(1);
+        if all.iter().any(|addr| !tried.contains(addr)) {
+            all.retain(|addr| !tried.contains(addr));
         }
-        addr.cloned()
+        all
     }
 }
 
@@ -134,15 +134,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("managers.json");
         let mut managers = Managers::open(file.clone(), strings(&["a:1"])).unwrap();
-        assert_eq!(managers.next(None).as_deref(), Some("a:1"));
-        assert_eq!(managers.next(Some("a:1")).as_deref(), Some("a:1"));
+        assert_eq!(managers.next(&[]), ["a:1"]);
+        assert_eq!(managers.next(&strings(&["a:1"])), ["a:1"]);
         managers.update(&strings(&["b:1", "c:1"]));
         let mut managers = Managers::open(file, strings(&["a:1"])).unwrap();
-        let turns: Vec<_> = (0..4).filter_map(|_| managers.next(None)).collect();
-        assert_eq!(turns, ["b:1", "c:1", "a:1", "b:1"]);
+        assert_eq!(managers.next(&[]), ["b:1", "c:1", "a:1"]);
+        assert_eq!(managers.next(&[]), ["c:1", "b:1", "a:1"]);
         managers.prefer("d:1".into());
-        assert_eq!(managers.next(None).as_deref(), Some("d:1"));
-        assert_eq!(managers.next(Some("c:1")).as_deref(), Some("a:1"));
+        assert_eq!(managers.next(&[]), ["d:1"]);
+        assert_eq!(managers.next(&strings(&["c:1"])), ["b:1", "a:1"]);
     }
 
     #[test]
@@ -173,6 +173,6 @@ mod tests {
     fn without_any_address_there_is_none_to_try() {
         let dir = tempfile::tempdir().unwrap();
         let mut managers = Managers::open(dir.path().join("managers.json"), vec![]).unwrap();
-        assert_eq!(managers.next(None), None);
+        assert_eq!(managers.next(&[]), [""; 0]);
     }
 }

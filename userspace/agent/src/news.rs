@@ -1,11 +1,16 @@
 //! What the agent hears that the daemon acts on.
 
+use std::time::{Duration, SystemTime};
+
 use shoal_api::Standing;
 use tokio::sync::watch;
 
 /// Refusals in a row before one is believed: a manager that has just joined, or lags, may not know
 /// a node that has just joined.
 const BELIEVED: u32 = 3;
+
+/// How long a node is without a manager before that is worth a warning: longer than an election.
+const ALONE: Duration = Duration::from_secs(3);
 
 /// Where it is published.
 #[derive(Debug)]
@@ -16,6 +21,10 @@ pub(crate) struct News {
     pub(crate) refused: watch::Sender<Option<String>>,
     /// Addresses of managers.
     pub(crate) managers: watch::Sender<Vec<String>>,
+    /// Since when the node has had no session.
+    pub(crate) alone_since: watch::Sender<Option<SystemTime>>,
+    /// Whether the log says so.
+    told_alone: bool,
     refusals: u32,
 }
 
@@ -25,6 +34,8 @@ impl News {
             standing: watch::Sender::new(None),
             refused: watch::Sender::new(None),
             managers: watch::Sender::new(Vec::new()),
+            alone_since: watch::Sender::new(Some(SystemTime::now())),
+            told_alone: false,
             refusals: 0,
         }
     }
@@ -41,8 +52,23 @@ impl News {
         }
     }
 
+    /// A session has ended, or did not begin.
+    pub(crate) fn alone(&mut self, why: &str) {
+        let since = self.alone_since.borrow().unwrap_or_else(SystemTime::now);
+        self.alone_since.send_replace(Some(since));
+        if since.elapsed().is_ok_and(|alone| alone >= ALONE) && !self.told_alone {
+            self.told_alone = true;
+            tracing::warn!("this node has no manager; its tasks and published ports go on: {why}");
+        }
+    }
+
     /// A manager has opened a session.
     pub(crate) fn welcome(&mut self) {
+        let alone = self.alone_since.send_replace(None).and_then(|since| since.elapsed().ok());
+        if std::mem::take(&mut self.told_alone) {
+            let seconds = alone.unwrap_or_default().as_secs();
+            tracing::info!("this node has a manager again after {seconds} s");
+        }
         self.refusals = 0;
         self.refused.send_if_modified(|now| now.take().is_some());
     }

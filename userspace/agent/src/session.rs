@@ -1,11 +1,14 @@
 //! The node's session with the managers, for as long as the agent lives.
 //!
 //! One session at a time: a stream of assignments down, heartbeats and task statuses up. Whatever
-//! breaks it, the next manager is tried, and the new session starts with the complete set. A
-//! follower names the leader. Without any manager tasks run and packets flow as before; only a
+//! breaks it, all managers are tried, and the new session starts with the complete set. A follower
+//! names the leader. Without any manager tasks run and packets flow as before; only a
 //! manager that says that this node was removed ends them.
 
-use std::error::Error as _;
+mod call;
+mod heartbeat;
+mod placeholder;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,38 +16,36 @@ use shoal_api::dispatcher_client::DispatcherClient;
 use shoal_api::pieces::Pieces;
 use shoal_api::session_message::Message;
 use shoal_api::{
-    Assignments, AssignmentsType, HeartbeatRequest, Obstacle, REMOVED_NODE, SessionMessage,
-    SessionRequest, SessionStart, UpdateTaskStatusRequest,
+    Assignments, AssignmentsType, REMOVED_NODE, SessionMessage, SessionRequest, SessionStart,
+    UpdateTaskStatusRequest,
 };
 use shoal_loops::End;
-use shoal_routing::plan::Gap;
-use shoal_transport::{Credentials, DialError};
+use shoal_transport::Credentials;
 use tokio::sync::{oneshot, watch};
-use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, timeout};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
+use self::call::{Ended, MISSED, answer, open, refused};
+pub(crate) use self::heartbeat::Farewell;
+use self::heartbeat::Heartbeat;
+pub use self::placeholder::hold_session;
 use crate::backoff::Backoff;
-use crate::data_path::{DataPath, Paths};
-use crate::dial::{ANSWER, connect};
+use crate::data_path::DataPath;
+use crate::dial::connect_any;
 use crate::kernel::Kernel;
 use crate::managers::Managers;
 use crate::news::News;
 use crate::obstacle::Obstacles;
+use crate::peers::Peers;
 use crate::publisher::Publisher;
 use crate::reception::Reception;
 use crate::reporter::Reporter;
 use crate::worker::Worker;
 
-/// Metadata key under which a follower names the leader.
-const LEADER: &str = "shoal-leader";
-/// How long a session may take to open: the leader commits the node's arrival first.
-const OPEN: Duration = Duration::from_secs(3);
-/// Unanswered calls of one kind before the session is given up. Probes find a dead manager before
-/// that; this is for one that lives and does not get to its work.
-const MISSED: u32 = 3;
-/// Delays between tries to find a manager. A new leader waits three seconds for its nodes: several
-/// tries must fit in that.
+/// Delays between tries to find a manager. A node is silent after three seconds: several tries must
+/// fit in that.
 const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_millis(500));
 /// Delays between tries while the managers refuse this node: it was removed, or runs twice. That is
 /// for a person to mend, and one who does sees the effect soon.
@@ -55,10 +56,6 @@ const SHUNNED: Duration = Duration::from_secs(2);
 /// Followers in a row that may name another leader before the agent waits: managers that are
 /// electing may point at each other.
 const REDIRECTS: u32 = 3;
-/// Between heartbeats, whatever a manager says: no node is to flood it.
-const SHORTEST: Duration = Duration::from_millis(10);
-/// A complete set for tens of thousands of backends; gRPC's own limit is 4 MiB.
-const MESSAGE_BYTES: usize = 64 << 20;
 
 /// What a session needs.
 pub(crate) struct Session {
@@ -73,27 +70,8 @@ pub(crate) struct Session {
     pub(crate) reporter: Reporter,
     pub(crate) obstacles: Arc<Obstacles>,
     pub(crate) data_path: DataPath,
-}
-
-/// Why a session ended, or did not begin.
-#[derive(Debug, thiserror::Error)]
-enum Ended {
-    #[error("{0}")]
-    Unreachable(#[from] DialError),
-    #[error("is not the leader")]
-    Redirected(String),
-    #[error("refused: {0}")]
-    Refused(Box<Status>),
-    #[error("connection lost: {0}")]
-    Broken(Box<Status>),
-    #[error("does not answer")]
-    Silent,
-    #[error("ended the session")]
-    Closed,
-    #[error("speaks another protocol: the session began with no start")]
-    NoStart,
-    #[error("lost assignments: {0}")]
-    Gap(#[from] Gap),
+    pub(crate) peers: Peers,
+    pub(crate) farewell: watch::Sender<Farewell>,
 }
 
 impl Session {
@@ -116,18 +94,33 @@ impl Session {
         let mut redirects = 0;
         // Whether this node's tasks were given up since the last session.
         let mut removed = false;
-        // Found dead last, and when: not tried in turn, and not because a follower still names it.
+        // Found dead last, and when: not tried because a follower still names it.
         let mut dead: Option<(String, Instant)> = None;
+        // Those that responded and gave no session. The nearest manager may be one that is cut off.
+        let mut tried = Vec::new();
         loop {
-            dead = dead.filter(|(_, since)| since.elapsed() < SHUNNED);
-            let shunned = dead.as_ref().map(|(addr, _)| addr.as_str());
-            let Some(addr) = self.managers.next(shunned) else {
-                tracing::warn!("no manager is known");
+            let addrs = self.managers.next(&tried);
+            if addrs.iter().any(|addr| tried.contains(addr)) && addrs.len() > 1 {
+                tried.clear();
+            }
+            let Some((addr, connected)) = connect_any(&self.credentials, addrs).await else {
+                self.news.alone("no manager is known");
                 sleep(backoff.next_delay()).await;
                 continue;
             };
             let mut served = false;
-            let ended = self.attend(&addr, &mut served).await;
+            let ended = match connected {
+                Ok(channel) => self.attend(&addr, channel, &mut served).await,
+                Err(error) => error.into(),
+            };
+            dead = dead.filter(|(_, since)| since.elapsed() < SHUNNED);
+            let shunned = dead.as_ref().map(|(addr, _)| addr.as_str());
+            self.news.alone(&format!("{addr}: {ended}"));
+            if served || matches!(ended, Ended::Unreachable(_)) {
+                tried.clear();
+            } else if !tried.contains(&addr) {
+                tried.push(addr.clone());
+            }
             if served {
                 backoff.reset();
                 refused.reset();
@@ -181,48 +174,40 @@ impl Session {
     }
 
     /// One session with one manager. `served` tells whether assignments arrived.
-    async fn attend(&mut self, addr: &str, served: &mut bool) -> Ended {
-        match self.try_attend(addr, served).await {
-            Ok(never) => match never {},
-            Err(ended) => ended,
-        }
-    }
-
-    async fn try_attend(
-        &mut self,
-        addr: &str,
-        served: &mut bool,
-    ) -> Result<std::convert::Infallible, Ended> {
-        let channel = connect(&self.credentials, addr).await?;
-        let mut client =
-            DispatcherClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES);
+    async fn attend(&mut self, addr: &str, channel: Channel, served: &mut bool) -> Ended {
         self.request.set_obstacle(*self.obstacles.seen.borrow());
-        let opened = timeout(OPEN, client.session(self.request.clone())).await;
-        let mut stream = opened.map_err(|_| Ended::Silent)?.map_err(refused)?.into_inner();
-        let first = timeout(OPEN, stream.message()).await.map_err(|_| Ended::Silent)?;
-        let first = first.map_err(refused)?.ok_or(Ended::Closed)?;
-        let Some(Message::Start(start)) = first.message else { return Err(Ended::NoStart) };
+        let (client, start, stream) = match open(channel.clone(), self.request.clone()).await {
+            Ok(opened) => opened,
+            Err(ended) => return ended,
+        };
         tracing::info!(%addr, session.id = %start.session_id, "session open");
 
-        let (credentials, reporter) = (self.credentials.clone(), self.reporter.clone());
-        let kernel = self.kernel.clone();
-        let obstacles = self.obstacles.seen.clone();
-        let watched = (obstacles, self.data_path.found.clone());
-        let beats = beat(client.clone(), &start, &kernel, &credentials, watched);
+        let heartbeat = Heartbeat {
+            kernel: self.kernel.clone(),
+            credentials: self.credentials.clone(),
+            obstacles: self.obstacles.seen.clone(),
+            paths: self.data_path.found.clone(),
+            peers: self.peers.clone(),
+            farewell: self.farewell.clone(),
+        };
+        // A task of its own: this one writes assignments to the disk, which may stall.
+        let mut beats = JoinSet::new();
+        beats.spawn(heartbeat.run(client.clone(), start.clone()));
+        let reporter = self.reporter.clone();
         let reports = report(client, &start, &reporter);
         let (publisher, reception) = (self.publisher.clone(), self.reception.clone());
         let logs = publisher.run(channel.clone(), addr, &start.session_id);
         let users = reception.run(channel, addr);
         let assignments = self.receive(stream, served);
         let ended = tokio::select! {
-            ended = beats => ended,
+            ended = beats.join_next() => ended.and_then(Result::ok).unwrap_or(Ended::Closed),
             ended = reports => ended,
             ended = assignments => ended,
             never = logs => match never {},
             never = users => match never {},
         };
         tracing::info!(%addr, session.id = %start.session_id, %ended, "session over");
-        Err(ended)
+        ended
     }
 
     /// Takes what the manager sends, in its order.
@@ -260,93 +245,10 @@ impl Session {
     }
 }
 
-/// Gives a call its time.
-async fn answer<T>(call: impl Future<Output = T>) -> Result<T, Ended> {
-    timeout(ANSWER, call).await.map_err(|_| Ended::Silent)
-}
-
 /// Whether a manager refuses this node because it was removed. One of an older release does not say
 /// so.
 fn says_removed(status: &Status, node_id: &str) -> bool {
     status.metadata().get(REMOVED_NODE).is_some_and(|named| named == node_id)
-}
-
-fn refused(status: Status) -> Ended {
-    let leader = status.metadata().get(LEADER).and_then(|leader| leader.to_str().ok());
-    match leader {
-        Some(leader) if status.code() == Code::FailedPrecondition && !leader.is_empty() => {
-            Ended::Redirected(leader.to_owned())
-        }
-        // What the manager said has no cause on this side.
-        _ if status.source().is_some() => Ended::Broken(Box::new(status)),
-        _ => Ended::Refused(Box::new(status)),
-    }
-}
-
-/// Says every period that this node lives, and at once that its kernel, its certificate, or what
-/// keeps it from running new tasks is another.
-async fn beat(
-    mut client: DispatcherClient<Channel>,
-    start: &SessionStart,
-    kernel: &Kernel,
-    credentials: &Credentials,
-    (mut obstacles, mut paths): (watch::Receiver<Obstacle>, watch::Receiver<Paths>),
-) -> Ended {
-    let (mut held, mut reports) = (kernel.held(), kernel.report());
-    // What this manager knows of the kernel.
-    let mut told = None;
-    let mut period = start.heartbeat_period_ns;
-    let mut ticks = every(period);
-    let mut certificates = credentials.changes();
-    let mut missed = 0;
-    loop {
-        let changed = tokio::select! {
-            _ = ticks.tick() => Ok(()),
-            changed = held.changed() => changed,
-            changed = reports.changed() => changed,
-            changed = certificates.changed() => changed,
-            changed = obstacles.changed() => changed,
-            changed = paths.changed() => changed,
-        };
-        if changed.is_err() {
-            return Ended::Closed;
-        }
-        ticks.reset();
-        let mut report = reports.borrow_and_update().clone();
-        paths.borrow_and_update().tell(&mut report);
-        let request = HeartbeatRequest {
-            session_id: start.session_id.clone(),
-            held_index: *held.borrow_and_update(),
-            issuer_digest: credentials.issuer_digest(),
-            kernel: Some(&report).filter(|report| told.as_ref() != Some(*report)).cloned(),
-            obstacle: i32::from(*obstacles.borrow_and_update()),
-        };
-        match answer(client.heartbeat(request)).await {
-            Ok(Ok(answered)) => {
-                missed = 0;
-                told = Some(report);
-                // None is told by a manager that does not know how.
-                let wanted = answered.into_inner().heartbeat_period_ns;
-                if wanted != 0 && wanted != period {
-                    period = wanted;
-                    ticks = every(period);
-                    ticks.reset();
-                }
-            }
-            Ok(Err(status)) => return refused(status),
-            Err(_) => missed += 1,
-        }
-        if missed == MISSED {
-            return Ended::Silent;
-        }
-    }
-}
-
-/// Ticks, the first one at once.
-fn every(period_ns: u64) -> Interval {
-    let mut ticks = interval(Duration::from_nanos(period_ns).max(SHORTEST));
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    ticks
 }
 
 /// Says how the tasks are, until it is acknowledged.

@@ -12,10 +12,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use shoal_api::template::TemplateError;
 use shoal_api::{Obstacle, Task, TaskState, TaskStatus};
+use shoal_routing::Condition;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use crate::accepting::Accepting;
 use crate::backoff::Backoff;
+use crate::conditions::Conditions;
 use crate::disk::TaskFiles;
 use crate::executor::health::{Monitor, Unhealthy};
 use crate::executor::{Controller, Executor, ExecutorError, Exit, Standing};
@@ -40,6 +43,7 @@ const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_
 pub(crate) struct Sinks {
     pub(crate) files: TaskFiles,
     pub(crate) reporter: Reporter,
+    pub(crate) conditions: Conditions,
 }
 
 /// The loop of one task.
@@ -86,6 +90,7 @@ impl TaskLoop {
             self.held = None;
             self.end(end);
         }
+        self.sinks.conditions.set(&self.task.id, Some(Condition::Ended));
         // It would keep the task's namespace.
         self.name_server = None;
         self.clean().await;
@@ -95,6 +100,7 @@ impl TaskLoop {
             tracing::warn!(task.id = %self.task.id, %error, "a removed task's files are left");
         }
         self.sinks.reporter.forget(&self.task.id);
+        self.sinks.conditions.set(&self.task.id, None);
         tracing::debug!(task.id = %self.task.id, "task removed");
     }
 
@@ -233,15 +239,29 @@ impl TaskLoop {
                 None => std::future::pending().await,
             }
         });
+        let mut accepting = self.accepting().await;
+        let mut refusing = None;
+        let mut is_awaited = !self.status.err.is_empty();
         loop {
+            let accepts = async {
+                match &mut accepting {
+                    Some(accepting) => accepting.changed(refusing).await,
+                    None => std::future::pending().await,
+                }
+            };
             tokio::select! {
                 exit = wait(&mut *self.controller, &self.task.id) => return End::exited(exit),
+                port = accepts => {
+                    refusing = port;
+                    self.refuses(port);
+                }
                 () = reached(&mut goal, Goal::Stop) => return self.stop().await,
                 unhealthy = &mut unhealthy => return self.stop_unhealthy(unhealthy).await,
                 (crowding, writer) = &mut crowded => {
                     return self.make_room(crowding, writer).await;
                 }
-                () = &mut listens, if !self.status.err.is_empty() => {
+                () = &mut listens, if is_awaited => {
+                    is_awaited = false;
                     self.observe(TaskStatus { err: String::new(), ..self.status.clone() });
                 }
                 name_server = &mut attached, if attaching => {
@@ -261,6 +281,29 @@ impl TaskLoop {
                 }
             }
         }
+    }
+
+    /// Begins to watch whether the task accepts connections, if it has published ports.
+    async fn accepting(&mut self) -> Option<Accepting> {
+        if !Accepting::is_needed(&self.task) {
+            return None;
+        }
+        let netns = self.controller.netns().await.ok()?;
+        let opened = Accepting::open(&self.task, &netns);
+        opened.inspect_err(|error| tracing::debug!(%error, "a task's ports are not watched")).ok()
+    }
+
+    /// The task has stopped accepting connections on a port, or accepts them again.
+    fn refuses(&mut self, port: Option<u16>) {
+        self.sinks.conditions.set(&self.task.id, port.map(|_| Condition::NotAccepting));
+        let name = self.task.name();
+        let err =
+            port.map(|port| format!("the task does not accept connections on port {port}/tcp"));
+        match port {
+            Some(port) => tracing::warn!("task {name} does not accept connections on port {port}"),
+            None => tracing::info!("task {name} accepts connections again"),
+        }
+        self.observe(TaskStatus { err: err.unwrap_or_default(), ..self.status.clone() });
     }
 
     /// Asks the task to stop, and makes it when it has not within its grace period.
@@ -460,6 +503,7 @@ impl TaskLoop {
         if self.status.state().is_terminal() {
             return;
         }
+        self.sinks.conditions.set(&self.task.id, Some(Condition::Ended));
         tracing::info!(
             task.id = %self.task.id, task.name = %self.task.name(), state = end.state.word(),
             err = %end.err, exit_code = end.exit_code, "task ended"

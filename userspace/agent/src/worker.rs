@@ -224,7 +224,7 @@ mod tests {
     use super::*;
     use crate::disk::TaskFiles;
     use crate::executor::{Controller, ExecutorError, Exit, Logs, MemoryFile, Standing};
-    use crate::kernel::Counters;
+    use crate::kernel::{Counters, Setup};
     use crate::reporter::Reporter;
 
     /// Its tasks run and cannot be killed.
@@ -306,8 +306,8 @@ mod tests {
 
     fn worker(dir: &std::path::Path, executor: Undying) -> Worker {
         let files = TaskFiles::open(dir.to_owned()).unwrap();
-        let sinks = Sinks { files, reporter: Reporter::default() };
-        let kernel = Kernel::start(NoKernel, "n".into());
+        let sinks = Sinks { files, reporter: Reporter::default(), conditions: Default::default() };
+        let kernel = Kernel::start(NoKernel, Setup::new("n", dir));
         let room = Room::watch(dir.to_owned());
         let obstacles = Arc::new(Obstacles::watch(dir.to_owned(), None));
         Worker::new(NodeFacts::default(), Arc::new(executor), kernel, sinks, room, obstacles)

@@ -3,11 +3,9 @@
 //!
 //! Each function gives the value, or one sentence that says what to write.
 //!
-//! Source: `docker/go-units`, size.go; Go's `time.ParseDuration`; `docker/cli`, opts/opts.go;
-//! `mattn/go-shellwords`.
+//! Source: `docker/go-units`, size.go; `docker/cli`, opts/opts.go; `mattn/go-shellwords`.
 
-/// Longest duration, in nanoseconds: a century.
-const NANOS_MAX: f64 = 100.0 * 365.0 * 86_400e9;
+pub use shoal_api::duration::nanos;
 
 /// `1G`, `1gb`, `1024m`, `1.5GiB`, `512`: bytes, with units of 1024.
 ///
@@ -34,43 +32,6 @@ pub fn bytes(text: &str) -> Result<u64, String> {
     }
     #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "in range")]
     Ok(size as u64)
-}
-
-/// `1m30s`, `500ms`, `1.5h`: nanoseconds.
-///
-/// # Errors
-/// Not such a duration.
-pub fn nanos(text: &str) -> Result<u64, String> {
-    let error = || "use a duration such as 500ms, 10s or 1m30s".to_owned();
-    if text == "0" {
-        return Ok(0);
-    }
-    if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Err(format!("'{text}' has no unit: use {text}s for seconds"));
-    }
-    let (mut rest, mut nanos) = (text, 0f64);
-    while !rest.is_empty() || text.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.').ok_or_else(error)?;
-        let number: f64 = rest[..digits].parse().map_err(|_| error())?;
-        rest = &rest[digits..];
-        let end = rest.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(rest.len());
-        nanos += number
-            * match &rest[..end] {
-                "ns" => 1.0,
-                "us" | "µs" => 1e3,
-                "ms" => 1e6,
-                "s" => 1e9,
-                "m" => 60e9,
-                "h" => 3_600e9,
-                _ => return Err(error()),
-            };
-        rest = &rest[end..];
-    }
-    if nanos > NANOS_MAX {
-        return Err("a duration may be at most a hundred years".to_owned());
-    }
-    #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "in range")]
-    Ok(nanos as u64)
 }
 
 /// `0.5`, `2`, `1/4` CPUs, in billionths.

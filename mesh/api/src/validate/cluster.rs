@@ -46,6 +46,9 @@ pub fn cluster_spec(spec: &ClusterSpec) -> Result<(), Invalid> {
     if spec.raft.is_some_and(|raft| raft.snapshot_interval == Some(0)) {
         return Err(Invalid::SnapshotInterval);
     }
+    if spec.health_port > u16::MAX.into() {
+        return Err(Invalid::HealthPort { port: spec.health_port });
+    }
     spec.ca.as_ref().map_or(Ok(()), ca_spec)
 }
 

@@ -24,6 +24,7 @@ use shoal_api::{
 
 use crate::draft::Touched;
 use crate::id::{Hasher, Id};
+use crate::ports::health_port;
 use crate::sessions::Sessions;
 use crate::store::Store;
 
@@ -206,6 +207,10 @@ impl AssignmentSets {
     fn update_routes(&mut self, store: &Store, news: &mut News) {
         for id in &news.networks {
             self.routes.network(id, store.network(id).map(|network| &**network));
+        }
+        let health_port = health_port(store);
+        if std::mem::replace(&mut self.routes.health_port, health_port) != health_port {
+            news.nodes.extend(store.nodes().map(|node| Id::of(&node.id)));
         }
         for id in &news.nodes {
             if self.routes.node(id, store.node(id).map(|node| &**node)) {

@@ -8,9 +8,9 @@
 use std::collections::BTreeMap;
 
 use shoal_api::{
-    AssignmentChange, Attachment, BackendNames, BackendState, Network, Node, NodeState,
-    RouteBackend, RouteNetwork, RouteNode, RouteService, RouteVirtualIp, Service, Task, TaskState,
-    VirtualIp,
+    AssignmentChange, Attachment, BackendNames, BackendState, Network, Node, NodeAvailability,
+    NodeState, RouteBackend, RouteNetwork, RouteNode, RouteService, RouteVirtualIp, Service, Task,
+    TaskState, VirtualIp,
     assignment_change::Item,
     template::{self, NodeFacts},
 };
@@ -36,6 +36,8 @@ pub(super) struct Routes {
     /// For each replicated service the highest slot in which a task ever ran. Higher slots have no
     /// part in the ring yet.
     reached: BTreeMap<Id, u64>,
+    /// As in the cluster's spec.
+    pub(super) health_port: u32,
 }
 
 /// Number of the node, whether it is up, and whether its tasks have IPv6.
@@ -239,9 +241,16 @@ impl Routes {
         };
         let reachable = node.filter(|node| node.number != 0 && !node.data_path_addr.is_empty());
         let route = reachable.map(|node| {
-            let (number, node_id) = (node.number, node.id.clone());
-            let data_path_addr = node.data_path_addr.clone();
-            (number, RouteNode { number, node_id, data_path_addr })
+            let route = RouteNode {
+                number: node.number,
+                node_id: node.id.clone(),
+                data_path_addr: node.data_path_addr.clone(),
+                hostname: node.hostname().to_owned(),
+                answers_probes: node.answers_probes(),
+                health_port: self.health_port,
+                drained: node.availability() == NodeAvailability::Drain,
+            };
+            (node.number, route)
         });
         self.nodes.set(id, before.map_or(0, |NodeView(number, ..)| number), route);
         before != view

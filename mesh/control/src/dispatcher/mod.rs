@@ -1,7 +1,7 @@
-//! The dispatcher: keeps the nodes' sessions, marks silent nodes down, and takes in task reports.
+//! The dispatcher: keeps the nodes' sessions and states, and takes in task reports.
 //!
-//! * A node is `READY` once it has opened a session. After three missed heartbeats it is `DOWN`,
-//!   and its session ends. The leader's own node has longer.
+//! * A node is `READY` once it has opened a session. After three missed heartbeats it is `UNKNOWN`,
+//!   or `DOWN` if its host cannot be reached either ([`silence`]). Then its session ends.
 //! * Sessions are not stored. Under a new leader every node opens a new one, and counts as up until
 //!   it misses its heartbeats.
 //! * A task's state is accepted only from the task's own node, and only if it is a later state.
@@ -10,13 +10,13 @@
 //! Source: `SwarmKit`, manager/dispatcher, with shorter heartbeat periods.
 
 mod reports;
+mod silence;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_api::time::Timestamp;
 use shoal_api::{
-    Assignments, Node, NodeProgress, NodeState, NodeStatus, Obstacle, SessionRequest,
-    TaskStatusUpdate, validate,
+    Assignments, NodeProgress, NodeState, Obstacle, SessionRequest, TaskStatusUpdate, validate,
 };
 
 use crate::assignments::AssignmentSets;
@@ -27,7 +27,8 @@ use crate::id::Id;
 use crate::instances::Instances;
 use crate::membership::check_addr;
 use crate::node_input;
-use crate::node_liveness::{Liveness, NodeLiveness, ORPHANED_AFTER, OWN_PATIENCE};
+use crate::node_judge::NodeJudge;
+use crate::node_liveness::{Liveness, NodeLiveness, ORPHANED_AFTER};
 use crate::node_registration;
 use crate::orphans::{self, Orphans};
 use crate::refusal::Refusal;
@@ -46,6 +47,9 @@ pub(crate) struct Dispatcher {
     /// Nodes with a new session, whose description is not stored yet.
     unregistered: BTreeSet<Id>,
     liveness: NodeLiveness,
+    judge: NodeJudge,
+    /// Whether the log says that the managers are cut off.
+    told_cut_off: bool,
     /// Raft id of the manager that this runs on.
     leader: Option<u64>,
     instances: Instances,
@@ -94,6 +98,7 @@ impl Role for Dispatcher {
                 // know of it.
                 Some(known @ Liveness::Alive { .. }) if self.sessions.of(&id).is_some() => known,
                 Some(Liveness::Alive { seen, .. }) => Liveness::of(store, node, seen, now),
+                Some(Liveness::Silent { seen, .. }) => Liveness::of(store, node, seen, now),
                 // The batch that should have marked the node down was lost, so it must be marked
                 // again.
                 Some(Liveness::Down(_)) => Liveness::of(store, node, Timestamp(0), now),
@@ -136,7 +141,7 @@ impl Role for Dispatcher {
                 Touched::Service(_) | Touched::Task { .. } | Touched::Network(_) => {}
             }
         }
-        ended.extend(self.mark_silent_nodes_down(draft));
+        self.judge_silent_nodes(draft, context);
         self.orphans.step(draft);
         self.liveness.put_right();
         context.held_by_all = self.sessions.held_by_all(draft.index());
@@ -166,6 +171,8 @@ impl Dispatcher {
             sessions: Sessions::default(),
             unregistered: BTreeSet::new(),
             liveness,
+            judge: NodeJudge::new(now, store.node_count() > 0),
+            told_cut_off: false,
             leader: None,
             instances: Instances::default(),
             orphans: Orphans::default(),
@@ -208,6 +215,7 @@ impl Dispatcher {
         let node_id = request.node_id.clone();
         let id = Id::of(&node_id);
         self.liveness.set(id, Liveness::alive(store, now));
+        self.judge.set_restarting(id, false);
         self.unregistered.insert(id);
         self.due_policies.nodes.insert(id);
         let older = self.sessions.open(session_id.clone(), request);
@@ -256,8 +264,9 @@ impl Dispatcher {
         }
     }
 
-    pub(crate) fn closed(&mut self, session_id: &str) {
+    pub(crate) fn closed(&mut self, store: &Store, session_id: &str, now: Timestamp) {
         if let Some(node) = self.sessions.node(session_id) {
+            self.note_exit(store, node, now);
             self.end(&node);
         }
     }
@@ -274,6 +283,10 @@ impl Dispatcher {
         };
         if &*node != caller {
             return None;
+        }
+        if draft.node(&node).is_some_and(|node| node.silent_since().is_some()) {
+            // The daemon was only held up, and its session has lasted.
+            self.unregistered.insert(node);
         }
         self.sessions.holds(&node, heartbeat.held_index);
         self.liveness.set(node, Liveness::alive(draft.committed(), heartbeat.now));
@@ -325,6 +338,7 @@ impl Dispatcher {
             None => {
                 self.liveness.remove(id);
                 self.instances.forget(id);
+                self.judge.set_restarting(*id, false);
                 self.orphans.give_up(id, orphans::REMOVED);
                 Refusal::Removed { id: id.to_string() }
             }
@@ -332,7 +346,7 @@ impl Dispatcher {
             // already.
             Some(node)
                 if node.state() == NodeState::Down
-                    && matches!(before, Some(Liveness::Alive { .. })) =>
+                    && matches!(before, Some(Liveness::Alive { .. } | Liveness::Silent { .. })) =>
             {
                 self.liveness.set(*id, Liveness::Down(Some(self.now + ORPHANED_AFTER)));
                 Refusal::Left { id: id.to_string() }
@@ -385,52 +399,6 @@ impl Dispatcher {
             NodeProgress { node_id: node.id.clone(), held_index, wanted_index, kernel: None }
         });
         progress.collect()
-    }
-
-    /// Marks nodes `DOWN` that were silent for too long, and gives up the tasks of nodes that have
-    /// been down for a day, as far as the batch has room. Returns the sessions to end.
-    fn mark_silent_nodes_down(&mut self, draft: &mut Draft<'_>) -> Vec<(String, Refusal)> {
-        let mut ended = Vec::new();
-        while draft.has_room()
-            && let Some(id) = self.liveness.pop_due(self.now)
-        {
-            match self.liveness.get(&id) {
-                Some(Liveness::Alive { seen, patience })
-                    if patience < OWN_PATIENCE && self.is_leader(draft, &id) =>
-                {
-                    self.liveness.set(id, Liveness::Alive { seen, patience: OWN_PATIENCE });
-                }
-                Some(Liveness::Alive { seen, .. }) => {
-                    self.liveness.set(id, Liveness::Down(Some(self.now + ORPHANED_AFTER)));
-                    let Some(node) = draft.node(&id) else { continue };
-                    let status = NodeStatus {
-                        state: NodeState::Down.into(),
-                        message: "heartbeat failure".into(),
-                        ..node.status.clone().unwrap_or_default()
-                    };
-                    let node = Node { status: Some(status), ..Node::clone(node) };
-                    draft.put(node);
-                    self.sessions.set_ready(id, false);
-                    if let Some(session_id) = self.end(&id) {
-                        let silent = self.now.since(seen).as_millis();
-                        let silent_ms = u64::try_from(silent).unwrap_or(u64::MAX);
-                        let id = session_id.clone();
-                        ended.push((id, Refusal::Expired { session_id, silent_ms }));
-                    }
-                }
-                Some(Liveness::Down(Some(_))) => {
-                    self.liveness.set(id, Liveness::Down(None));
-                    self.orphans.give_up(&id, orphans::LONG_DOWN);
-                }
-                _ => {}
-            }
-        }
-        ended
-    }
-
-    fn is_leader(&self, draft: &Draft<'_>, id: &Id) -> bool {
-        let manager = draft.node(id).and_then(|node| node.manager.as_ref());
-        manager.is_some_and(|manager| Some(manager.raft_id) == self.leader)
     }
 
     fn end(&mut self, node: &Id) -> Option<String> {

@@ -5,9 +5,9 @@
 //!    anew.
 //! 2. An active node that meets the constraints and platforms gets a task, which is bound to the
 //!    node from the beginning. The scheduler only checks whether the task fits, and says why not.
-//! 3. A node that is paused or cannot run new tasks keeps its task but gets no new one, and updates
-//!    pass it over until that is over. A node that is drained, down, or does not fit any more loses
-//!    its task.
+//! 3. A node that is paused, silent or cannot run new tasks keeps its task but gets no new one, and
+//!    updates pass it over until that is over. A node that is drained or does not fit any more
+//!    loses its task, and so does one that is down when the task is [evicted](crate::evictor).
 //! 4. A global job runs on the nodes that were members when the run began.
 //!
 //! Source: `SwarmKit`, manager/orchestrator/{global,jobs/global}. There are two differences. A node
@@ -155,6 +155,7 @@ fn is_alike(old: &Node, new: &Node) -> bool {
         && old.description == new.description
         && old.is_manager() == new.is_manager()
         && old.state() == new.state()
+        && old.silent_since() == new.silent_since()
         && old.obstacle() == new.obstacle()
         && addr(old) == addr(new)
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use shoal_api::id::IdSource;
 use shoal_api::time::Timestamp;
-use shoal_api::{Service, ServiceMode, Task, TaskState};
+use shoal_api::{NodeState, Service, ServiceMode, Task, TaskState};
 
 use super::service_pass::ServicePass;
 use super::service_slots::{Map, ServiceSlots, version_of};
@@ -31,7 +31,17 @@ pub(crate) struct Reconciler<K> {
     wakes: BTreeSet<(Timestamp, Id)>,
     wake_of: BTreeMap<Id, Timestamp>,
     /// What each node's tasks must expect, as of the last look.
-    nodes: Map<Id, Fate>,
+    nodes: Map<Id, NodeView>,
+}
+
+/// The fate of a node's tasks, and the node's state, which says whether they count as stopped.
+type NodeView = (Fate, NodeState);
+
+/// The view of a node on which all is well.
+const WELL: NodeView = (Fate::Stays, NodeState::Ready);
+
+fn view_of(store: &Store, id: &str) -> NodeView {
+    (Fate::of_node(store, id), store.node(id).map_or(NodeState::Down, |node| node.state()))
 }
 
 impl<K: SlotKey> Reconciler<K> {
@@ -51,7 +61,7 @@ impl<K: SlotKey> Reconciler<K> {
     pub(crate) fn reset(&mut self, store: &Store) {
         *self = Self::new(self.mode);
         for node in store.nodes() {
-            self.nodes.insert(Id::of(&node.id), Fate::of_node(store, &node.id));
+            self.nodes.insert(Id::of(&node.id), view_of(store, &node.id));
         }
         for service in store.services() {
             self.meet(service);
@@ -157,8 +167,8 @@ impl<K: SlotKey> Reconciler<K> {
     }
 
     fn hear_of_node(&mut self, store: &Store, id: Id) {
-        let fate = Fate::of_node(store, &id);
-        if self.nodes.insert(id, fate).unwrap_or(Fate::Stays) == fate {
+        let view = view_of(store, &id);
+        if self.nodes.insert(id, view).unwrap_or(WELL) == view {
             return;
         }
         let tasks = store.tasks_of_node(&id);
@@ -220,7 +230,7 @@ impl<K: SlotKey> Reconciler<K> {
 /// Whether a changed task needs no pass, since it is the only one of its slot and does what it
 /// should. Nearly all changes are like this.
 fn is_quiet<K: SlotKey>(
-    nodes: &Map<Id, Fate>,
+    nodes: &Map<Id, NodeView>,
     slots: &ServiceSlots<K>,
     slot: K,
     task: &Task,
@@ -231,8 +241,10 @@ fn is_quiet<K: SlotKey>(
         && !task.state().is_terminal()
         && !task.by_update
         && task.misplaced.is_empty()
+        && task.evicted.is_empty()
+        && !task.surplus
         && slots.checked_for.is_none()
-        && (node.is_empty() || nodes.get(&node) == Some(&Fate::Stays))
+        && (node.is_empty() || nodes.get(&node) == Some(&WELL))
         && slots.holder(slot).is_some_and(|holder| {
             holder.alone && holder.task == Id::of(&task.id) && holder.version == version_of(task)
         })

@@ -10,7 +10,8 @@
 //!   ([`ServicePass::make_room`]).
 //! * If the head has ended, it is replaced as the restart policy says ([`super::restart`]). If it
 //!   may not be replaced, the slot is finished, and still counts as filled.
-//! * If the head's node is down or gone, the head is replaced at once.
+//! * If the head was evicted or its node is gone, it is replaced at once. An evicted task is told to
+//!   stop only when its replacement has a node: its own may return first.
 //! * If the head's node is drained or does not fit any more, the head is replaced, too. With
 //!   `start-first` it serves until its replacement runs. But a drain must end: if the replacement
 //!   finds no node, fails, or does not run within a minute, the old task stops anyway. With
@@ -139,7 +140,7 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
             }
         }
         let tasks = if fresh.is_empty() { tasks } else { &fresh };
-        let fate = self.fate(head);
+        let fate = Fate::of(self.draft, head);
         if head.state().is_terminal() {
             self.follow(slot, head, fate, tasks);
         } else if fate != Fate::Stays {
@@ -186,6 +187,7 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
                 self.want(slot, old, TaskState::Shutdown);
             }
             Fate::Stays if old.state() == TaskState::Running => self.make_room(slot, old, head),
+            Fate::Gone if self.makes_way(old, head) => {}
             Fate::Leaves if serves && !self.is_stuck(head) => {
                 self.look_again(slot, created(head, self.draft.now()) + OLD_TASK_TIMEOUT);
             }
@@ -198,8 +200,15 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
         new.desired_state() == TaskState::Ready
             && age_key(old) < age_key(new)
             && is_wanted(old)
-            && self.serves(old)
-            && self.order(&self.config()) == UpdateOrder::StopFirst
+            && (self.may_return(old)
+                || self.serves(old) && self.order(&self.config()) == UpdateOrder::StopFirst)
+    }
+
+    /// Whether a task was evicted from a silent node, where it may still be running.
+    fn may_return(&self, task: &Task) -> bool {
+        !task.evicted.is_empty()
+            && task.state() == TaskState::Running
+            && self.draft.node(&task.node_id).is_some_and(|node| node.silent_since().is_some())
     }
 
     /// Gives a new task that fits on no node the room of the one that it replaces.
@@ -317,6 +326,10 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
         let runs = fate == Fate::Leaves && head.state() == TaskState::Running;
         let is_covered =
             tasks.iter().any(|other| other.id != head.id && is_wanted(other) && self.serves(other));
+        if !is_covered && self.may_return(head) {
+            self.create(slot, Entry::After(Duration::ZERO), by_update);
+            return;
+        }
         let serves = runs && !is_covered;
         if serves && start_first {
             // Older tasks of the slot may still be stopping.

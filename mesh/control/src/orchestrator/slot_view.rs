@@ -10,7 +10,7 @@ use super::restart;
 use super::service_pass::ServicePass;
 use super::service_slots::{Holder, MISFIT, Progress, version_of};
 use super::slot_key::{SlotKey, SlotState};
-use super::task::{Fate, Fit, goal, is_stopped, is_wanted};
+use super::task::{Fit, goal, is_stopped, is_wanted};
 use crate::draft::Draft;
 use crate::id::Id;
 
@@ -27,18 +27,6 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
         let stops = |task: &Arc<Task>| !is_wanted(task) && !is_stopped(self.draft, task);
         self.slots.set_older(slot, doubled, tasks.iter().any(stops));
         self.resume_postponed();
-    }
-
-    /// Whether the head's node keeps it. A task that was created for a node depends on it even
-    /// before it is assigned.
-    pub(super) fn fate(&self, task: &Task) -> Fate {
-        if K::MOVES {
-            return Fate::of(self.draft, task);
-        }
-        match Fate::of_node(self.draft, &task.node_id) {
-            Fate::Stays if !task.misplaced.is_empty() => Fate::Leaves,
-            fate => fate,
-        }
     }
 
     /// Whether the slot's node may get a task now. If the scheduler chooses the node, this is

@@ -22,7 +22,11 @@ pub(crate) fn age_key(task: &Task) -> (u64, String) {
 pub(crate) fn is_stopped(store: &Store, task: &Task) -> bool {
     task.state().is_terminal()
         || task.state() < TaskState::Assigned
-        || store.node(&task.node_id).is_none_or(|node| node.state() == NodeState::Down)
+        || store.node(&task.node_id).is_none_or(|node| match node.state() {
+            NodeState::Down => true,
+            NodeState::Unknown => !task.evicted.is_empty(),
+            NodeState::Ready => false,
+        })
 }
 
 /// Whether a task's node keeps the task.
@@ -33,7 +37,8 @@ pub(crate) enum Fate {
     /// The node is drained, or does not fit the service any more. It can still be reached and told
     /// to stop the task.
     Leaves,
-    /// The node is down or was removed. Whether the task still runs cannot be known.
+    /// The node was removed, or the task was evicted from a silent one. Whether the task still runs
+    /// cannot be known.
     Gone,
 }
 
@@ -41,6 +46,9 @@ impl Fate {
     pub(crate) fn of(store: &Store, task: &Task) -> Self {
         if task.node_id.is_empty() {
             return Self::Stays;
+        }
+        if !task.evicted.is_empty() {
+            return Self::Gone;
         }
         match Self::of_node(store, &task.node_id) {
             Self::Stays if !task.misplaced.is_empty() => Self::Leaves,
@@ -52,7 +60,6 @@ impl Fate {
     pub(crate) fn of_node(store: &Store, node_id: &str) -> Self {
         match store.node(node_id) {
             None => Self::Gone,
-            Some(node) if node.state() == NodeState::Down => Self::Gone,
             Some(node) if node.availability() == NodeAvailability::Drain => Self::Leaves,
             Some(_) => Self::Stays,
         }
@@ -64,10 +71,10 @@ impl Fate {
 pub(crate) enum Fit {
     /// The node should have one.
     Takes,
-    /// The node is paused, or cannot run new tasks: it keeps its task as it is, and gets no new
-    /// one.
+    /// The node is paused or silent, or cannot run new tasks: it keeps its task as it is, and gets
+    /// no new one.
     Keeps,
-    /// The node should have none: it is down, drained, or does not fit the service.
+    /// The node should have none: it is drained, or does not fit the service.
     Refuses,
 }
 
@@ -79,9 +86,12 @@ impl Fit {
             constraint::matches(&constraints, node)
                 && constraint::platform_fits(&placement.platforms, node)
         });
+        let can_start = node.obstacle() == Obstacle::None
+            && node.state() != NodeState::Down
+            && node.silent_since().is_none();
         match node.availability() {
-            _ if !fits || node.state() == NodeState::Down => Self::Refuses,
-            NodeAvailability::Active if node.obstacle() == Obstacle::None => Self::Takes,
+            _ if !fits => Self::Refuses,
+            NodeAvailability::Active if can_start => Self::Takes,
             NodeAvailability::Active | NodeAvailability::Pause => Self::Keeps,
             NodeAvailability::Drain => Self::Refuses,
         }

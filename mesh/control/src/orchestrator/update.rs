@@ -150,6 +150,9 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
         match config.failure_action() {
             FailureAction::Continue => {}
             FailureAction::Pause => self.pause(format!("update paused {why}")),
+            FailureAction::Rollback if self.status().rebalances => {
+                self.pause(format!("update paused {why}"));
+            }
             FailureAction::Rollback if rolls_back => self.pause(format!("rollback paused {why}")),
             FailureAction::Rollback => {
                 // There may be no previous spec, or its ports may belong to another service by now.
@@ -311,9 +314,10 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
         }
     }
 
-    /// Whether a task's node fits the update's placement. A task without a node does, too.
+    /// Whether a task's node fits the update's placement, and no rebalance moves the task. A task
+    /// without a node fits, too.
     pub(crate) fn fits(&mut self, task: &Task) -> bool {
-        task.state() < TaskState::Assigned || self.fits_node(Id::of(&task.node_id))
+        task.state() < TaskState::Assigned || !task.surplus && self.fits_node(Id::of(&task.node_id))
     }
 
     fn fits_node(&mut self, id: Id) -> bool {

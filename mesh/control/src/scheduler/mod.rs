@@ -25,6 +25,7 @@ mod hash;
 mod node_set;
 mod plan;
 mod succession;
+mod surplus;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash as _, Hasher as _};
@@ -44,6 +45,7 @@ use self::node_set::{NodeInfo, NodeSet};
 use self::plan::Plan;
 use self::succession::Left;
 pub(crate) use self::succession::{Rooms, Succession};
+pub(crate) use self::surplus::surplus;
 use crate::draft::{Draft, Touched};
 use crate::id::Id;
 use crate::role::{Role, StepContext};

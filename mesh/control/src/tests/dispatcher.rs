@@ -70,38 +70,41 @@ fn a_node_is_down_after_three_missed_heartbeats_and_not_before() {
 }
 
 #[test]
-fn the_leaders_own_node_is_down_only_after_half_a_minute() {
+fn the_leaders_own_node_stays_ready_for_half_a_minute_and_is_never_down() {
     let mut bed = Bed::new(2);
     let raft_id = bed.node("n1").manager.unwrap().raft_id;
     bed.step(vec![Input::Leader { raft_id }]);
-    bed.now = bed.now + Duration::from_secs(29);
-    bed.step(Vec::new());
-    assert_eq!((state(&bed, "n1"), state(&bed, "n2")), (NodeState::Ready, NodeState::Down));
-    bed.now = bed.now + Duration::from_secs(1);
-    assert_eq!(bed.control.deadline(), Some(bed.now));
-    bed.step(Vec::new());
-    assert_eq!(state(&bed, "n1"), NodeState::Down);
+    for (seconds, expected) in
+        [(29, NodeState::Ready), (1, NodeState::Unknown), (999, NodeState::Unknown)]
+    {
+        bed.now = bed.now + Duration::from_secs(seconds);
+        bed.acknowledge(&["n2".to_owned()]);
+        assert_eq!(state(&bed, "n1"), expected);
+    }
 }
 
 #[test]
 fn a_new_session_makes_a_node_ready_again() {
-    let mut bed = Bed::new(1);
+    let mut bed = Bed::new(2);
     bed.now = bed.now + Duration::from_secs(10);
-    bed.step(Vec::new());
-    assert_eq!(state(&bed, "n1"), NodeState::Down);
-    bed.open("n1");
-    assert_eq!(state(&bed, "n1"), NodeState::Ready);
+    bed.acknowledge(&["n1".to_owned()]);
+    assert_eq!(state(&bed, "n2"), NodeState::Down);
+    bed.open("n2");
+    assert_eq!(state(&bed, "n2"), NodeState::Ready);
 }
 
 #[test]
 fn a_new_leader_counts_from_the_last_sign_of_life() {
-    let mut bed = Bed::new(2);
+    let mut bed = Bed::upgraded(3);
     let two_seconds_ago = bed.now - Duration::from_secs(2);
     let last_seen = [("n2".to_owned(), two_seconds_ago)].into();
     bed.control = Control::new(&bed.store, IdSource::seeded(9), bed.now, &last_seen);
+    bed.upgrade("n1");
+    let unreachable = ["n2", "n3"].map(|node| bed.node(node).number).into();
+    let report = shoal_api::Reachability { unreachable, reached: Vec::new() };
     bed.now = bed.now + Duration::from_secs(1);
-    bed.step(Vec::new());
-    assert_eq!((state(&bed, "n1"), state(&bed, "n2")), (NodeState::Ready, NodeState::Down));
+    bed.step(vec![Input::Reachability { session_id: session("n1"), caller: "n1".into(), report }]);
+    assert_eq!((state(&bed, "n2"), state(&bed, "n3")), (NodeState::Down, NodeState::Ready));
 }
 
 #[test]
@@ -313,8 +316,8 @@ fn progress_tells_who_lags() {
 fn a_lost_batch_is_made_again() {
     let mut bed = Bed::new(2);
     bed.now = bed.now + Duration::from_secs(5);
-    let lost = bed.control.step(&bed.store, Vec::new(), bed.now);
-    assert!(lost.batch.is_some() && lost.closed.len() == 2);
+    let lost = bed.control.step(&bed.store, vec![beat("n1", 0)], bed.now);
+    assert!(lost.batch.is_some() && lost.closed.len() == 1);
     bed.control.lost();
     let again = bed.control.step(&bed.store, Vec::new(), bed.now);
     assert_eq!(again.batch, lost.batch);
@@ -322,10 +325,16 @@ fn a_lost_batch_is_made_again() {
 
 #[test]
 fn tasks_of_a_node_that_is_down_for_a_day_are_given_up() {
-    let mut bed = running(1, 1);
-    bed.now = bed.now + Duration::from_secs(3);
-    bed.step(Vec::new());
-    bed.now = bed.now + Duration::from_secs(24 * 60 * 60);
+    let mut bed = Bed::new(2);
+    bed.update_node("n1", |spec| spec.set_availability(shoal_api::NodeAvailability::Drain));
+    bed.create(spec("web", 1, &[(8080, 80)])).unwrap();
+    bed.run_all("web");
+    for (seconds, expected) in [(3, TaskState::Running), (24 * 60 * 60 - 1, TaskState::Running)] {
+        bed.now = bed.now + Duration::from_secs(seconds);
+        bed.acknowledge(&["n1".to_owned()]);
+        assert_eq!(bed.all("web")[0].state(), expected);
+    }
+    bed.now = bed.now + Duration::from_secs(1);
     assert_eq!(bed.control.deadline(), Some(bed.now));
     bed.step(Vec::new());
     let states: Vec<_> = bed.all("web").iter().map(Task::state).collect();

@@ -179,10 +179,10 @@ fn a_paused_node_keeps_it_and_gets_none() {
 }
 
 #[test]
-fn a_node_that_was_down_gets_a_new_one_and_its_old_one_stops() {
+fn a_node_that_was_down_for_five_minutes_gets_a_new_one_and_its_old_one_stops() {
     let mut bed = running(2);
     let before = on(&bed, "n2");
-    for _ in 0..4 {
+    for _ in 0..304 {
         bed.now = bed.now + Duration::from_secs(1);
         bed.acknowledge(&["n1".to_owned()]);
     }

@@ -9,6 +9,7 @@ mod data_path;
 mod dispatcher;
 mod drain;
 mod enforcer;
+mod features;
 mod founding;
 mod global;
 mod jobs;
@@ -19,6 +20,7 @@ mod networks;
 mod node_input;
 mod ports;
 mod reaper;
+mod rebalance;
 mod replicated;
 mod replicated_cost;
 mod replicated_model;
@@ -29,6 +31,7 @@ mod scheduler_model;
 mod secrets;
 mod service_status;
 mod sessions;
+mod silence;
 mod start_first;
 mod store;
 mod update;
@@ -57,6 +60,8 @@ pub(crate) struct Bed {
     pub(crate) sent: Vec<(String, Assignments)>,
     /// Changes and bytes of the largest batches so far.
     pub(crate) largest: (usize, usize),
+    /// The leader's log.
+    pub(crate) log: Vec<String>,
     ticket: u64,
 }
 
@@ -157,7 +162,15 @@ impl Bed {
         let now = Timestamp(1_000_000_000_000);
         let store = Store::default();
         let control = Control::new(&store, IdSource::seeded(7), now, &BTreeMap::new());
-        let mut bed = Self { store, control, now, sent: Vec::new(), largest: (0, 0), ticket: 0 };
+        let mut bed = Self {
+            store,
+            control,
+            now,
+            sent: Vec::new(),
+            largest: (0, 0),
+            log: Vec::new(),
+            ticket: 0,
+        };
         let founding = Box::new(founding(subnet));
         bed.step(vec![Input::Bootstrap { id: 0, founding }]);
         for number in 2..=nodes {
@@ -189,6 +202,7 @@ impl Bed {
             self.store.apply(index, batch).expect("a leader's own batch holds");
             self.control.committed(index);
         }
+        self.log.extend(step.log.iter().map(|line| line.text.clone()));
         self.sent.extend(self.control.assignments(&self.store));
         step
     }
@@ -213,6 +227,22 @@ impl Bed {
 
     pub(crate) fn open(&mut self, node: &str) -> Step {
         self.step(vec![opened(&session(node), node, "")])
+    }
+
+    /// A cluster whose nodes all have this release.
+    pub(crate) fn upgraded(nodes: u32) -> Self {
+        let mut bed = Self::new(nodes);
+        (1..=nodes).for_each(|number| bed.upgrade(&format!("n{number}")));
+        bed
+    }
+
+    /// A daemon of this release opens the node's session.
+    pub(crate) fn upgrade(&mut self, node: &str) {
+        let feature_level = shoal_api::features::LEVEL;
+        let description = Some(shoal_api::NodeDescription { feature_level, ..Default::default() });
+        let request = SessionRequest { node_id: node.into(), description, ..Default::default() };
+        let (session_id, caller) = (session(node), node.to_owned());
+        self.step(vec![Input::SessionOpened { session_id, caller, request }]);
     }
 
     pub(crate) fn write(&mut self, write: write::Write) -> Result<WriteAnswer, Refusal> {
@@ -245,6 +275,7 @@ impl Bed {
             version: service.version(),
             spec: Some(spec),
             rollback: false,
+            rebalance: false,
         }))
     }
 

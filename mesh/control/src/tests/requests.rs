@@ -58,6 +58,7 @@ fn a_stale_version_is_out_of_sequence() {
         version: old.version(),
         spec: old.spec.clone(),
         rollback: false,
+        rebalance: false,
     };
     let write = write::Write::UpdateService(stale);
     bed.check_refused(write, RefusalKind::OutOfSequence, "update out of sequence");
@@ -74,6 +75,7 @@ fn of_two_updates_from_one_version_in_one_step_one_holds() {
             version: service.version(),
             spec: Some(spec("web", replicas, &[])),
             rollback: false,
+            rebalance: false,
         };
         let write = shoal_api::Write { write: Some(write::Write::UpdateService(request)) };
         crate::Input::Write { id, write }
@@ -174,6 +176,7 @@ fn rollback(bed: &Bed, name: &str) -> write::Write {
         version: service.version(),
         spec: None,
         rollback: true,
+        rebalance: false,
     })
 }
 

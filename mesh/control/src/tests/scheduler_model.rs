@@ -188,6 +188,7 @@ pub(super) fn service(name: &str, wish: &Wish) -> ServiceSpec {
         preferences: wish.spread.iter().map(preference).collect(),
         max_replicas: wish.max_replicas,
         platforms: if wish.arch.is_empty() { Vec::new() } else { vec![platform] },
+        reschedule_after_ns: None,
     };
     let resources = ResourceRequirements {
         reservations: Some(reservations),

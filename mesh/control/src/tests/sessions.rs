@@ -78,11 +78,11 @@ fn a_node_is_patient_as_long_as_the_period_that_it_was_told() {
     assert_eq!(bed.node("n1").state(), NodeState::Ready, "it was told another");
     bed.now = bed.now + Duration::from_millis(100);
     bed.step(Vec::new());
-    assert_eq!(bed.node("n1").state(), NodeState::Down);
+    assert_eq!(bed.node("n1").state(), NodeState::Unknown);
     bed.open("n1");
     bed.now = bed.now + Duration::from_secs(3);
     bed.step(Vec::new());
-    assert_eq!(bed.node("n1").state(), NodeState::Down);
+    assert_eq!(bed.node("n1").state(), NodeState::Unknown);
 }
 
 /// Use `raft_id` 0 for a worker.

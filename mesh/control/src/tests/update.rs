@@ -316,6 +316,7 @@ fn a_rollback_by_hand_goes_by_the_rollback_s_own_config() {
         version: service.version(),
         spec: None,
         rollback: true,
+        rebalance: false,
     };
     bed.write(write::Write::UpdateService(request)).unwrap();
     let version = bed.service("web").spec_version;

@@ -101,6 +101,7 @@ fn change(world: &mut World, service: &Service, edit: impl FnOnce(&mut Service))
         version: service.version(),
         spec: edited.spec,
         rollback: false,
+        rebalance: false,
     }));
 }
 

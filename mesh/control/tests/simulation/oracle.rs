@@ -65,7 +65,11 @@ pub fn is_placed(task: &Task) -> bool {
 
 /// Whether nothing of the task can still run on a node that can be reached.
 pub fn is_stopped(store: &Store, task: &Task) -> bool {
-    !is_placed(task) || store.node(&task.node_id).is_none_or(|it| it.state() == NodeState::Down)
+    let is_given_up = |node: &Arc<Node>| {
+        node.state() == NodeState::Down
+            || node.state() != NodeState::Ready && !task.evicted.is_empty()
+    };
+    !is_placed(task) || store.node(&task.node_id).is_none_or(is_given_up)
 }
 
 pub fn ended_by_itself(task: &Task) -> bool {

@@ -74,6 +74,7 @@ pub fn wish(store: &Store, dice: &mut Dice) -> Option<Write> {
                 version: service.version() - stale,
                 spec: Some(spec).filter(|_| !rollback),
                 rollback,
+                rebalance: false,
             })
         }
     })

@@ -5,8 +5,15 @@ use shoal_api::{PortConfig, PublishMode};
 use super::*;
 use crate::diff::Step;
 
+mod outlook;
+
 fn node(number: u32, id: &str, address: &str) -> Item {
-    Item::Node(RouteNode { number, node_id: id.into(), data_path_addr: address.into() })
+    Item::Node(RouteNode {
+        number,
+        node_id: id.into(),
+        data_path_addr: address.into(),
+        ..Default::default()
+    })
 }
 
 fn service(number: u32, name: &str, ports: &[(Protocol, u32, u32)]) -> Item {

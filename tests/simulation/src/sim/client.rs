@@ -53,7 +53,13 @@ pub(super) async fn run(world: Arc<World>, number: u32) {
                     spec.task.get_or_insert_default().force_update += 1;
                 }
                 let spec = Some(spec);
-                let request = UpdateServiceRequest { service_id, version, spec, rollback: false };
+                let request = UpdateServiceRequest {
+                    service_id,
+                    version,
+                    spec,
+                    rollback: false,
+                    rebalance: false,
+                };
                 let write = write::Write::UpdateService(request);
                 ask(&world, number, host, &name, Op::Update(from, mark), write).await;
             }

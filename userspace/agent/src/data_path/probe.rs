@@ -4,16 +4,14 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket as StdSocket};
 use std::os::fd::OwnedFd;
 
+use shoal_routing::lower::probe::{MAGIC, REQUEST_PORT, RESPONSE_PORT};
 use socket2::{Domain, Protocol, SockFilter, Socket, Type};
 use tokio::net::UdpSocket;
 
-/// Source ports of questions and answers: no answer is to look like one to a firewall that lets
-/// answers pass.
-const FROM: [u16; 2] = [49_152, 49_153];
-/// Behind a VXLAN header without the flag that each must have.
-const MAGIC: [u8; 12] = *b"\0\0\0\0\0\0\0\0way?";
 /// Longest datagram with its UDP header.
 const LONGEST: usize = 65_515;
+/// Bytes of a packet that are read.
+pub(super) const READ: u16 = 1_280;
 const IP_HEADER: usize = 20;
 const UDP_HEADER: usize = 8;
 /// Without padding: the UDP header, the magic, whether it answers, its kind, and the round.
@@ -50,8 +48,7 @@ impl Probe {
         }
     }
 
-    /// The whole IP packet. The kernel fills in its length and checksum, and a source that is
-    /// unspecified. Routers may cut it, as they may tasks' packets in the tunnel.
+    /// The whole IP packet. Routers may cut it, as they may tasks' packets in the tunnel.
     ///
     /// * `mtu` - how long a long question is.
     pub(super) fn write(self, source: Ipv4Addr, to: SocketAddrV4, mtu: usize) -> Vec<u8> {
@@ -61,33 +58,58 @@ impl Probe {
             Kind::Long => (1, vec![0; mtu.saturating_sub(IP_HEADER).clamp(SHORT, LONGEST) - SHORT]),
             Kind::Foreign { asker } => (2, asker.octets().to_vec()),
         };
-        let length = u16::try_from(SHORT + behind.len()).expect("it is no longer than the longest");
-        let mut packet = vec![0x45, 0, 0, 0, 0, 0, 0, 0, 64, 17, 0, 0];
-        packet.extend(source.octets());
-        packet.extend(to.ip().octets());
-        for word in [FROM[usize::from(self.is_answer)], to.port(), length, 0] {
-            packet.extend(word.to_be_bytes());
+        Datagram { is_response: self.is_answer, kind, round: self.round, body: &behind }
+            .write(source, to)
+    }
+
+    pub(super) fn read(datagram: &Datagram<'_>) -> Option<Self> {
+        let kind = match datagram.kind {
+            0 => Kind::Short,
+            1 => Kind::Long,
+            2 => Kind::Foreign { asker: Ipv4Addr::from(*datagram.body.first_chunk::<4>()?) },
+            _ => return None,
+        };
+        Some(Self { is_answer: datagram.is_response, kind, round: datagram.round })
+    }
+}
+
+/// What all datagrams between daemons have, also those of [`crate::peers`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Datagram<'a> {
+    pub(crate) is_response: bool,
+    pub(crate) kind: u8,
+    pub(crate) round: u64,
+    pub(crate) body: &'a [u8],
+}
+
+impl<'a> Datagram<'a> {
+    /// The whole IP packet. The kernel fills in its length and checksum, and a source that is
+    /// unspecified.
+    pub(crate) fn write(self, source: Ipv4Addr, to: SocketAddrV4) -> Vec<u8> {
+        let length = u16::try_from(SHORT + self.body.len());
+        let length = length.expect("it is no longer than the longest");
+        let mut packet = Vec::with_capacity(IP_HEADER + usize::from(length));
+        packet.extend_from_slice(&[0x45, 0, 0, 0, 0, 0, 0, 0, 64, 17, 0, 0]);
+        packet.extend_from_slice(&source.octets());
+        packet.extend_from_slice(&to.ip().octets());
+        let from = if self.is_response { RESPONSE_PORT } else { REQUEST_PORT };
+        for word in [from, to.port(), length, 0] {
+            packet.extend_from_slice(&word.to_be_bytes());
         }
-        packet.extend(MAGIC);
-        packet.extend([u8::from(self.is_answer), kind]);
-        packet.extend(self.round.to_be_bytes());
-        packet.extend(behind);
+        packet.extend_from_slice(&MAGIC);
+        packet.extend_from_slice(&[u8::from(self.is_response), self.kind]);
+        packet.extend_from_slice(&self.round.to_be_bytes());
+        packet.extend_from_slice(self.body);
         packet
     }
 
     /// * `packet` - from its IP header on.
-    pub(super) fn read(packet: &[u8]) -> Option<Self> {
+    pub(crate) fn read(packet: &'a [u8]) -> Option<Self> {
         let header = usize::from(packet.first()? & 0xf) * 4;
         let rest = packet.get(header + UDP_HEADER..)?.strip_prefix(&MAGIC)?;
-        let (&[is_answer, kind], rest) = rest.split_first_chunk()?;
-        let (round, rest) = rest.split_first_chunk()?;
-        let kind = match kind {
-            0 => Kind::Short,
-            1 => Kind::Long,
-            2 => Kind::Foreign { asker: Ipv4Addr::from(*rest.first_chunk::<4>()?) },
-            _ => return None,
-        };
-        Some(Self { is_answer: is_answer == 1, kind, round: u64::from_be_bytes(*round) })
+        let (&[is_response, kind], rest) = rest.split_first_chunk()?;
+        let (round, body) = rest.split_first_chunk()?;
+        Some(Self { is_response: is_response == 1, kind, round: u64::from_be_bytes(*round), body })
     }
 }
 
@@ -118,7 +140,7 @@ fn filter(port: u16) -> [SockFilter; 7] {
         SockFilter::new(JUMP_IF_EQUAL, 0, 3, port.into()),
         SockFilter::new(WORD_BEHIND, 0, 0, MAGIC_AT),
         SockFilter::new(JUMP_IF_EQUAL, 0, 1, magic),
-        SockFilter::new(RETURN, 0, 0, 128),
+        SockFilter::new(RETURN, 0, 0, READ.into()),
         SockFilter::new(RETURN, 0, 0, 0),
     ]
 }
@@ -141,9 +163,9 @@ mod tests {
                 let mut packet = vec![0; usize::from(words) * 4];
                 packet[0] = 0x40 | words;
                 packet.extend(datagram);
-                assert_eq!(Probe::read(&packet), Some(probe));
+                assert_eq!(Datagram::read(&packet).and_then(|it| Probe::read(&it)), Some(probe));
                 packet.pop();
-                assert_eq!(Probe::read(&packet), None);
+                assert_eq!(Datagram::read(&packet).and_then(|it| Probe::read(&it)), None);
             }
         }
     }

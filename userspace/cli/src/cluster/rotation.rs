@@ -35,7 +35,7 @@ impl Stand {
         let all = certificates == nodes.len() && !roots.rotating;
         let mut down: Vec<String> = nodes
             .iter()
-            .filter(|node| !is_new(node) && node.state() == NodeState::Down)
+            .filter(|node| !is_new(node) && node.state() != NodeState::Ready)
             .map(|node| escape::terminal(node.hostname()).into_owned())
             .collect();
         down.sort();

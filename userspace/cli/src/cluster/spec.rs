@@ -15,8 +15,12 @@ pub struct SpecFlags {
     /// How many old tasks are kept in each slot, all if negative [default: 5].
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     task_history_limit: Option<i64>,
-    /// How often an agent sends a heartbeat; after three missed ones its node is down, the
-    /// leader's own not before 30 seconds [default: 1s].
+    /// TCP port on which every node answers the health checks of a load balancer while it can
+    /// serve, 0 for none [default: 0].
+    #[arg(long, value_name = "PORT")]
+    health_port: Option<u16>,
+    /// How often an agent sends a heartbeat; after three missed ones its node is down, or unknown
+    /// if its host still responds to the other nodes [default: 1s].
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     dispatcher_heartbeat: Option<Duration>,
     /// How many Raft snapshots are kept beside the newest [default: 0].
@@ -47,6 +51,10 @@ impl SpecFlags {
         let mut set = |given_here: bool| given |= given_here;
         if let Some(limit) = self.task_history_limit {
             spec.task_history_limit = Some(limit);
+            set(true);
+        }
+        if let Some(port) = self.health_port {
+            spec.health_port = port.into();
             set(true);
         }
         if let Some(period) = self.dispatcher_heartbeat {

@@ -110,6 +110,16 @@ fn swarm(view: &View) -> Value {
         }
         None => {}
     }
+    if info.no_manager_since_ns != 0 {
+        swarm["NoManagerSince"] = rfc3339(info.no_manager_since_ns).into();
+    }
+    if !info.unreachable_nodes.is_empty() {
+        swarm["UnreachableNodes"] = info.unreachable_nodes.clone().into();
+    }
+    if info.health_port != 0 {
+        let (port, why) = (info.health_port, &info.unhealthy);
+        swarm["Health"] = json!({ "Port": port, "Healthy": why.is_empty(), "Reason": why });
+    }
     if info.certificate_not_after_ns != 0 {
         swarm["CertificateExpiry"] = rfc3339(info.certificate_not_after_ns).into();
     }

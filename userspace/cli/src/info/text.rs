@@ -50,6 +50,17 @@ fn write(out: &mut String, view: &View) -> std::fmt::Result {
             writeln!(out, " Certificate Expiry: {}", rfc3339(info.certificate_not_after_ns))?;
         }
         writeln!(out, " Held Index: {}", info.held_index)?;
+        if info.no_manager_since_ns != 0 {
+            writeln!(out, " No Manager Since: {}", rfc3339(info.no_manager_since_ns))?;
+        }
+        if !info.unreachable_nodes.is_empty() {
+            writeln!(out, " Unreachable Nodes: {}", info.unreachable_nodes.join(", "))?;
+        }
+        match (info.health_port, info.unhealthy.as_str()) {
+            (0, _) => {}
+            (port, "") => writeln!(out, " Health Port: {port}, healthy")?,
+            (port, why) => writeln!(out, " Health Port: {port}, unhealthy: {why}")?,
+        }
     }
     if !info.dataplane.is_empty() {
         writeln!(out, "Data plane:")?;

@@ -251,6 +251,10 @@ fn placement(placement: &Placement) -> Value {
         "Preferences": placement.preferences.iter().map(spread).collect::<Vec<_>>(),
         "MaxReplicas": placement.max_replicas,
         "Platforms": placement.platforms.iter().map(platform).collect::<Vec<_>>(),
+        "RescheduleAfter": placement.reschedule_after_ns.map(|after| match after {
+            shoal_api::duration::NEVER_NS => "never".to_owned(),
+            after => crate::human::go_duration(after),
+        }),
     });
     set(document, &[])
 }

@@ -14,6 +14,8 @@ pub enum Change {
     Spec(Box<ServiceSpec>),
     /// What it was before.
     Rollback,
+    /// The same, spread evenly.
+    Rebalance,
 }
 
 /// Reads the service that a word means, lets `edit` say what it becomes and writes that; again
@@ -30,16 +32,16 @@ pub async fn change(
     for attempt in 1.. {
         let services = client.services().await?;
         let service = resolve(word, &services)?;
-        let (spec, rollback) = match edit(service)? {
-            Change::Spec(spec) => (Some(*spec), false),
-            Change::Rollback => (None, true),
-        };
-        let request = UpdateServiceRequest {
+        let mut request = UpdateServiceRequest {
             service_id: service.id.clone(),
             version: service.version(),
-            spec,
-            rollback,
+            ..UpdateServiceRequest::default()
         };
+        match edit(service)? {
+            Change::Spec(spec) => request.spec = Some(*spec),
+            Change::Rollback => request.rollback = true,
+            Change::Rebalance => request.rebalance = true,
+        }
         match control.update_service(request).await {
             Ok(answer) => return Ok(answer.into_inner().service.unwrap_or_default()),
             Err(status) if attempt < ATTEMPTS && out_of_sequence(&status) => {}

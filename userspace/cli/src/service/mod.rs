@@ -15,6 +15,7 @@ mod names;
 mod networks;
 mod pretty;
 mod progress;
+mod rebalance;
 mod registry;
 mod rm;
 mod room;
@@ -67,6 +68,11 @@ pub enum Verb {
     Logs(logs::Args),
     /// Change how many tasks services have.
     Scale(scale::Args),
+    /// Spread the tasks of services evenly, after nodes have joined or returned.
+    ///
+    /// Moves as few tasks as possible, at most 1,000 at a time, in the order and at the pace of the
+    /// service's updates.
+    Rebalance(rebalance::Args),
     /// Remove services and their tasks.
     #[command(visible_alias = "remove")]
     Rm {
@@ -90,6 +96,7 @@ pub async fn run(client: &Client, verb: Verb) -> anyhow::Result<()> {
         Verb::Ls(args) => ls::run(client, args).await,
         Verb::Logs(args) => logs::run(client, args).await,
         Verb::Scale(args) => scale::run(client, args).await,
+        Verb::Rebalance(args) => rebalance::run(client, args).await,
         Verb::Rm { services } => rm::run(client, &services).await,
         Verb::Inspect(args) => inspect::run(client, args).await,
         Verb::Ps { list, services: words } => {

@@ -98,6 +98,9 @@ fn placement(out: &mut String, placement: &Value) -> std::fmt::Result {
     if !preferences.is_empty() {
         writeln!(out, " Preferences:   [{}]", preferences.join(" "))?;
     }
+    if let Some(after) = placement["RescheduleAfter"].as_str() {
+        writeln!(out, " Reschedule After:\t{after}")?;
+    }
     match number(&placement["MaxReplicas"]) {
         0 => Ok(()),
         most => writeln!(out, " Max Replicas Per Node:   {most}"),

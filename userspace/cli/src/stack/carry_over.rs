@@ -9,6 +9,7 @@ use shoal_api::{EndpointSpec, ResourceRequirements, ServiceSpec, TaskSpec};
 /// Copies those fields from the stored spec to the one that the files describe.
 pub fn carry_over(old: &ServiceSpec, new: &mut ServiceSpec) {
     new.max_concurrent = new.max_concurrent.or(old.max_concurrent);
+    new.set_reschedule_after_ns(old.reschedule_after_ns());
     // Also without ports: one that is published later must not be open to everybody.
     let EndpointSpec { affinity, allow_from, ports: _, mode: _ } =
         old.endpoint.clone().unwrap_or_default();

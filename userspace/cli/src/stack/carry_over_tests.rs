@@ -188,6 +188,7 @@ fn task() -> TaskSpec {
             max_replicas: 2,
             // They follow the image: the deployment looks them up, or keeps both.
             platforms: Vec::new(),
+            reschedule_after_ns: Some(1),
         }),
         log_driver: Some(LogDriver { name: "local".into(), options: pairs([("max-file", "2")]) }),
         networks: vec![NetworkAttachmentConfig { target: "s_default".into(), aliases: one("web") }],

@@ -85,6 +85,7 @@ fn one_tasks_move_is_a_few_writes_however_many_services_there_are() {
             number,
             node_id: format!("n{number}"),
             data_path_addr: format!("10.88.0.{number}"),
+            ..Default::default()
         })
     });
     let published = (1..=services).map(|number| {

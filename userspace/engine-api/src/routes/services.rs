@@ -200,7 +200,13 @@ async fn update(
             (Some(spec), warnings)
         }
     };
-    let request = UpdateServiceRequest { service_id: service.id, version: seen, spec, rollback };
+    let request = UpdateServiceRequest {
+        service_id: service.id,
+        version: seen,
+        spec,
+        rollback,
+        rebalance: false,
+    };
     daemon.control().update_service(request).await?;
     let warnings = Some(warnings).filter(|warnings| !warnings.is_empty());
     Ok(ok(&json!({ "Warnings": warnings })))

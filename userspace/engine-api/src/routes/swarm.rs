@@ -135,10 +135,14 @@ async fn update(
     query: Query,
     Json(spec): Json<ClusterSpec>,
 ) -> Result<StatusCode, Error> {
+    let (version, root) = (query.version("swarm")?, root(&spec));
+    let mut spec = spec.into_cluster()?;
+    // Docker's clients do not know it, so they do not send it back.
+    spec.health_port = daemon.cluster().await?.spec.map_or(0, |stored| stored.health_port);
     let request = UpdateClusterRequest {
-        version: query.version("swarm")?,
-        root: root(&spec),
-        spec: Some(spec.into_cluster()?),
+        version,
+        root,
+        spec: Some(spec),
         rotate_worker_token: query.flag("rotateWorkerToken")?,
         rotate_manager_token: query.flag("rotateManagerToken")?,
         rotate_unlock_key: query.flag("rotateManagerUnlockKey")?,

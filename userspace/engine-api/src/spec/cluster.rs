@@ -137,6 +137,7 @@ impl ClusterSpec {
             raft: said(raft),
             ca: said(ca),
             autolock: self.encryption.autolock,
+            health_port: 0,
         })
     }
 }

@@ -140,6 +140,8 @@ impl ServiceSpec {
             ..cluster::ServiceSpec::default()
         };
         self.mode.apply(&mut spec)?;
+        // Docker's clients set it by a label.
+        spec.set_reschedule_after_ns(stored.and_then(cluster::ServiceSpec::reschedule_after_ns));
         Ok(spec)
     }
 }

@@ -231,6 +231,7 @@ impl Placement {
             preferences: self.preferences.into_iter().filter_map(spread).collect(),
             max_replicas: self.max_replicas,
             platforms: self.platforms.into_iter().map(platform).collect(),
+            reschedule_after_ns: None,
         }
     }
 }

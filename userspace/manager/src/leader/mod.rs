@@ -24,7 +24,7 @@ use shoal_api::{
 };
 use shoal_control::{Claim, Control, Input, Refusal, Store};
 use tonic::Status;
-use tracing::{debug, error, warn};
+use tracing::{debug, error, info, warn};
 
 use self::clock::Clock;
 pub use self::clock::{Clocks, wall};
@@ -57,6 +57,9 @@ const RETRY: Duration = Duration::from_millis(30);
 /// How long a loop that was held up listens before it judges who is silent: what nodes said
 /// meanwhile is still on its way through this process.
 const LISTEN: Duration = Duration::from_millis(200);
+
+/// Largest report of probes: two bytes for each node of the largest cluster, and some to spare.
+const REACHABILITY_BYTES: usize = 10 << 10;
 
 /// One agent's stream.
 struct Session {
@@ -203,6 +206,7 @@ impl Leader {
             }
             Command::Heartbeat { caller, request, reply } => {
                 let obstacle = request.obstacle();
+                let (report, restarts) = (request.reachability, request.restarts);
                 let HeartbeatRequest { session_id, held_index, issuer_digest, kernel, .. } =
                     request;
                 let session = self.sessions.get(&session_id);
@@ -213,6 +217,15 @@ impl Leader {
                     if store.node(&caller).is_some_and(|node| node.obstacle() != obstacle) {
                         let (session_id, caller) = (session_id.clone(), caller.clone());
                         self.inputs.push(Input::Obstacle { session_id, caller, obstacle });
+                    }
+                    if let Some(report) = report.filter(|it| it.encoded_len() <= REACHABILITY_BYTES)
+                    {
+                        let (session_id, caller) = (session_id.clone(), caller.clone());
+                        self.inputs.push(Input::Reachability { session_id, caller, report });
+                    }
+                    if restarts {
+                        let (session_id, caller) = (session_id.clone(), caller.clone());
+                        self.inputs.push(Input::Restarts { session_id, caller });
                     }
                     kernel.into_iter().for_each(|kernel| self.kernels.heard(&caller, kernel));
                     let beat = Input::Heartbeat { session_id, caller, held_index, issuer_digest };
@@ -284,6 +297,9 @@ impl Leader {
                 return Some(());
             }
             self.control.committed(outcome.index);
+        }
+        for line in step.log {
+            if line.is_warning { warn!("{}", line.text) } else { info!("{}", line.text) }
         }
         let store = self.view.store();
         let stored = step.on_commit.into_iter().map(|(id, answer)| (id, Ok(answer.result(&store))));

@@ -21,7 +21,7 @@ use shoal_api::{
     UpdateNodeRequest, UpdateNodeResponse, UpdateSecretRequest, UpdateSecretResponse,
     UpdateServiceRequest, UpdateServiceResponse, WatchRequest, Write,
 };
-use shoal_control::{Refusal, Store};
+use shoal_control::{Refusal, Store, check_features};
 use tonic::{Request, Response, Status};
 
 use super::watching::{self, Watch};
@@ -33,7 +33,13 @@ pub struct ControlRpc(pub Arc<Shared>);
 impl ControlRpc {
     async fn write<T: Sync>(&self, request: Request<T>, kind: fn(T) -> Kind) -> Result<Of, Status> {
         let caller = caller::manager(&self.0, &request).await?;
-        let write = Write { write: Some(kind(request.into_inner())) };
+        let write = kind(request.into_inner());
+        // An older leader would drop new options. This manager's store may lag behind an upgrade.
+        if check_features(&self.0.view.store(), &write).is_err() {
+            to_leader::catch_up(&self.0).await?;
+            check_features(&self.0.view.store(), &write).map_err(|it| status::refused(&it))?;
+        }
+        let write = Write { write: Some(write) };
         let result = to_leader::write(&self.0, caller, write).await?;
         result.result.ok_or_else(status::unexpected)
     }

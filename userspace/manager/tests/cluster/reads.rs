@@ -100,6 +100,7 @@ async fn a_watch_of_one_kind_shows_its_objects_before_and_after() {
         service_id: created.id,
         spec: Some(spec("a", 7)),
         rollback: false,
+        rebalance: false,
     };
     host.control().update_service(update).await.unwrap();
     for (events, shows_old) in [(&mut with_old, true), (&mut without, false)] {
@@ -210,6 +211,7 @@ async fn a_login_for_a_registry_is_told_to_nobody_who_reads() {
         service_id: service.id.clone(),
         spec: service.spec,
         rollback: false,
+        rebalance: false,
     };
     let updated = control.update_service(update).await.unwrap().into_inner();
     let services = control.list_services(ListRequest {}).await.unwrap().into_inner();

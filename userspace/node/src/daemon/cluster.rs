@@ -17,17 +17,17 @@ mod unlocking;
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use anyhow::Context as _;
-use shoal_agent::{Agent, Answer, AttachedContainers, Kernel, LookupError, Ways};
+use shoal_agent::{Agent, Answer, AttachedContainers, Kernel, LookupError, Peers, Ways};
 use shoal_api::{FindTaskResponse, NodeDescription, NodeRole, Task};
 use shoal_cli::config::Config;
 use shoal_cli::sentence::sentence;
 use shoal_images::Images;
 use shoal_manager::{Manager, Vault};
 use shoal_transport::Credentials;
-use tokio::sync::MutexGuard;
+use tokio::sync::{MutexGuard, watch};
 use tokio::task::JoinHandle;
 use tracing::{info, warn};
 
@@ -82,6 +82,10 @@ pub struct Seen {
     pub attached_containers: Option<AttachedContainers>,
     /// How this node's packets get to the others.
     pub ways: Option<Ways>,
+    /// What this node's probes find.
+    pub peers: Option<Peers>,
+    /// Since when the node has had no manager.
+    pub alone_since: Option<watch::Receiver<Option<SystemTime>>>,
     /// A manager that waits for its unlock key.
     pub locked: bool,
     /// Why a member cannot go on as it should.
@@ -190,7 +194,7 @@ impl Cluster {
     /// The state is damaged, or the machine lacks what a member needs.
     pub async fn resume(&self) -> anyhow::Result<()> {
         let Some(record) = self.0.state.load()? else { return Ok(()) };
-        info!(node.id = record.node_id, phase = ?record.phase, role = ?record.role, "goes on");
+        info!("this host goes on as {} {}", role(record.role).word(), record.node_id);
         match record.phase {
             Phase::Founding | Phase::Leaving => {
                 warn!("the daemon ended while it founded or left a cluster: nothing stays");
@@ -208,6 +212,19 @@ impl Cluster {
                 super::state::remove(&self.raft_dir())?;
                 self.go_on(record, None).await
             }
+        }
+    }
+
+    /// Tells the cluster that the daemon is about to end: for a restart, or with its host.
+    pub async fn announce_stop(&self, host_shuts_down: bool) {
+        let running = self.0.running.lock().await;
+        match &running.agent {
+            Some(agent) if host_shuts_down => {
+                info!("the host shuts down: new connections go to other nodes");
+                agent.shed_traffic().await;
+            }
+            Some(agent) => agent.announce_restart().await,
+            None => {}
         }
     }
 
@@ -230,6 +247,7 @@ impl Cluster {
         {
             let mut seen = self.seen();
             (seen.kernel, seen.attached_containers, seen.ways) = (None, None, None);
+            (seen.peers, seen.alone_since) = (None, None);
         }
         if let Some(agent) = agent {
             agent.shutdown().await;

@@ -31,6 +31,7 @@ pub fn description(config: &Config) -> NodeDescription {
         generic: config.offers.generic.clone(),
         no_ipv6: !gives_ipv6(),
         runtime: String::new(),
+        feature_level: shoal_api::features::LEVEL,
         subnets: subnets(&routes().unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot list this host's routes: networks may overlap them");
             BTreeSet::new()

@@ -1,6 +1,7 @@
 //! The service `Local`: what only this host's daemon can do.
 
 use std::pin::Pin;
+use std::time::UNIX_EPOCH;
 
 use shoal_agent::{AttachedContainers, PrepareError};
 use shoal_api::local_server::Local as Service;
@@ -211,7 +212,8 @@ impl Service for Local {
             runtime: self.cluster.runtime(),
             ..InfoResponse::default()
         };
-        let Seen { record, kernel, credentials, locked, trouble, ways, .. } = self.cluster.look();
+        let Seen { record, kernel, credentials, locked, trouble, ways, peers, alone_since, .. } =
+            self.cluster.look();
         let Some(record) = record else { return Ok(Response::new(info)) };
         info.set_state(match record.phase {
             _ if locked => LocalState::Locked,
@@ -243,6 +245,9 @@ impl Service for Local {
         if let Some(kernel) = kernel {
             // Before the ways: whoever sees an index sees the nodes that it brought.
             info.held_index = kernel.held_index();
+            let health = kernel.health();
+            info.health_port = health.port.unwrap_or_default().into();
+            info.unhealthy = health.unhealthy.map(|why| why.to_string()).unwrap_or_default();
             match kernel.choices().await {
                 Ok(choices) => {
                     let show = |(key, value)| format!("{key}={value}");
@@ -258,6 +263,10 @@ impl Service for Local {
                 Err(error) => warn!(%error, "the data plane's counters cannot be read"),
             }
         }
+        info.unreachable_nodes = peers.map(|peers| peers.unreachable()).unwrap_or_default();
+        let since =
+            alone_since.and_then(|since| since.borrow().as_ref()?.duration_since(UNIX_EPOCH).ok());
+        info.no_manager_since_ns = since.and_then(|it| it.as_nanos().try_into().ok()).unwrap_or(0);
         info.ways = ways.map(|ways| ways.in_doubt()).unwrap_or_default();
         Ok(Response::new(info))
     }

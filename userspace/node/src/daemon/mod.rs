@@ -108,6 +108,7 @@ async fn run(config: Config) -> anyhow::Result<()> {
     service_manager.stopping();
     tidying.abort();
     if reason.is_none() {
+        cluster.announce_stop(service_manager.shuts_down().await).await;
         cluster.stop().await;
     } else if tokio::time::timeout(END, cluster.stop()).await.is_err() {
         warn!("a part of the daemon does not end in order");

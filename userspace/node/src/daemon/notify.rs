@@ -8,8 +8,13 @@ use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use tokio::process::Command;
 use tracing::warn;
+
+/// How long the service manager may take to tell its state.
+const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Who waits for news; nobody does where the daemon was started by hand.
 pub struct ServiceManager(Option<PathBuf>);
@@ -28,6 +33,17 @@ impl ServiceManager {
     /// The daemon begins to end.
     pub fn stopping(&self) {
         self.tell("STOPPING=1");
+    }
+
+    /// Whether the whole host is stopping. The signal to the daemon is the same as for a restart.
+    pub async fn shuts_down(&self) -> bool {
+        if self.0.is_none() {
+            return false;
+        }
+        let mut systemctl = Command::new("systemctl");
+        let state = systemctl.arg("is-system-running").kill_on_drop(true).output();
+        let state = tokio::time::timeout(PATIENCE, state).await;
+        state.is_ok_and(|state| state.is_ok_and(|state| state.stdout.trim_ascii() == b"stopping"))
     }
 
     fn tell(&self, news: &str) {

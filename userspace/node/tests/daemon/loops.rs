@@ -11,7 +11,7 @@ use shoal_tests::needs_root;
 use crate::hosts::{Hosts, until};
 
 /// All that a manager with a task runs for as long as it lives.
-const LOOPS: [&str; 21] = [
+const LOOPS: [&str; 22] = [
     "announcer",
     "attached-containers",
     "certificates",
@@ -31,6 +31,7 @@ const LOOPS: [&str; 21] = [
     "pacemaker",
     "port",
     "raft-log",
+    "reachability",
     "room",
     "session",
 ];

@@ -4,12 +4,13 @@
 //! stopped.
 //!
 //! A wanted task that does not fit its node any more is told to stop in the commit that makes it
-//! so. Exceptions are tasks that serve until their replacement runs, and tasks that an update will
-//! move at its own pace.
+//! so. Exceptions are tasks that serve until their replacement runs, tasks that an update will move
+//! at its own pace, and tasks that wait for a node that is down.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use shoal_api::{NodeAvailability, NodeState, Service, Task, TaskState};
+use shoal_api::{Node, NodeAvailability, NodeState, Service, ServiceMode, Task, TaskState};
 use shoal_control::Store;
 
 use super::Commit;
@@ -84,14 +85,27 @@ pub fn brief(task: &Task) -> String {
     )
 }
 
+/// Whether a task may wait for its silent node: it is bound to the node, or its replacement has none.
+fn waits(commit: &Commit<'_>, service: &Service, task: &Task, node: &Node) -> bool {
+    let Some(since) = node.silent_since() else { return false };
+    if service.mode() == ServiceMode::Global {
+        return node.availability() != NodeAvailability::Drain
+            && commit.now < since + Duration::from_secs(5 * 60);
+    }
+    let tasks = SlotTuple::of(commit.after, task).tasks(commit.after);
+    task.state() == TaskState::Running
+        && tasks.iter().any(|other| is_wanted(other) && other.state() < TaskState::Assigned)
+}
+
 /// Checks that a task may stay on its node.
 fn stays(commit: &Commit<'_>, task: &Task) {
     let store = commit.after;
     let service = store.service(&task.service_id).expect("it is of a service");
     let node = store.node(&task.node_id);
     let down = node.is_none_or(|node| node.state() == NodeState::Down);
-    assert!(!down, "{} is wanted on {}, which is down", task.name(), task.node_id);
-    let Some(node) = node else { return };
+    let may_wait = node.is_some_and(|node| waits(commit, service, task, node));
+    assert!(!down || may_wait, "{} is wanted on {}, which is down", brief(task), task.node_id);
+    let Some(node) = node.filter(|_| !down) else { return };
     let drained = node.availability() == NodeAvailability::Drain;
     if drained || !task.misplaced.is_empty() {
         let tasks = SlotTuple::of(store, task).tasks(store);

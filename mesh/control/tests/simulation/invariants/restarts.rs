@@ -91,7 +91,7 @@ pub fn check(commit: &Commit<'_>, told: &super::Told, memory: &mut Memory) {
             let node = store.node(&task.node_id).filter(|node| {
                 node.state() != NodeState::Down && node.availability() != NodeAvailability::Drain
             });
-            if node.is_some() && task.misplaced.is_empty() {
+            if node.is_some() && task.misplaced.is_empty() && task.evicted.is_empty() {
                 let at = commit.now + policy.delay();
                 let waits = at == commit.now || new.desired_state() <= TaskState::Ready;
                 let is = (new.desired_state(), new.start_after_ns);

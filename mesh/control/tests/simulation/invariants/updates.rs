@@ -105,7 +105,7 @@ fn is_moved(commit: &Commit<'_>, slot: &SlotTuple) -> bool {
         let lets_go = node.is_none_or(|node| {
             node.state() == NodeState::Down || node.availability() == NodeAvailability::Drain
         });
-        !old.node_id.is_empty() && (lets_go || !old.misplaced.is_empty())
+        !old.node_id.is_empty() && (lets_go || !old.misplaced.is_empty() || !old.evicted.is_empty())
     })
 }
 

@@ -252,8 +252,12 @@ impl Dispatcher for Service {
         if let Some(standing) = state.standing.clone() {
             state.send(Message::Standing(standing));
         }
-        let node =
-            RouteNode { number: 1, node_id: "node1".into(), data_path_addr: "192.0.2.1".into() };
+        let node = RouteNode {
+            number: 1,
+            node_id: "node1".into(),
+            data_path_addr: "192.0.2.1".into(),
+            ..Default::default()
+        };
         let tasks = state.tasks.values().cloned().map(Item::Task);
         let items = state.files.iter().cloned().chain(tasks).chain([Item::Node(node)]);
         let changes =

@@ -40,8 +40,12 @@ pub struct Flags {
     endpoint_mode: Option<EndpointMode>,
     /// What keeps a client's connections to published ports with one task: client-ip or none
     /// [default: none]. A change moves clients to other tasks: most established connections break.
-    #[arg(long, value_name = "KIND", value_parser = affinity)]
+    #[arg(long, value_name = "KIND", value_parser = shoal_api::labels::affinity)]
     affinity: Option<Affinity>,
+    /// How long a task's node must be down before the task is replaced: a duration, never, or
+    /// default, which is 0s, or 5m for tasks with a node-local volume and global services.
+    #[arg(long, value_name = "DURATION", value_parser = reschedule_after)]
+    reschedule_after: Option<RescheduleAfter>,
     #[command(flatten)]
     container: container::Flags,
     #[command(flatten)]
@@ -126,11 +130,14 @@ fn endpoint_mode(word: &str) -> Result<EndpointMode, String> {
     }
 }
 
-fn affinity(word: &str) -> Result<Affinity, String> {
-    match word.to_ascii_lowercase().as_str() {
-        "none" => Ok(Affinity::None),
-        "client-ip" => Ok(Affinity::ClientIp),
-        _ => Err("use client-ip or none".to_owned()),
+/// `None` stands for the default.
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct RescheduleAfter(Option<u64>);
+
+fn reschedule_after(text: &str) -> Result<RescheduleAfter, String> {
+    match text {
+        "default" => Ok(RescheduleAfter(None)),
+        _ => shoal_api::duration::nanos_or_never(text).map(|after| RescheduleAfter(Some(after))),
     }
 }
 
@@ -161,6 +168,9 @@ impl Flags {
         }
         if let Some(affinity) = self.affinity {
             spec.endpoint.get_or_insert_default().affinity = affinity.into();
+        }
+        if let Some(RescheduleAfter(after)) = self.reschedule_after {
+            spec.set_reschedule_after_ns(after);
         }
         self.update.apply(&mut spec.update);
         self.rollback.apply(&mut spec.rollback);

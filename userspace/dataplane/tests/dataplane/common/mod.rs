@@ -184,6 +184,7 @@ pub fn next_plan(state: &mut State, own: u8, nodes: u8, tasks: &[Task]) -> Plan 
                 number: number.into(),
                 node_id: format!("n{number}"),
                 data_path_addr: format!("10.88.0.{number}"),
+                ..Default::default()
             })
         })
         .collect();

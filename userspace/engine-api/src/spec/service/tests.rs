@@ -121,6 +121,7 @@ fn whole() -> cluster::ServiceSpec {
             preferences: vec![PlacementPreference { spread: text("node.labels.zone") }],
             max_replicas: 2,
             platforms: vec![Platform { architecture: text("amd64"), os: text("linux") }],
+            reschedule_after_ns: None,
         }),
         log_driver: Some(LogDriver { name: text("local"), options: texts() }),
         networks: vec![NetworkAttachmentConfig { target: text("n"), aliases: vec![text("db")] }],

@@ -15,6 +15,7 @@ use shoal_loops::{End, lasting};
 use shoal_manager::{Manager, Vault};
 use shoal_transport::Credentials;
 use tokio::net::TcpListener;
+use tokio::task::JoinSet;
 use tracing::{info, warn};
 
 use super::addresses::on_the_wire;
@@ -129,6 +130,9 @@ impl Cluster {
             Role::Manager => Some(sockets::listen(record.listen_addr).await?),
             Role::Worker => None,
         };
+        // On another thread: loading programs blocks this one.
+        let mut holding = JoinSet::new();
+        holding.spawn(shoal_agent::hold_session(self.agent_config(&record, &credentials)));
         let dataplane = Dataplane::load(self.options(&record)).await?;
         if let (Some(vault), Some(listener)) = (vault, listener) {
             // It has voted under this Raft id; with an empty log it could vote again and undo what
@@ -147,6 +151,7 @@ impl Cluster {
             self.serve(&manager, vault, listener, &credentials).await;
             self.0.gate.set(Behind::Manager(manager.local_services()));
         }
+        holding.shutdown().await;
         self.start_agent(&record, dataplane, &credentials).await?;
         if record.role == Role::Worker {
             self.0.gate.set(Behind::Worker);
@@ -197,15 +202,10 @@ impl Cluster {
         }
     }
 
-    pub(super) async fn start_agent(
-        &self,
-        record: &Record,
-        dataplane: Dataplane,
-        credentials: &Credentials,
-    ) -> anyhow::Result<()> {
+    fn agent_config(&self, record: &Record, credentials: &Credentials) -> shoal_agent::Config {
         // Its own manager first: no other host need be up for the tasks of this one.
         let own = (record.role == Role::Manager).then(|| record.advertise_addr.clone());
-        let agent = shoal_agent::Config {
+        shoal_agent::Config {
             node_id: record.node_id.clone(),
             state_dir: self.0.state.path().to_owned(),
             managers: own.into_iter().chain(record.known()).collect(),
@@ -222,13 +222,24 @@ impl Cluster {
             credentials: credentials.clone(),
             addr: record.advertise_addr.clone(),
             instance: self.0.instance.clone(),
-        };
-        let agent = Agent::start(agent, dataplane).context("the agent does not start")?;
+        }
+    }
+
+    pub(super) async fn start_agent(
+        &self,
+        record: &Record,
+        dataplane: Dataplane,
+        credentials: &Credentials,
+    ) -> anyhow::Result<()> {
+        let config = self.agent_config(record, credentials);
+        let agent = Agent::start(config, dataplane).context("the agent does not start")?;
         {
             let mut seen = self.seen();
             seen.kernel = Some(agent.kernel());
             seen.attached_containers = agent.attached_containers();
             seen.ways = Some(agent.ways());
+            seen.peers = Some(agent.peers());
+            seen.alone_since = Some(agent.alone_since());
         }
         self.0.running.lock().await.agent = Some(agent);
         Ok(())

@@ -1,0 +1,56 @@
+//! Feature levels: which options a node's release knows.
+//!
+//! An older manager drops fields that it does not know, and an older agent ignores them. So the
+//! managers refuse an option until every node has its level.
+
+use crate::{ClusterSpec, Node, ServiceSpec};
+
+/// The level of this release.
+pub const LEVEL: u32 = 1;
+
+/// The level from which a node's kernel answers reachability probes.
+const PROBES: u32 = 1;
+
+/// An option that not every release knows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Feature {
+    /// As users write it.
+    pub name: &'static str,
+    /// The lowest level that has it.
+    pub level: u32,
+}
+
+impl Feature {
+    /// `service rebalance`.
+    pub const REBALANCE: Self = Self { name: "service rebalance", level: 1 };
+    const RESCHEDULE_AFTER: Self = Self { name: "--reschedule-after", level: 1 };
+    const HEALTH_PORT: Self = Self { name: "--health-port", level: 1 };
+
+    /// The newest feature that a service's spec begins to use, or uses differently.
+    #[must_use]
+    pub fn of_service(old: Option<&ServiceSpec>, new: &ServiceSpec) -> Option<Self> {
+        let after = new.reschedule_after_ns();
+        (after.is_some() && after != old.and_then(ServiceSpec::reschedule_after_ns))
+            .then_some(Self::RESCHEDULE_AFTER)
+    }
+
+    /// The same for the cluster's spec.
+    #[must_use]
+    pub fn of_cluster(old: &ClusterSpec, new: &ClusterSpec) -> Option<Self> {
+        (new.health_port != 0 && new.health_port != old.health_port).then_some(Self::HEALTH_PORT)
+    }
+}
+
+impl Node {
+    /// The feature level of the node's daemon, as it said last.
+    #[must_use]
+    pub fn feature_level(&self) -> u32 {
+        self.description.as_ref().map_or(0, |description| description.feature_level)
+    }
+
+    /// Whether other nodes can find out by probes if the node's host is up.
+    #[must_use]
+    pub fn answers_probes(&self) -> bool {
+        self.feature_level() >= PROBES && !self.data_path_addr.is_empty()
+    }
+}

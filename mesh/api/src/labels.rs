@@ -1,0 +1,172 @@
+//! Labels `shoal.NAME`, which set Shoal's own service options where there is no flag for them: in
+//! Compose files, and with Docker's client.
+//!
+//! The option is a field of the spec, and only the field counts. A label is read when it is added
+//! or changed, so one that an older release stored changes nothing. Removing it resets the option.
+
+use crate::duration::nanos_or_never;
+use crate::validate::client_network;
+use crate::{Affinity, ServiceSpec, escape};
+
+/// Why a label is refused.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages say what the fields are")]
+pub enum InvalidLabel {
+    /// Its value cannot be read.
+    #[error("invalid label shoal.{name}: {why}")]
+    Value { name: &'static str, why: String },
+    /// The option is also given in another way.
+    #[error("--{name} contradicts the label shoal.{name}: change or remove the label")]
+    Conflict { name: &'static str },
+}
+
+/// An option with a label.
+struct Setting<T> {
+    name: &'static str,
+    parse: fn(&str) -> Result<T, String>,
+    get: fn(&ServiceSpec) -> T,
+    set: fn(&mut ServiceSpec, T),
+}
+
+const AFFINITY: Setting<Affinity> = Setting {
+    name: "affinity",
+    parse: affinity,
+    get: |spec| spec.endpoint.as_ref().map_or(Affinity::None, crate::EndpointSpec::affinity),
+    set: |spec, affinity| spec.endpoint.get_or_insert_default().set_affinity(affinity),
+};
+
+const ALLOW_FROM: Setting<Vec<String>> = Setting {
+    name: "allow-from",
+    parse: networks,
+    get: |spec| spec.endpoint.as_ref().map(|it| it.allow_from.clone()).unwrap_or_default(),
+    set: |spec, networks| spec.endpoint.get_or_insert_default().allow_from = networks,
+};
+
+const RESCHEDULE_AFTER: Setting<Option<u64>> = Setting {
+    name: "reschedule-after",
+    parse: |text| nanos_or_never(text).map(Some),
+    get: ServiceSpec::reschedule_after_ns,
+    set: ServiceSpec::set_reschedule_after_ns,
+};
+
+/// Sets the options of a new or changed spec from its labels.
+///
+/// * `stored` - the spec that it replaces.
+///
+/// # Errors
+/// A label cannot be read, or contradicts its option.
+pub fn apply(spec: &mut ServiceSpec, stored: Option<&ServiceSpec>) -> Result<(), InvalidLabel> {
+    AFFINITY.apply(spec, stored)?;
+    ALLOW_FROM.apply(spec, stored)?;
+    RESCHEDULE_AFTER.apply(spec, stored)
+}
+
+/// Reads `client-ip` or `none`.
+///
+/// # Errors
+/// Another word.
+pub fn affinity(word: &str) -> Result<Affinity, String> {
+    match word.to_ascii_lowercase().as_str() {
+        "none" => Ok(Affinity::None),
+        "client-ip" => Ok(Affinity::ClientIp),
+        _ => Err("use client-ip or none".to_owned()),
+    }
+}
+
+/// An empty list is refused: a variable that is not set must not open a port to everybody.
+fn networks(text: &str) -> Result<Vec<String>, String> {
+    let words = text.split([',', ' ', '\n']).filter(|word| !word.is_empty());
+    let network = |word| client_network(word).map(|it| it.to_string()).map_err(|it| it.to_string());
+    let networks: Vec<String> = words.map(network).collect::<Result<_, _>>()?;
+    if networks.is_empty() {
+        return Err("use networks such as 10.0.0.0/8, separated by commas".to_owned());
+    }
+    Ok(networks)
+}
+
+impl<T: Default + PartialEq> Setting<T> {
+    fn apply(
+        &self,
+        spec: &mut ServiceSpec,
+        stored: Option<&ServiceSpec>,
+    ) -> Result<(), InvalidLabel> {
+        let name = self.name;
+        let key = format!("shoal.{name}");
+        let (label, old_label) = (spec.labels.get(&key), stored.and_then(|it| it.labels.get(&key)));
+        let (given, old) = ((self.get)(spec), stored.map(self.get).unwrap_or_default());
+        let parse = |text: &String| (self.parse)(text.trim());
+        let was_in_force = old_label.is_some_and(|text| parse(text).is_ok_and(|it| it == old));
+        let wanted = match label {
+            Some(_) if label == old_label && !was_in_force => return Ok(()),
+            Some(text) => parse(text).map_err(|why| InvalidLabel::Value {
+                name,
+                why: escape::terminal(&why).into_owned(),
+            })?,
+            None if was_in_force && given == old => T::default(),
+            None => return Ok(()),
+        };
+        if given != old && given != wanted {
+            return Err(InvalidLabel::Conflict { name });
+        }
+        if given != wanted {
+            (self.set)(spec, wanted);
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::duration::NEVER_NS;
+
+    fn labelled(mut spec: ServiceSpec, name: &str, value: &str) -> ServiceSpec {
+        spec.labels.insert(format!("shoal.{name}"), value.into());
+        spec
+    }
+
+    fn applied(mut spec: ServiceSpec, stored: Option<&ServiceSpec>) -> Result<ServiceSpec, String> {
+        apply(&mut spec, stored).map(|()| spec).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn a_label_sets_changes_and_resets_its_option() {
+        let first = applied(labelled(ServiceSpec::default(), "reschedule-after", "1m"), None);
+        let first = first.unwrap();
+        assert_eq!(first.reschedule_after_ns(), Some(60_000_000_000));
+        assert_eq!(applied(first.clone(), Some(&first)).unwrap(), first);
+        let second = applied(labelled(first.clone(), "reschedule-after", " Never"), Some(&first));
+        let second = second.unwrap();
+        assert_eq!(second.reschedule_after_ns(), Some(NEVER_NS));
+        let bare = ServiceSpec { labels: Default::default(), ..second.clone() };
+        assert_eq!(applied(bare, Some(&second)).unwrap().reschedule_after_ns(), None);
+
+        let spec = labelled(ServiceSpec::default(), "allow-from", "10.0.0.0/8, fd00::/8");
+        let endpoint = applied(labelled(spec, "affinity", "client-ip"), None).unwrap().endpoint;
+        let endpoint = endpoint.unwrap();
+        assert_eq!(endpoint.affinity(), Affinity::ClientIp);
+        assert_eq!(endpoint.allow_from, ["10.0.0.0/8", "fd00::/8"]);
+    }
+
+    #[test]
+    fn a_label_that_an_older_release_stored_changes_nothing() {
+        for value in ["client-ip", "our own meaning"] {
+            let stored = labelled(ServiceSpec::default(), "affinity", value);
+            assert_eq!(applied(stored.clone(), Some(&stored)).unwrap(), stored);
+        }
+    }
+
+    #[test]
+    fn a_wrong_value_and_a_contradicting_flag_are_refused() {
+        let refusal = |name, value| applied(labelled(ServiceSpec::default(), name, value), None);
+        let text =
+            "invalid label shoal.reschedule-after: '5' has no unit: use 5s for seconds, or never";
+        assert_eq!(refusal("reschedule-after", "5").unwrap_err(), text);
+        assert!(refusal("allow-from", " ").unwrap_err().contains("use networks such as"));
+        assert!(refusal("allow-from", "10.0.0.0/8,office").unwrap_err().contains("office"));
+        let stored = refusal("affinity", "client-ip").unwrap();
+        let flagged = ServiceSpec { endpoint: None, ..stored.clone() };
+        let text = "--affinity contradicts the label shoal.affinity: change or remove the label";
+        assert_eq!(applied(flagged, Some(&stored)).unwrap_err(), text);
+    }
+}

@@ -1,0 +1,170 @@
+//! What the dispatcher does about silent nodes: it collects the evidence, asks the
+//! [judge](crate::node_judge), and stores the verdict as the node's state.
+
+use shoal_api::time::Timestamp;
+use shoal_api::{Node, NodeState, NodeStatus, Reachability};
+
+use super::Dispatcher;
+use crate::draft::Draft;
+use crate::id::Id;
+use crate::log::LogLine;
+use crate::node_judge::{Case, HOST_RESPONDS, UNREACHABLE, Verdict, fresh};
+use crate::node_liveness::{Liveness, ORPHANED_AFTER, period};
+use crate::orphans;
+use crate::refusal::Refusal;
+use crate::role::StepContext;
+use crate::store::{Claim, Store};
+
+impl Dispatcher {
+    /// A node reports which hosts its probes reach. Counts only from the node's own session.
+    pub(crate) fn reachability(
+        &mut self,
+        draft: &mut Draft<'_>,
+        session_id: &str,
+        caller: &str,
+        report: &Reachability,
+    ) {
+        let witness = self.own_session(session_id, caller).and_then(|id| draft.node(&id));
+        let Some(witness) = witness.map(|node| node.number) else { return };
+        let now = draft.now();
+        for number in self.judge.heard(witness, report, (now, period(draft))) {
+            let node = draft.holder(&Claim::NodeNumber(number)).and_then(|id| draft.node(id));
+            let is_back = |node: &&std::sync::Arc<Node>| {
+                node.state() == NodeState::Down
+                    && node.silent_since().is_some()
+                    && node.answers_probes()
+                    && matches!(self.liveness.get(&Id::of(&node.id)), Some(Liveness::Down(_)))
+            };
+            if let Some(id) = node.filter(is_back).map(|node| Id::of(&node.id)) {
+                self.liveness.set(id, Liveness::Silent { seen: now, next: next_look(draft) });
+                set_state(draft, &id, NodeState::Unknown, HOST_RESPONDS);
+            }
+        }
+    }
+
+    /// A node's daemon says that it restarts. Returns the line for the log.
+    pub(crate) fn restarts(
+        &mut self,
+        store: &Store,
+        session_id: &str,
+        caller: &str,
+    ) -> Option<LogLine> {
+        let id = self.own_session(session_id, caller)?;
+        self.judge.set_restarting(id, true);
+        let name = store.node(&id)?.hostname();
+        Some(LogLine::info(format!("the daemon of node {name} stops for a restart")))
+    }
+
+    /// A daemon of an older release announces no restart, and its host cannot be probed. But if its
+    /// connection ends before a heartbeat is overdue, the host's kernel has closed it.
+    pub(super) fn note_exit(&mut self, store: &Store, id: Id, now: Timestamp) {
+        let is_older = store.node(&id).and_then(|node| node.description.as_ref());
+        let is_older = is_older.is_some_and(|it| it.feature_level == 0 && !it.version.is_empty());
+        if let Some(Liveness::Alive { seen, .. }) = self.liveness.get(&id)
+            && is_older
+            && now.since(seen) < fresh(period(store))
+        {
+            self.judge.set_restarting(id, true);
+        }
+    }
+
+    /// Judges the nodes whose deadlines have passed, and gives up the tasks of nodes that have been
+    /// down for a day, as far as the batch has room.
+    pub(super) fn judge_silent_nodes(
+        &mut self,
+        draft: &mut Draft<'_>,
+        context: &mut StepContext<'_>,
+    ) {
+        let mut counted = false;
+        while draft.has_room()
+            && let Some(id) = self.liveness.pop_due(self.now)
+        {
+            match self.liveness.get(&id) {
+                Some(Liveness::Alive { seen, .. } | Liveness::Silent { seen, .. }) => {
+                    if !std::mem::replace(&mut counted, true) {
+                        self.count_silent(draft, context);
+                    }
+                    context.closed.extend(self.judge_node(draft, id, seen));
+                }
+                Some(Liveness::Down(Some(_))) => {
+                    self.liveness.set(id, Liveness::Down(None));
+                    self.orphans.give_up(&id, orphans::LONG_DOWN);
+                }
+                _ => {}
+            }
+        }
+        if self.told_cut_off && !self.judge.is_cut_off(self.now) {
+            self.told_cut_off = false;
+            let text = "most nodes send heartbeats again: tasks are replaced as usual";
+            context.log.push(LogLine::info(text.to_owned()));
+        }
+        context.is_in_doubt = self.judge.is_in_doubt(self.now);
+    }
+
+    fn count_silent(&mut self, store: &Store, context: &mut StepContext<'_>) {
+        let (silent, all) = self.liveness.silent_of_all(self.now - fresh(period(store)));
+        if silent * 2 <= all {
+            return;
+        }
+        self.judge.most_are_silent(self.now);
+        // The only node of a cluster is not cut off from anybody.
+        if all > 1 && !std::mem::replace(&mut self.told_cut_off, true) {
+            context.log.push(LogLine::warning(format!(
+                "{silent} of {all} nodes are silent: the managers may be cut off, so they replace \
+                 no task for 5 minutes, and then those of one unreachable node every 30 s"
+            )));
+        }
+    }
+
+    /// Returns the session to end.
+    fn judge_node(
+        &mut self,
+        draft: &mut Draft<'_>,
+        id: Id,
+        seen: Timestamp,
+    ) -> Option<(String, Refusal)> {
+        self.liveness.set(id, Liveness::Silent { seen, next: next_look(draft) });
+        let node = draft.node(&id)?;
+        let raft_id = node.manager.as_ref().map(|manager| manager.raft_id);
+        let is_own = raft_id.is_some() && raft_id == self.leader;
+        match self.judge.verdict(&Case { node, seen, period: period(draft), is_own }, self.now) {
+            Verdict::Wait => None,
+            Verdict::Unknown(why) => {
+                set_state(draft, &id, NodeState::Unknown, why);
+                self.sessions.set_ready(id, false);
+                None
+            }
+            Verdict::Down => {
+                self.liveness.set(id, Liveness::Down(Some(self.now + ORPHANED_AFTER)));
+                set_state(draft, &id, NodeState::Down, UNREACHABLE);
+                self.sessions.set_ready(id, false);
+                let session_id = self.end(&id)?;
+                let silent_ms = u64::try_from(self.now.since(seen).as_millis()).unwrap_or(u64::MAX);
+                Some((session_id.clone(), Refusal::Expired { session_id, silent_ms }))
+            }
+        }
+    }
+
+    fn own_session(&self, session_id: &str, caller: &str) -> Option<Id> {
+        self.sessions.node(session_id).filter(|node| &**node == caller)
+    }
+}
+
+/// When silent nodes are judged again: twice in a period, and all at once, so that they are counted
+/// once.
+fn next_look(draft: &Draft<'_>) -> Timestamp {
+    let step = u64::try_from((period(draft) / 2).as_nanos()).unwrap_or(u64::MAX).max(1);
+    Timestamp((draft.now().nanos() / step).saturating_add(1).saturating_mul(step))
+}
+
+fn set_state(draft: &mut Draft<'_>, id: &Id, state: NodeState, message: &str) {
+    let Some(node) = draft.node(id) else { return };
+    let since = node.silent_since().filter(|_| node.state() == state).unwrap_or(draft.now());
+    let status = NodeStatus {
+        state: state.into(),
+        message: message.into(),
+        silent_since_ns: since.nanos(),
+        ..node.status.clone().unwrap_or_default()
+    };
+    draft.put(Node { status: Some(status), ..Node::clone(node) });
+}

@@ -1,0 +1,45 @@
+//! Refuses options that some node's release does not know.
+
+use shoal_api::features::Feature;
+use shoal_api::write::Write;
+use shoal_api::{ServiceSpec, labels};
+
+use crate::refusal::Refusal;
+use crate::store::Store;
+
+/// Checks that all nodes know the options that a write begins to use. The leader does this, and so
+/// does a manager that forwards the write: an older leader would drop the options silently.
+///
+/// # Errors
+/// The option, and a node that does not know it.
+pub fn check_features(store: &Store, write: &Write) -> Result<(), Refusal> {
+    let feature = match write {
+        Write::CreateService(request) => of_service(None, request.spec.as_ref()),
+        Write::UpdateService(request) if request.rebalance => Some(Feature::REBALANCE),
+        Write::UpdateService(request) => {
+            let id = &request.service_id;
+            let service = store.service(id).or_else(|| store.service_by_name(id));
+            of_service(service.and_then(|it| it.spec.as_ref()), request.spec.as_ref())
+        }
+        Write::UpdateCluster(write) => {
+            let old = store.cluster().and_then(|cluster| cluster.spec.as_ref());
+            let new = write.request.as_ref().and_then(|request| request.spec.as_ref());
+            old.zip(new).and_then(|(old, new)| Feature::of_cluster(old, new))
+        }
+        _ => None,
+    };
+    let Some(Feature { name, level }) = feature else { return Ok(()) };
+    match store.nodes().find(|node| node.feature_level() < level) {
+        Some(node) => Err(Refusal::OldNode { feature: name, node: node.hostname().to_owned() }),
+        None => Ok(()),
+    }
+}
+
+fn of_service(old: Option<&ServiceSpec>, new: Option<&ServiceSpec>) -> Option<Feature> {
+    let given = new?;
+    let mut new = given.clone();
+    // A wrong label is refused when the write is staged.
+    labels::apply(&mut new, old).ok()?;
+    let by_label = Feature { name: "a label shoal.NAME", level: 1 };
+    Feature::of_service(old, &new).or((new != *given).then_some(by_label))
+}

@@ -1,0 +1,161 @@
+//! What a node has found out by itself, without managers, and how that changes its rings.
+//!
+//! A backend that should get no new connections is treated as draining: stand-ins take its ring
+//! slots, and it stays their previous owner. So a false alarm breaks no connection.
+
+use std::collections::BTreeMap;
+
+use shoal_api::BackendState;
+
+use crate::ring::Member;
+
+/// A node that does not respond to probes as it should.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Reach {
+    /// It responds again, but not for long enough yet.
+    Recovering,
+    /// It has just stopped responding.
+    Silent,
+    /// It has not responded for so long that clients are better refused than left to wait.
+    Lost,
+}
+
+/// A backend that its own node knows to be of no use for new connections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Condition {
+    /// Its task has closed a published port, or leaves connections in the accept queue.
+    NotAccepting,
+    /// It still serves, and is about to stop.
+    Draining,
+    /// Its task has ended.
+    Ended,
+}
+
+/// Why a node fails health checks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Unhealthy {
+    /// The operator takes it out of service.
+    #[error("the node is drained")]
+    Drained,
+    /// It is about to be gone.
+    #[error("the host is shutting down")]
+    ShuttingDown,
+    /// Other nodes are likely to serve what it cannot.
+    #[error("it reaches fewer than half of the nodes, and no task of some published service")]
+    Isolated,
+    /// Other nodes know of changes that it has missed.
+    #[error("it has no manager, and other nodes have newer routes")]
+    Stale,
+}
+
+/// All that a node knows better than its assignments say. Empty while all is well.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Outlook {
+    /// By node number.
+    pub nodes: BTreeMap<u16, Reach>,
+    /// By backend number.
+    pub backends: BTreeMap<u32, Condition>,
+    /// What keeps this node from passing health checks, whatever its routes are.
+    pub unhealthy: Option<Unhealthy>,
+}
+
+impl Outlook {
+    /// Leaves only the most promising members of a ring active; a ring is never emptied. Returns how
+    /// these are reached, if not as they should be.
+    ///
+    /// * `node_of` - the node of a backend.
+    pub(crate) fn choose(
+        &self,
+        members: &mut [Member],
+        node_of: impl Fn(u32) -> u16,
+    ) -> Option<Reach> {
+        if self.nodes.is_empty() && self.backends.is_empty() {
+            return None;
+        }
+        let condition = |member: &Member| self.backends.get(&member.number).copied();
+        let active = members.iter().filter(|member| member.state == BackendState::Active);
+        let ailing = active.clone().filter(|it| condition(it) == Some(Condition::NotAccepting));
+        // Where most tasks do not accept, the service is overloaded: fewer would be worse.
+        let ejects = ailing.count() * 2 <= active.count();
+        let rank = |member: &Member| {
+            let mut reach = self.nodes.get(&node_of(member.number)).copied();
+            let mut is_leaving = member.state == BackendState::Draining;
+            match condition(member) {
+                Some(Condition::Ended) => reach = Some(Reach::Lost),
+                Some(Condition::Draining) => is_leaving = true,
+                Some(Condition::NotAccepting) => is_leaving |= ejects,
+                None => {}
+            }
+            (reach.filter(|reach| *reach >= Reach::Silent), is_leaving, reach)
+        };
+        let runs = |member: &Member| member.state != BackendState::Starting;
+        let best = members.iter().filter(|it| runs(it)).map(rank).min()?;
+        for member in members.iter_mut().filter(|it| runs(it)) {
+            let is_best = rank(member) == best;
+            member.state = if is_best { BackendState::Active } else { BackendState::Draining };
+        }
+        best.0
+    }
+
+    /// Whether this node reaches fewer than half of so many nodes, itself counted.
+    pub(crate) fn is_in_minority(&self, nodes: usize) -> bool {
+        let silent = self.nodes.values().filter(|reach| **reach >= Reach::Silent).count();
+        nodes.saturating_sub(silent) * 2 < nodes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use BackendState::{Active, Draining};
+    use Condition::{Ended, NotAccepting};
+    use Reach::{Lost, Recovering, Silent};
+
+    use super::*;
+
+    /// Backend N runs on node N. Gives the active backends, and how they are reached.
+    fn chosen(
+        states: &[BackendState],
+        nodes: &[(u16, Reach)],
+        backends: &[(u32, Condition)],
+    ) -> (Vec<u32>, Option<Reach>) {
+        let member =
+            |(number, state): (u32, &_)| Member { number, place: number.into(), state: *state };
+        let mut members: Vec<_> = (1..).zip(states).map(member).collect();
+        let (nodes, backends) =
+            (nodes.iter().copied().collect(), backends.iter().copied().collect());
+        let outlook = Outlook { nodes, backends, unhealthy: None };
+        let reach = outlook.choose(&mut members, |number| u16::try_from(number).unwrap());
+        (members.iter().filter(|it| it.state == Active).map(|it| it.number).collect(), reach)
+    }
+
+    #[test]
+    fn backends_of_suspected_nodes_and_ended_tasks_get_no_new_connections() {
+        assert_eq!(chosen(&[Active; 3], &[(2, Silent)], &[]), (vec![1, 3], None));
+        assert_eq!(chosen(&[Active; 3], &[(2, Recovering)], &[(3, Ended)]), (vec![1], None));
+    }
+
+    #[test]
+    fn the_most_promising_backends_are_the_last_resort() {
+        assert_eq!(chosen(&[Active, Draining], &[(1, Silent)], &[]), (vec![2], None));
+        assert_eq!(chosen(&[Active, Draining], &[(1, Recovering)], &[]), (vec![1], None));
+        assert_eq!(chosen(&[Active; 2], &[(1, Lost), (2, Silent)], &[]), (vec![2], Some(Silent)));
+        assert_eq!(chosen(&[Active; 2], &[(1, Lost)], &[(2, Ended)]), (vec![1, 2], Some(Lost)));
+    }
+
+    #[test]
+    fn tasks_that_do_not_accept_are_ejected_only_while_they_are_at_most_half() {
+        let ailing = [(1, NotAccepting), (2, NotAccepting)];
+        assert_eq!(chosen(&[Active; 4], &[], &ailing), (vec![3, 4], None));
+        assert_eq!(chosen(&[Active; 3], &[], &ailing), (vec![1, 2, 3], None));
+    }
+
+    #[test]
+    fn half_of_the_nodes_are_no_minority() {
+        let silent = |count| Outlook {
+            nodes: (1..=count).map(|number| (number, Silent)).collect(),
+            ..Outlook::default()
+        };
+        assert!(!silent(1).is_in_minority(2) && !silent(2).is_in_minority(4));
+        assert!(silent(2).is_in_minority(3) && silent(3).is_in_minority(5));
+    }
+}

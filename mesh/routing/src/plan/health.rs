@@ -1,0 +1,38 @@
+//! The health endpoint: a frontend that a node has only while load balancers should use it.
+
+use shoal_api::Protocol;
+use shoal_datapath::abi::Frontend;
+
+use super::{Plan, State};
+use crate::keys::frontend_key;
+use crate::outlook::Unhealthy;
+
+impl State {
+    /// Why the node failed health checks in the last plan, or would with a health port.
+    #[must_use]
+    pub fn unhealthy(&self) -> Option<Unhealthy> {
+        self.unhealthy
+    }
+
+    /// The cluster's health port.
+    #[must_use]
+    pub fn health_port(&self) -> Option<u16> {
+        let port = self.nodes.values().next()?.health_port;
+        u16::try_from(port).ok().filter(|port| *port != 0)
+    }
+
+    /// * `serves_all` - whether the node reaches a task of each published service that has one. The
+    ///   last survivor of a cluster is a minority, too, and must keep its clients.
+    pub(super) fn plan_health(&mut self, plan: &mut Plan, serves_all: bool) {
+        let is_drained = self.nodes.get(&plan.node.into()).is_some_and(|node| node.drained);
+        let is_isolated = !serves_all && self.outlook.is_in_minority(plan.nodes.len());
+        self.unhealthy = self
+            .outlook
+            .unhealthy
+            .or(is_drained.then_some(Unhealthy::Drained))
+            .or(is_isolated.then_some(Unhealthy::Isolated));
+        if let Some(port) = self.health_port().filter(|_| self.unhealthy.is_none()) {
+            plan.frontends.entry(frontend_key(Protocol::Tcp, port)).or_insert(Frontend::HEALTH);
+        }
+    }
+}

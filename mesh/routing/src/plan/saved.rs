@@ -1,0 +1,54 @@
+//! The routes as one message, so that a daemon that restarts without managers can go on planning.
+
+use std::collections::BTreeMap;
+
+use shoal_api::assignment_change::Item;
+use shoal_api::{AssignmentChange, Assignments, AssignmentsType};
+use shoal_datapath::abi::{BY_CLIENT_ADDRESS, Frontend, RESTRICTED};
+
+use super::{Plan, State};
+
+impl State {
+    /// The complete set of routes. It has no task, secret or config.
+    #[must_use]
+    pub fn save(&self) -> Assignments {
+        let items = (self.nodes.values().cloned().map(Item::Node))
+            .chain(self.networks.values().cloned().map(Item::Network))
+            .chain(self.virtual_ips.values().cloned().map(Item::VirtualIp))
+            .chain(self.services.values().cloned().map(Item::Service))
+            .chain(self.backends.values().cloned().map(Item::Backend));
+        Assignments {
+            r#type: AssignmentsType::Complete.into(),
+            results_in: self.routes_index,
+            changes: items
+                .map(|item| AssignmentChange { remove: false, item: Some(item) })
+                .collect(),
+            ..Assignments::default()
+        }
+    }
+
+    /// The state of saved routes, if the kernel holds just what follows from them. Otherwise they
+    /// are older than its tables, or the host has rebooted since.
+    #[must_use]
+    pub fn restore(saved: &Assignments, held: &Plan, node_id: &str) -> Option<Self> {
+        let mut state = Self::default();
+        state.apply(saved).ok()?;
+        let plan = state.plan(node_id);
+        let is_held = plan.node != 0
+            && (plan.node, &plan.nodes, &plan.backends) == (held.node, &held.nodes, &held.backends)
+            && (&plan.allowed, &plan.peers) == (&held.allowed, &held.peers)
+            && assigned(&plan) == assigned(held);
+        // The kernel's rings know the previous owners.
+        (state.rings, state.named) = (BTreeMap::new(), BTreeMap::new());
+        state.recall(held);
+        is_held.then_some(state)
+    }
+}
+
+/// The frontends without what the node decides by itself.
+fn assigned(plan: &Plan) -> Vec<(u32, Frontend)> {
+    let published = plan.frontends.iter().filter(|(_, frontend)| !frontend.is_health());
+    let bare =
+        |it: &Frontend| Frontend { flags: it.flags & (BY_CLIENT_ADDRESS | RESTRICTED), ..*it };
+    published.map(|(key, frontend)| (*key, bare(frontend))).collect()
+}

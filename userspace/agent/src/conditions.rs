@@ -1,0 +1,32 @@
+//! Which of this node's tasks are of no use for new connections, as their own loops know.
+//!
+//! The node's rings follow this at once, and [other nodes](crate::peers) ask for it. Neither needs a
+//! manager.
+
+use std::collections::BTreeMap;
+
+use shoal_routing::Condition;
+use tokio::sync::watch;
+
+/// By task id. A task that serves has no entry.
+pub(crate) type ByTask = BTreeMap<String, Condition>;
+
+/// Clones share the content.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Conditions(watch::Sender<ByTask>);
+
+impl Conditions {
+    pub(crate) fn set(&self, task_id: &str, condition: Option<Condition>) {
+        self.0.send_if_modified(|tasks| {
+            let before = match condition {
+                Some(condition) => tasks.insert(task_id.to_owned(), condition),
+                None => tasks.remove(task_id),
+            };
+            before != condition
+        });
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<ByTask> {
+        self.0.subscribe()
+    }
+}

@@ -1,0 +1,344 @@
+//! The loop that holds the lower half: it turns assignments and the node's own findings into plans,
+//! applies them, and serves the commands of [`Kernel`](super::Kernel).
+
+use std::os::fd::AsFd;
+use std::sync::Arc;
+use std::time::Duration;
+
+use shoal_api::{KernelReport, RouteNode};
+use shoal_loops::End;
+use shoal_routing::{Lower, Names, State};
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep_until};
+
+use super::routes::Routes;
+use super::saved::Saved;
+use super::{Command, Health, KernelError, Nodes, Setup};
+use crate::backoff::Backoff;
+use crate::traces::Traces;
+
+/// First delay before a failed plan is tried again.
+const RETRY_FIRST: Duration = Duration::from_millis(100);
+/// Longest delay: an operator who repaired the cause sees the effect soon.
+const RETRY_MOST: Duration = Duration::from_secs(5);
+
+/// Troubles that the managers are told of: the first ones say enough.
+const TROUBLES_MAX: usize = 10;
+
+/// What the owner publishes.
+#[derive(Default)]
+pub(super) struct Outputs {
+    pub(super) held: watch::Sender<u64>,
+    pub(super) names: watch::Sender<Names>,
+    pub(super) nodes: watch::Sender<Nodes>,
+    pub(super) report: watch::Sender<KernelReport>,
+    pub(super) routes: watch::Sender<Arc<Routes>>,
+    pub(super) health: watch::Sender<Health>,
+}
+
+/// Who holds the lower half.
+pub(super) struct Owner<L> {
+    lower: L,
+    setup: Setup,
+    state: State,
+    /// Those of `state`; `None` until it has any.
+    routes: Option<Arc<Routes>>,
+    /// Whether `state` is from a manager, and not from disk.
+    is_assigned: bool,
+    saved: Saved,
+    outputs: Outputs,
+    /// Steps that repairs took.
+    repairs: u64,
+    /// What the kernel said when it was asked last, if it refused.
+    refusal: Option<String>,
+    /// Whether the plans go on from what the kernel held before.
+    recalled: bool,
+    backoff: Backoff,
+    /// When a failed plan is tried again.
+    retry_at: Option<Instant>,
+    /// When the kernel is compared with the plan next; not before a plan was applied.
+    resync_at: Option<Instant>,
+    traces: Traces,
+}
+
+impl<L: Lower> Owner<L> {
+    pub(super) fn new(lower: L, setup: Setup, outputs: Outputs) -> Self {
+        Self {
+            lower,
+            saved: Saved::at(setup.file.clone()),
+            setup,
+            state: State::default(),
+            routes: None,
+            is_assigned: false,
+            outputs,
+            repairs: 0,
+            refusal: None,
+            backoff: Backoff::new(RETRY_FIRST, RETRY_MOST),
+            recalled: false,
+            retry_at: None,
+            resync_at: None,
+            traces: Traces::default(),
+        }
+    }
+
+    pub(super) async fn run(mut self, mut inbox: mpsc::Receiver<Command>) -> End {
+        self.tell();
+        self.restore().await;
+        loop {
+            let (retry_at, resync_at, save_at) = (self.retry_at, self.resync_at, self.saved.due());
+            tokio::select! {
+                // Clients wait for the first two, however many commands do.
+                biased;
+                Ok(()) = self.setup.outlook.changed() => self.follow_outlook().await,
+                Ok(()) = self.setup.conditions.changed() => self.follow_outlook().await,
+                () = sleep_until(save_at.unwrap_or_else(Instant::now)), if save_at.is_some() => {
+                    self.saved.write(&self.state);
+                }
+                () = sleep_until(retry_at.unwrap_or_else(Instant::now)), if retry_at.is_some() => {
+                    self.apply().await;
+                }
+                // Not while a newer plan is tried again: the old one is not to be repaired.
+                () = sleep_until(resync_at.unwrap_or_else(Instant::now)),
+                    if resync_at.is_some() && retry_at.is_none() =>
+                {
+                    self.resync().await;
+                }
+                command = inbox.recv() => match command {
+                    Some(Command::Stop(done)) => {
+                        if self.traces.filter().is_some() {
+                            self.stop_tracing().await;
+                        }
+                        self.saved.flush(&self.state).await;
+                        drop(self.lower);
+                        // Nobody may be waiting any more.
+                        let _ = done.send(Ok(()));
+                        return End::Told;
+                    }
+                    Some(command) => self.serve(command).await,
+                    None => return End::Told,
+                },
+            }
+        }
+    }
+
+    /// Does one thing. Who asked may have gone: then the answer is dropped.
+    async fn serve(&mut self, command: Command) {
+        match command {
+            Command::Assign(assignments, done) => {
+                let before = self.routes.as_ref().map(|routes| routes.index);
+                let taken = self.state.apply(&assignments);
+                if taken.is_ok() {
+                    self.is_assigned = true;
+                    if before != Some(self.state.routes_index()) {
+                        self.saved.changed();
+                    }
+                    self.read_routes();
+                    self.backoff.reset();
+                    self.apply().await;
+                }
+                let _ = done.send(taken);
+            }
+            Command::Attach(link, netns, done) => {
+                let result = self.lower.attach(&link, netns.as_fd()).await;
+                let _ = done.send(result.map(drop).map_err(lower_error));
+            }
+            Command::Detach(task_id, kept, done) => {
+                let result = self.lower.detach(&task_id, &kept).await;
+                let _ = done.send(result.map_err(lower_error));
+            }
+            Command::Probed(carries_foreign, done) => {
+                let result = self.lower.probed(carries_foreign).await;
+                self.tell();
+                let _ = done.send(result.map_err(lower_error));
+            }
+            Command::Counters(done) => {
+                let _ = done.send(self.lower.counters().map_err(lower_error));
+            }
+            Command::Choices(done) => {
+                let _ = done.send(Ok(self.lower.choices()));
+            }
+            Command::Directory(done) => {
+                let _ = done.send(Ok(self.state.directory()));
+            }
+            Command::Trace(filter, to, done) => {
+                self.traces.add(filter, to);
+                let teller = self.traces.teller();
+                let result = self.lower.trace(self.traces.filter(), &teller).await;
+                let _ = done.send(result.map_err(lower_error));
+            }
+            Command::Untrace => {
+                self.traces.sweep();
+                match self.traces.filter() {
+                    None => self.stop_tracing().await,
+                    filter => {
+                        let teller = self.traces.teller();
+                        if let Err(error) = self.lower.trace(filter, &teller).await {
+                            tracing::warn!(%error, "a trace keeps a wider filter than it needs");
+                        }
+                    }
+                }
+            }
+            Command::Stop(_) => unreachable!("taken by the loop"),
+        }
+    }
+
+    /// Goes on from the last daemon's routes, if the kernel still holds them.
+    async fn restore(&mut self) {
+        let Some(saved) = self.saved.read().await else { return };
+        let held = self.lower.held().ok();
+        let state = held.and_then(|held| State::restore(&saved, &held, &self.setup.node_id));
+        let Some(state) = state else {
+            return tracing::debug!("the saved routes are not the kernel's: waiting for a manager");
+        };
+        (self.state, self.recalled) = (state, true);
+        self.read_routes();
+        self.apply().await;
+    }
+
+    fn read_routes(&mut self) {
+        self.routes = Some(Arc::new(Routes::of(&self.state, &self.setup.node_id)));
+        self.read_outlook();
+    }
+
+    /// Returns whether the next plan may be another.
+    fn read_outlook(&mut self) -> bool {
+        let Some(routes) = &self.routes else { return false };
+        let mut outlook = self.setup.outlook.borrow_and_update().clone();
+        outlook.backends.extend(routes.own_conditions(&self.setup.conditions.borrow_and_update()));
+        self.state.set_outlook(outlook)
+    }
+
+    async fn follow_outlook(&mut self) {
+        if self.read_outlook() {
+            self.apply().await;
+        }
+    }
+
+    fn tell_health(&self) {
+        let health = Health { port: self.state.health_port(), unhealthy: self.state.unhealthy() };
+        let before = self.outputs.health.send_replace(health);
+        match health.unhealthy {
+            _ if health.port.is_none() || health == before => {}
+            Some(why) => tracing::warn!("this node fails health checks: {why}"),
+            None => tracing::info!("this node passes health checks"),
+        }
+    }
+
+    async fn stop_tracing(&mut self) {
+        if let Err(error) = self.lower.trace(None, &self.traces.teller()).await {
+            tracing::warn!(%error, "traced programs stay until the next repair");
+        }
+    }
+
+    async fn apply(&mut self) {
+        if !self.recalled {
+            match self.lower.held() {
+                Ok(held) => self.state.recall(&held),
+                Err(error) => tracing::warn!(
+                    error = %lower_error(error),
+                    "what the kernel held cannot be read: connections of tasks that own their \
+                     part of the ring no more may break"
+                ),
+            }
+            self.recalled = true;
+        }
+        let plan = self.state.plan(&self.setup.node_id);
+        for problem in self.state.problems() {
+            tracing::warn!(%problem, index = plan.index, "an assignment cannot be used");
+        }
+        match self.lower.apply(&plan).await {
+            Ok(steps) => {
+                tracing::debug!(index = plan.index, steps, "plan applied");
+                self.retry_at = None;
+                self.resync_at.get_or_insert_with(|| Instant::now() + self.setup.resync_every);
+                self.backoff.reset();
+                self.outputs.names.send_replace(self.state.names().clone());
+                let others = self.others();
+                self.outputs.nodes.send_if_modified(|nodes| {
+                    let is_news = *nodes != others;
+                    *nodes = others;
+                    is_news
+                });
+                self.refusal = None;
+                // Before the index: whoever hears of that hears of this.
+                self.tell();
+                self.tell_health();
+                self.outputs.routes.send_replace(self.routes.clone().unwrap_or_default());
+                if self.is_assigned {
+                    self.outputs.held.send_replace(plan.index);
+                }
+            }
+            Err(error) => {
+                let delay = self.backoff.next_delay();
+                tracing::warn!(
+                    index = plan.index, %error, ?delay,
+                    "plan not applied; it is tried again"
+                );
+                self.retry_at = Some(Instant::now() + delay);
+                self.refusal = Some(format!("it refuses its tables: {error}"));
+                self.tell();
+            }
+        }
+    }
+
+    fn others(&self) -> Nodes {
+        let others = self.state.nodes().filter(|node| node.node_id != self.setup.node_id);
+        let by_address =
+            |node: &RouteNode| Some((node.data_path_addr.parse().ok()?, node.node_id.clone()));
+        others.filter_map(by_address).collect()
+    }
+
+    /// Says how the kernel is, where that is news.
+    fn tell(&self) {
+        let problems = self.state.problems().iter().map(ToString::to_string);
+        let choices = self.lower.choices().into_iter();
+        let report = KernelReport {
+            dataplane: choices.map(|(key, value)| format!("{key}={value}")).collect(),
+            repairs: self.repairs,
+            troubles: self
+                .refusal
+                .iter()
+                .cloned()
+                .chain(self.lower.troubles())
+                .chain(problems)
+                .take(TROUBLES_MAX)
+                .collect(),
+            ..KernelReport::default()
+        };
+        self.outputs.report.send_if_modified(|told| {
+            let news = *told != report;
+            *told = report;
+            news
+        });
+    }
+
+    /// Repairs what differs from the plan that is held.
+    async fn resync(&mut self) {
+        self.refusal = None;
+        match self.lower.resync().await {
+            Ok(0) => {}
+            Ok(steps) => {
+                tracing::warn!(steps, "the kernel had drifted from the plan");
+                self.repairs += steps as u64;
+            }
+            Err(error) => {
+                let error = lower_error(error);
+                tracing::warn!(%error, "the kernel cannot be compared");
+                self.refusal = Some(format!("it cannot be compared with its plan: {error}"));
+            }
+        }
+        self.tell();
+        self.resync_at = Some(Instant::now() + self.setup.resync_every);
+    }
+}
+
+fn lower_error(error: impl std::error::Error) -> KernelError {
+    let mut text = error.to_string();
+    let mut source = error.source();
+    while let Some(cause) = source {
+        text.push_str(": ");
+        text.push_str(&cause.to_string());
+        source = cause.source();
+    }
+    KernelError::Lower(text)
+}

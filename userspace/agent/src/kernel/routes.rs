@@ -1,0 +1,77 @@
+//! What probes and queries between nodes need to know of the routes.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+use shoal_api::BackendState;
+use shoal_routing::{Condition, State};
+
+use crate::conditions::ByTask;
+
+/// The routes of one plan.
+#[derive(Debug, Default)]
+pub(crate) struct Routes {
+    /// As in [`State::routes_index`].
+    pub(crate) index: u64,
+    /// This node's number.
+    pub(crate) own: u16,
+    /// The other nodes whose kernels answer probes, by number.
+    pub(crate) peers: BTreeMap<u16, Peer>,
+    /// Their numbers, by address.
+    pub(crate) numbers: BTreeMap<Ipv4Addr, u16>,
+    /// This node's backends by number, with the ids of their tasks.
+    own_backends: BTreeMap<u32, (String, BackendState)>,
+}
+
+/// Another node.
+#[derive(Debug)]
+pub(crate) struct Peer {
+    pub(crate) address: Ipv4Addr,
+    pub(crate) name: String,
+    /// Its backends that are in a ring, in rising order.
+    pub(crate) backends: Vec<u32>,
+}
+
+impl Routes {
+    pub(super) fn of(state: &State, node_id: &str) -> Self {
+        let mut routes = Self { index: state.routes_index(), ..Self::default() };
+        for node in state.nodes() {
+            let Ok(number) = u16::try_from(node.number) else { continue };
+            if node.node_id == node_id {
+                routes.own = number;
+            } else if let (true, Ok(address)) = (node.answers_probes, node.data_path_addr.parse()) {
+                let name = node.hostname.clone();
+                routes.peers.insert(number, Peer { address, name, backends: Vec::new() });
+                routes.numbers.insert(address, number);
+            }
+        }
+        for backend in state.backends().filter(|backend| backend.service != 0) {
+            let Ok(node) = u16::try_from(backend.node) else { continue };
+            if node == routes.own {
+                let own = (backend.task_id.clone(), backend.state());
+                routes.own_backends.insert(backend.number, own);
+            } else if backend.state() != BackendState::Starting {
+                routes.peers.entry(node).and_modify(|peer| peer.backends.push(backend.number));
+            }
+        }
+        routes
+    }
+
+    /// This node's backends that get new connections by the routes, and should not.
+    pub(crate) fn own_conditions(&self, tasks: &ByTask) -> BTreeMap<u32, Condition> {
+        let active = self.own_backends.iter().filter(|(_, (_, it))| *it == BackendState::Active);
+        active.filter_map(|(number, (task, _))| Some((*number, *tasks.get(task)?))).collect()
+    }
+
+    /// What to tell another node of one of this node's backends.
+    ///
+    /// * `index` - of that node's routes. These routes count only if they are newer.
+    pub(crate) fn condition(&self, number: u32, tasks: &ByTask, index: u64) -> Option<Condition> {
+        let is_newer = self.index > index;
+        let Some((task, state)) = self.own_backends.get(&number) else {
+            return is_newer.then_some(Condition::Ended);
+        };
+        let drains = is_newer && *state == BackendState::Draining;
+        tasks.get(task).copied().or(drains.then_some(Condition::Draining))
+    }
+}

@@ -1,0 +1,106 @@
+//! What this node finds out about the others by itself, without managers: whether their hosts
+//! respond ([`Detector`]), and whether their tasks can take connections ([`queries`]).
+//!
+//! The result is an [`Outlook`], which the rings follow. A thread of its own does the work, so that
+//! neither a disk nor a busy runtime delays it.
+
+mod message;
+mod queries;
+mod watcher;
+
+use std::io;
+use std::net::SocketAddrV4;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::{Arc, Weak};
+use std::time::{Instant, SystemTime};
+
+use parking_lot::Mutex;
+use shoal_api::Reachability;
+use shoal_loops::lasting_thread;
+use shoal_routing::Outlook;
+use shoal_routing::lower::ProbeResponses;
+use shoal_routing::suspicion::Detector;
+use tokio::sync::watch;
+
+use self::message::Message;
+use self::watcher::{Event, Findings, Watcher};
+use crate::conditions::ByTask;
+use crate::data_path::Others;
+use crate::kernel::Routes;
+
+/// Datagrams that may wait for the thread. More are dropped, as a network would.
+const QUEUE: usize = 4_096;
+
+/// What the thread reads and writes.
+pub(crate) struct Wiring {
+    pub(crate) routes: watch::Receiver<Arc<Routes>>,
+    pub(crate) conditions: watch::Receiver<ByTask>,
+    /// Since when the node has had no manager.
+    pub(crate) alone_since: watch::Receiver<Option<SystemTime>>,
+    pub(crate) outlook: watch::Sender<Outlook>,
+}
+
+/// A handle to the thread, which ends when the last handle is dropped.
+#[derive(Clone, Debug)]
+pub struct Peers {
+    findings: Arc<Findings>,
+    events: Arc<SyncSender<Event>>,
+}
+
+impl Peers {
+    /// Starts the thread. Without an address or a kernel that stores responses, nothing is probed.
+    pub(crate) fn watch(
+        own: Option<SocketAddrV4>,
+        responses: Option<ProbeResponses>,
+        wiring: Wiring,
+    ) -> Self {
+        let (events, inbox) = sync_channel(QUEUE);
+        let findings = Arc::new(Findings {
+            epoch: Instant::now(),
+            detector: Mutex::new(Detector::new(rand::random())),
+            unreachable: Mutex::default(),
+            shuts_down: AtomicBool::new(false),
+        });
+        if let Some((own, responses)) = own.zip(responses) {
+            let start = || {
+                let watcher = Watcher::open(own, responses, wiring, Arc::clone(&findings))?;
+                let run = move || lasting_thread("reachability", || watcher.run(&inbox));
+                std::thread::Builder::new().name("reachability".into()).spawn(run)?;
+                io::Result::Ok(())
+            };
+            if let Err(error) = start() {
+                tracing::warn!(%error, "cannot probe the other nodes");
+            }
+        }
+        Self { findings, events: Arc::new(events) }
+    }
+
+    /// Passes datagrams on to the thread.
+    pub(crate) fn receiver(&self) -> Others {
+        let events: Weak<_> = Arc::downgrade(&self.events);
+        Box::new(move |from, datagram| {
+            if let Some((events, message)) = events.upgrade().zip(Message::read(datagram)) {
+                let _ = events.try_send(Event::Received(from, message));
+            }
+        })
+    }
+
+    /// The evidence for the managers.
+    pub(crate) fn report(&self) -> Option<Reachability> {
+        let report = self.findings.detector.lock().report(self.findings.epoch.elapsed());
+        (report != Reachability::default()).then_some(report)
+    }
+
+    /// Host names of the nodes that do not respond.
+    #[must_use]
+    pub fn unreachable(&self) -> Vec<String> {
+        self.findings.unreachable.lock().values().cloned().collect()
+    }
+
+    /// From now on this node fails health checks, and the others avoid its tasks.
+    pub(crate) fn shut_down(&self) {
+        self.findings.shuts_down.store(true, Ordering::Relaxed);
+        let _ = self.events.try_send(Event::Wake);
+    }
+}

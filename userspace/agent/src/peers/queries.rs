@@ -1,0 +1,126 @@
+//! Asks other nodes how their backends are: when they say that there is news, and in turn while
+//! this node has no manager to tell it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use shoal_routing::Condition;
+
+use super::message::{Message, QUERIED_MAX};
+use crate::kernel::Routes;
+
+/// Between two queries of a node that has reported something: its next notice may get lost.
+const AGAIN: Duration = Duration::from_secs(5);
+/// Between two turns while there is no manager.
+const TURN: Duration = Duration::from_millis(500);
+/// Nodes that are asked in one turn.
+const IN_TURN: usize = 16;
+
+/// What was asked and reported.
+#[derive(Debug, Default)]
+pub(super) struct Queries {
+    /// Nodes to ask next.
+    due: BTreeSet<u16>,
+    /// By node, the backends of its last queries, by their rounds.
+    asked: BTreeMap<u16, BTreeMap<u64, Vec<u32>>>,
+    /// By node, the conditions that it has reported.
+    reported: BTreeMap<u16, BTreeMap<u32, Condition>>,
+    /// Another node has routes that this one has missed.
+    is_behind: bool,
+    again_at: Duration,
+    turn_at: Duration,
+    /// The last node that had its turn.
+    turn: u16,
+}
+
+impl Queries {
+    pub(super) fn notice(&mut self, node: u16) {
+        self.due.insert(node);
+    }
+
+    /// Forgets what the routes no longer have.
+    pub(super) fn follow(&mut self, routes: &Routes) {
+        self.asked.retain(|node, _| routes.peers.contains_key(node));
+        self.reported.retain(|node, reported| {
+            let backends = routes.peers.get(node).map_or(&[][..], |peer| &peer.backends);
+            reported.retain(|backend, _| backends.binary_search(backend).is_ok());
+            !reported.is_empty()
+        });
+    }
+
+    /// The queries to send now, each with its node.
+    pub(super) fn due(
+        &mut self,
+        routes: &Routes,
+        has_manager: bool,
+        now: Duration,
+    ) -> Vec<(u16, Message)> {
+        self.is_behind &= !has_manager;
+        if now >= self.again_at {
+            self.again_at = now + AGAIN;
+            self.due.extend(self.reported.keys());
+        }
+        if has_manager {
+            // Most sessions that end are back before this is over.
+            self.turn_at = now + TURN;
+        } else if now >= self.turn_at {
+            self.turn_at = now + TURN;
+            let behind = routes.peers.range(self.turn.saturating_add(1)..);
+            for (node, _) in behind.chain(routes.peers.range(..=self.turn)).take(IN_TURN) {
+                self.due.insert(*node);
+                self.turn = *node;
+            }
+        }
+        let mut queries = Vec::new();
+        for node in std::mem::take(&mut self.due) {
+            let Some(peer) = routes.peers.get(&node) else { continue };
+            // A node without backends can still say that it has newer routes.
+            let none = peer.backends.is_empty().then_some(&[][..]);
+            let parts = peer.backends.chunks(QUERIED_MAX).chain(none);
+            let asked: BTreeMap<u64, _> =
+                parts.map(|part| (rand::random(), part.to_vec())).collect();
+            queries.extend(asked.iter().map(|(round, backends)| {
+                (
+                    node,
+                    Message::Query {
+                        round: *round,
+                        index: routes.index,
+                        backends: backends.clone(),
+                    },
+                )
+            }));
+            self.asked.insert(node, asked);
+        }
+        queries
+    }
+
+    /// Takes a node's report, if it responds to a query.
+    pub(super) fn report(
+        &mut self,
+        node: u16,
+        round: u64,
+        is_ahead: bool,
+        conditions: Vec<Option<Condition>>,
+    ) {
+        let asked = self.asked.get_mut(&node).and_then(|asked| asked.remove(&round));
+        let Some(backends) = asked else { return };
+        self.is_behind |= is_ahead;
+        let reported = self.reported.entry(node).or_default();
+        for (backend, condition) in backends.into_iter().zip(conditions) {
+            match condition {
+                Some(condition) => reported.insert(backend, condition),
+                None => reported.remove(&backend),
+            };
+        }
+        self.reported.retain(|_, reported| !reported.is_empty());
+    }
+
+    /// All reported conditions, by backend number.
+    pub(super) fn conditions(&self) -> BTreeMap<u32, Condition> {
+        self.reported.values().flatten().map(|(backend, it)| (*backend, *it)).collect()
+    }
+
+    pub(super) fn is_behind(&self) -> bool {
+        self.is_behind
+    }
+}

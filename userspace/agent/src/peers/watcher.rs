@@ -1,0 +1,272 @@
+//! The thread that sends probes, notices and queries, and turns the responses into an outlook.
+
+use std::collections::{BTreeMap, HashMap};
+use std::io;
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
+use nix::sys::socket::{setsockopt, sockopt};
+use parking_lot::Mutex;
+use shoal_loops::{End, may_fail};
+use shoal_routing::lower::ProbeResponses;
+use shoal_routing::suspicion::Detector;
+use shoal_routing::{Condition, Outlook, Reach, Unhealthy};
+use socket2::{Domain, Protocol, Socket, Type};
+use tracing::{info, warn};
+
+use super::Wiring;
+use super::message::Message;
+use super::queries::Queries;
+use crate::kernel::Routes;
+
+/// Between two looks at the routes while there is no other node.
+const ALONE: Duration = Duration::from_secs(1);
+/// How long a node may be without a manager before newer routes elsewhere make it stale.
+const STALE_AFTER: Duration = Duration::from_secs(3);
+/// When a notice about this node's own backends is repeated: at first, and from then on.
+const REPEAT: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(5));
+/// Probes of dead neighbours wait for ARP, and count against the socket's buffer meanwhile.
+const SEND_BUFFER: usize = 8 << 20;
+
+/// What wakes the thread early.
+#[derive(Debug)]
+pub(super) enum Event {
+    Received(Ipv4Addr, Message),
+    Wake,
+}
+
+/// What the thread shares with its handles.
+#[derive(Debug)]
+pub(super) struct Findings {
+    /// The detector's times count from here.
+    pub(super) epoch: Instant,
+    pub(super) detector: Mutex<Detector>,
+    /// The nodes that the log has named as unreachable, by number.
+    pub(super) unreachable: Mutex<BTreeMap<u16, String>>,
+    pub(super) shuts_down: AtomicBool,
+}
+
+pub(super) struct Watcher {
+    socket: Socket,
+    port: u16,
+    responses: ProbeResponses,
+    /// Responses that came by an interface without the programs, so that the kernel stored nothing:
+    /// each with the round that it held then.
+    passed: HashMap<u16, (u64, u64)>,
+    wiring: Wiring,
+    findings: Arc<Findings>,
+    routes: Arc<Routes>,
+    queries: Queries,
+    /// What the others were last told to ask about, and when they are told again.
+    announced: (BTreeMap<u32, Condition>, bool),
+    announce_at: Option<Duration>,
+}
+
+impl Watcher {
+    pub(super) fn open(
+        own: SocketAddrV4,
+        responses: ProbeResponses,
+        wiring: Wiring,
+        findings: Arc<Findings>,
+    ) -> io::Result<Self> {
+        // It only sends.
+        let socket = Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::from(libc::IPPROTO_RAW)))?;
+        socket.bind(&SocketAddrV4::new(*own.ip(), 0).into())?;
+        socket.set_nonblocking(true)?;
+        if setsockopt(&socket, sockopt::SndBufForce, &SEND_BUFFER).is_err() {
+            socket.set_send_buffer_size(SEND_BUFFER)?;
+        }
+        Ok(Self {
+            socket,
+            port: own.port(),
+            responses,
+            passed: HashMap::new(),
+            wiring,
+            findings,
+            routes: Arc::default(),
+            queries: Queries::default(),
+            announced: (BTreeMap::new(), false),
+            announce_at: None,
+        })
+    }
+
+    pub(super) fn run(mut self, inbox: &Receiver<Event>) -> End {
+        let mut deadline = Duration::ZERO;
+        loop {
+            may_fail("reachability");
+            let wait = deadline.saturating_sub(self.findings.epoch.elapsed());
+            let event = if wait.is_zero() {
+                Err(RecvTimeoutError::Timeout)
+            } else {
+                inbox.recv_timeout(wait)
+            };
+            match event {
+                Err(RecvTimeoutError::Disconnected) => return End::Told,
+                Ok(Event::Received(from, message)) => {
+                    self.receive(from, message);
+                    deadline = deadline.min(self.findings.detector.lock().deadline());
+                }
+                Ok(Event::Wake) | Err(RecvTimeoutError::Timeout) => deadline = self.tick(),
+            }
+        }
+    }
+
+    /// Returns when the next one is due.
+    fn tick(&mut self) -> Duration {
+        self.follow_routes();
+        let now = self.findings.epoch.elapsed();
+        let due = self.findings.detector.lock().tick(now, |node| self.latest(node));
+        for node in due.probes {
+            let sent = self.send(node, &Message::Probe { round: due.round, node });
+            // The host's firewall may refuse what it sends itself, and never sees the tunnel.
+            let is_local = |error: io::Error| {
+                matches!(error.raw_os_error(), Some(libc::EPERM | libc::EAGAIN | libc::ENOBUFS))
+            };
+            if sent.is_err_and(is_local) {
+                self.findings.detector.lock().unsent(node);
+            }
+        }
+        due.notices.into_iter().for_each(|node| self.notify_all(node));
+        self.announce(now);
+        let has_manager = self.wiring.alone_since.borrow().is_none();
+        for (node, query) in self.queries.due(&self.routes, has_manager, now) {
+            let _ = self.send(node, &query);
+        }
+        self.publish(now);
+        if self.routes.peers.is_empty() {
+            now + ALONE
+        } else {
+            self.findings.detector.lock().deadline()
+        }
+    }
+
+    fn follow_routes(&mut self) {
+        let routes = Arc::clone(&self.wiring.routes.borrow());
+        if Arc::ptr_eq(&routes, &self.routes) {
+            return;
+        }
+        self.queries.follow(&routes);
+        self.passed.retain(|node, _| routes.peers.contains_key(node));
+        let peers = routes.peers.keys().copied().collect();
+        self.findings.detector.lock().set_peers(routes.own, &peers, |node| self.latest(node));
+        self.routes = routes;
+    }
+
+    /// The round of a node's latest response.
+    fn latest(&self, node: u16) -> u64 {
+        let stored = (self.responses)(node);
+        match self.passed.get(&node) {
+            Some((round, beside)) if *beside == stored => *round,
+            _ => stored,
+        }
+    }
+
+    fn receive(&mut self, from: Ipv4Addr, message: Message) {
+        self.follow_routes();
+        let Some(sender) = self.routes.numbers.get(&from).copied() else { return };
+        let response = match message {
+            Message::Probe { round, node } if node == self.routes.own => {
+                Message::Alive { round, node }
+            }
+            Message::Alive { round, node } if node == sender => {
+                self.passed.insert(sender, (round, (self.responses)(sender)));
+                return;
+            }
+            Message::Probe { .. } | Message::Alive { .. } => return,
+            Message::Notice { node } if node == sender => return self.queries.notice(node),
+            Message::Notice { node } => return self.findings.detector.lock().notice(node),
+            Message::Query { round, index, backends } => {
+                let tasks = self.wiring.conditions.borrow();
+                let leaving = self.shuts_down().then_some(Condition::Draining);
+                let condition = |number| self.routes.condition(number, &tasks, index).or(leaving);
+                let has_manager = self.wiring.alone_since.borrow().is_none();
+                let is_ahead = has_manager && self.routes.index > index;
+                Message::Report {
+                    round,
+                    is_ahead,
+                    conditions: backends.into_iter().map(condition).collect(),
+                }
+            }
+            Message::Report { round, is_ahead, conditions } => {
+                self.queries.report(sender, round, is_ahead, conditions);
+                return self.publish(self.findings.epoch.elapsed());
+            }
+        };
+        let _ = self.send(sender, &response);
+    }
+
+    /// Tells the others to ask when this node's own backends are not as the routes say. With a
+    /// quorum, the routes are usually right again before the next tick.
+    fn announce(&mut self, now: Duration) {
+        let tasks = self.wiring.conditions.borrow();
+        let own =
+            if tasks.is_empty() { BTreeMap::new() } else { self.routes.own_conditions(&tasks) };
+        drop(tasks);
+        let news = (own, self.shuts_down());
+        if news != self.announced {
+            self.announce_at = Some(now + REPEAT.0);
+        } else if self.announce_at.is_some_and(|at| at <= now) {
+            self.announce_at = (!news.0.is_empty() || news.1).then_some(now + REPEAT.1);
+        } else {
+            return;
+        }
+        self.announced = news;
+        self.notify_all(self.routes.own);
+    }
+
+    fn publish(&mut self, now: Duration) {
+        let nodes = self.findings.detector.lock().suspects(now);
+        self.log(&nodes);
+        let alone = self.wiring.alone_since.borrow().and_then(|since| since.elapsed().ok());
+        let is_stale = self.queries.is_behind() && alone.is_some_and(|alone| alone >= STALE_AFTER);
+        let unhealthy = match self.shuts_down() {
+            true => Some(Unhealthy::ShuttingDown),
+            false => is_stale.then_some(Unhealthy::Stale),
+        };
+        let outlook = Outlook { nodes, backends: self.queries.conditions(), unhealthy };
+        if *self.wiring.outlook.borrow() != outlook {
+            self.wiring.outlook.send_replace(outlook);
+        }
+    }
+
+    fn log(&self, suspects: &BTreeMap<u16, Reach>) {
+        // A node that has just joined may not have its programs yet.
+        let is_news = |node: u16, reach| {
+            reach == Reach::Lost || self.findings.detector.lock().has_responded(node)
+        };
+        let before = self.findings.unreachable.lock().clone();
+        let now: BTreeMap<u16, String> = (suspects.iter())
+            .filter(|(node, reach)| before.contains_key(node) || is_news(**node, **reach))
+            .filter_map(|(node, _)| Some((*node, self.routes.peers.get(node)?.name.clone())))
+            .collect();
+        for (_, name) in now.iter().filter(|(node, _)| !before.contains_key(node)) {
+            warn!("node {name} does not respond on the data path: new connections avoid its tasks");
+        }
+        for (node, name) in before.iter().filter(|(node, _)| !now.contains_key(node)) {
+            if self.routes.peers.contains_key(node) {
+                info!("node {name} responds on the data path again");
+            }
+        }
+        *self.findings.unreachable.lock() = now;
+    }
+
+    fn shuts_down(&self) -> bool {
+        self.findings.shuts_down.load(Ordering::Relaxed)
+    }
+
+    fn notify_all(&self, node: u16) {
+        for peer in self.routes.peers.keys().filter(|peer| **peer != node) {
+            let _ = self.send(*peer, &Message::Notice { node });
+        }
+    }
+
+    /// What the kernel refuses to send is missed like what gets lost.
+    fn send(&self, node: u16, message: &Message) -> io::Result<()> {
+        let Some(peer) = self.routes.peers.get(&node) else { return Ok(()) };
+        let packet = message.write(SocketAddrV4::new(peer.address, self.port));
+        self.socket.send_to(&packet, &SocketAddrV4::new(peer.address, 0).into()).map(drop)
+    }
+}

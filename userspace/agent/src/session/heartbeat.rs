@@ -1,0 +1,111 @@
+//! A session's heartbeats.
+
+use std::time::Duration;
+
+use shoal_api::dispatcher_client::DispatcherClient;
+use shoal_api::{HeartbeatRequest, Obstacle, SessionStart};
+use shoal_transport::Credentials;
+use tokio::sync::watch;
+use tokio::time::{Interval, MissedTickBehavior, interval};
+use tonic::transport::Channel;
+
+use super::call::{Ended, MISSED, answer, refused};
+use crate::data_path::Paths;
+use crate::kernel::Kernel;
+use crate::peers::Peers;
+
+/// Between heartbeats, whatever a manager says: no node is to flood it.
+const SHORTEST: Duration = Duration::from_millis(10);
+
+/// How far the daemon is with announcing its restart.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Farewell {
+    #[default]
+    None,
+    Due,
+    Heard,
+}
+
+/// What heartbeats tell of.
+pub(super) struct Heartbeat {
+    pub(super) kernel: Kernel,
+    pub(super) credentials: Credentials,
+    pub(super) obstacles: watch::Receiver<Obstacle>,
+    pub(super) paths: watch::Receiver<Paths>,
+    pub(super) peers: Peers,
+    pub(super) farewell: watch::Sender<Farewell>,
+}
+
+impl Heartbeat {
+    /// Says every period that this node lives and which others it reaches, and at once that its
+    /// kernel, its certificate, or what keeps it from running new tasks is another.
+    pub(super) async fn run(
+        mut self,
+        mut client: DispatcherClient<Channel>,
+        start: SessionStart,
+    ) -> Ended {
+        let (mut held, mut reports) = (self.kernel.held(), self.kernel.report());
+        // What this manager knows of the kernel.
+        let mut told = None;
+        let mut period = start.heartbeat_period_ns;
+        let mut ticks = every(period);
+        let mut certificates = self.credentials.changes();
+        let mut farewell = self.farewell.subscribe();
+        let mut missed = 0;
+        loop {
+            let changed = tokio::select! {
+                _ = ticks.tick() => Ok(()),
+                changed = held.changed() => changed,
+                changed = reports.changed() => changed,
+                changed = certificates.changed() => changed,
+                changed = self.obstacles.changed() => changed,
+                changed = self.paths.changed() => changed,
+                changed = farewell.changed() => changed,
+            };
+            if changed.is_err() {
+                return Ended::Closed;
+            }
+            ticks.reset();
+            let mut report = reports.borrow_and_update().clone();
+            self.paths.borrow_and_update().tell(&mut report);
+            let restarts = *farewell.borrow_and_update() == Farewell::Due;
+            let request = HeartbeatRequest {
+                session_id: start.session_id.clone(),
+                held_index: *held.borrow_and_update(),
+                issuer_digest: self.credentials.issuer_digest(),
+                kernel: Some(&report).filter(|report| told.as_ref() != Some(*report)).cloned(),
+                obstacle: i32::from(*self.obstacles.borrow_and_update()),
+                reachability: self.peers.report(),
+                restarts,
+            };
+            match answer(client.heartbeat(request)).await {
+                Ok(Ok(answered)) => {
+                    missed = 0;
+                    told = Some(report);
+                    if restarts {
+                        self.farewell.send_replace(Farewell::Heard);
+                    }
+                    // None is told by a manager that does not know how.
+                    let wanted = answered.into_inner().heartbeat_period_ns;
+                    if wanted != 0 && wanted != period {
+                        period = wanted;
+                        ticks = every(period);
+                        ticks.reset();
+                    }
+                }
+                Ok(Err(status)) => return refused(status),
+                Err(_) => missed += 1,
+            }
+            if missed == MISSED {
+                return Ended::Silent;
+            }
+        }
+    }
+}
+
+/// Ticks, the first one at once.
+pub(super) fn every(period_ns: u64) -> Interval {
+    let mut ticks = interval(Duration::from_nanos(period_ns).max(SHORTEST));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticks
+}
