@@ -463,6 +463,14 @@ pub struct RaftSpec {
     /// Number of log entries before a snapshot that are kept for slow followers. Unset means 1000.
     #[prost(uint64, optional, tag = "3")]
     pub log_entries_for_slow_followers: ::core::option::Option<u64>,
+    /// Longest time between two heartbeats of the leader; it sends two a second at least. Unset means
+    /// 300 ms, or more where the managers are far apart.
+    #[prost(uint64, optional, tag = "4")]
+    pub heartbeat_ns: ::core::option::Option<u64>,
+    /// How long the leader may be silent before an election. Unset means 1.5 s and twice the round
+    /// trip to the farthest manager.
+    #[prost(uint64, optional, tag = "5")]
+    pub election_timeout_ns: ::core::option::Option<u64>,
 }
 /// A certificate authority outside the cluster with the `sign` call of CFSSL.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -121,6 +121,15 @@ pub enum Invalid {
     /// Without an interval the managers would do nothing but write snapshots.
     #[error("snapshot interval must be at least 1 entry")]
     SnapshotInterval,
+    /// A shorter one keeps the managers busy with nothing else.
+    #[error("Raft heartbeat must be between 50ms and 30s")]
+    RaftHeartbeat,
+    /// No manager votes within a second of the leader's last heartbeat.
+    #[error("Raft election timeout must be between 1s and 1m0s")]
+    ElectionTimeout,
+    /// One late heartbeat must not start an election.
+    #[error("Raft election timeout must be at least twice the Raft heartbeat")]
+    ElectionBeforeHeartbeat,
     /// Certificates must be asked for over an encrypted connection.
     #[error("invalid external CA URL {url:?}: use https://HOST[:PORT]/PATH")]
     ExternalCa { url: String },

@@ -4,6 +4,8 @@
 //! `cargo xtask sim --seeds N` runs any number of seeds, `cargo xtask sim --seed S` one alone with
 //! all that happens; `SHOAL_SEED=17 cargo nextest run -p shoal-simulation` repeats one here.
 
+use std::time::Duration;
+
 use shoal_simulation::sim::{self, Report, Rules, Seen};
 
 /// In all parts together.
@@ -48,6 +50,15 @@ fn the_cluster_keeps_its_promises_under_chaos_c() {
 #[test]
 fn the_cluster_keeps_its_promises_under_chaos_d() {
     check_part(3);
+}
+
+#[test]
+fn the_cluster_keeps_its_promises_with_300_ms_between_its_hosts() {
+    let rules = Rules { round_trip: Duration::from_millis(300), ..Rules::default() };
+    for seed in 0..8 {
+        let report = sim::run(seed, rules, false);
+        assert!(report.broken.is_empty(), "{}", explain(&report));
+    }
 }
 
 #[test]

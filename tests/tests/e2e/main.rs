@@ -19,6 +19,7 @@ mod on_call;
 mod outside;
 mod priority;
 mod programs;
+mod regions;
 mod resilience;
 mod secrets;
 mod senders;

@@ -13,6 +13,7 @@ use futures::future::join_all;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::{RaftMetrics, RaftServerMetrics};
+use shoal_api::escape::terminal;
 use shoal_api::leader_client::LeaderClient;
 use shoal_api::{AnnounceRequest, ManagerAddress, Write, write};
 use shoal_loops::End;
@@ -26,11 +27,12 @@ use crate::leader::{self, Command, Desk, LastHeard};
 use crate::network;
 use crate::state_machine::Raft;
 use crate::state_machine::View;
+use crate::tempo::Metronome;
 use crate::types::TypeConfig;
 
 /// Between two rounds: fast enough for a cluster that is down, and a handful of small calls.
 const ROUND: Duration = Duration::from_secs(1);
-/// How long one manager may take to answer: more than a handshake on a busy machine.
+/// How long one manager may take to answer: more than a handshake with a far and busy machine.
 const ANSWER: Duration = Duration::from_secs(2);
 /// Addresses of one round: more than any cluster has, whatever a name stands for.
 const ASKED: usize = 64;
@@ -52,7 +54,7 @@ pub struct Announcer {
     /// Names by which the managers were found once.
     pub join_addrs: Vec<String>,
     /// How long a leader may be silent.
-    pub patience: Duration,
+    pub metronome: Metronome,
 }
 
 impl Announcer {
@@ -97,7 +99,7 @@ impl Announcer {
             _ => {
                 let own = self.book.own();
                 let moved = self.book.moved().iter().any(|moved| moved.raft_id == own.raft_id);
-                moved || !self.last_heard.within(self.patience)
+                moved || !self.last_heard.within(self.metronome.tempo().lease)
             }
         }
     }
@@ -118,7 +120,8 @@ impl Announcer {
             }
         }
         for address in stale.into_values() {
-            info!(raft.id = address.raft_id, addr = address.addr, "a manager has moved");
+            let name = self.view.host_name(address.raft_id).unwrap_or_default();
+            info!("manager {name} has moved to {}", terminal(&address.addr));
             let write = Box::new(Write { write: Some(write::Write::Moved(address)) });
             // Nobody waits: what is not written now is found again in the next round.
             let (reply, _) = oneshot::channel();

@@ -15,10 +15,10 @@ use shoal_control::Store;
 use shoal_loops::End;
 use tracing::{debug, warn};
 
-use crate::log_store::LogStore;
+use crate::platform::Platform;
 use crate::state_machine::Raft;
 use crate::state_machine::View;
-use crate::types::{LogId, TypeConfig};
+use crate::types::{LogId, Types};
 
 /// Bytes between two snapshots: several times what as many entries usually have.
 const INTERVAL_BYTES: u64 = 128 << 20;
@@ -69,15 +69,26 @@ struct Log {
 }
 
 /// Runs until Raft ends.
-pub async fn run(raft: Raft, log: LogStore, view: Arc<View>, usual: Limits) -> End {
+///
+/// * `fitting` - how many entries of the log, from an index backwards, fit in so many bytes.
+pub async fn run<P: Platform>(
+    raft: Raft<P>,
+    fitting: impl Fn(u64, usize) -> u64,
+    view: Arc<View>,
+    usual: Limits,
+) -> End {
     let mut metrics = raft.metrics();
     let mut asked = None;
+    let mut purging = 0;
     // How many entries behind which snapshot are light enough to be kept.
     let mut light = (0, u64::MAX);
     loop {
-        let now = Log::of(&metrics.borrow_and_update());
+        let mut now = Log::of(&metrics.borrow_and_update());
+        // Raft puts a purge off while it sends those entries to a follower, and remembers it. Every
+        // request changes its metrics, so asking again would spin until the follower has answered.
+        now.purged = now.purged.max(purging);
         if light.0 != now.snapshot {
-            light = (now.snapshot, log.fitting(now.snapshot, KEPT_BYTES));
+            light = (now.snapshot, fitting(now.snapshot, KEPT_BYTES));
         }
         let mut limits = usual.of(&view.store());
         limits.kept = limits.kept.min(light.1);
@@ -91,6 +102,7 @@ pub async fn run(raft: Raft, log: LogStore, view: Arc<View>, usual: Limits) -> E
                 raft.trigger().snapshot().await
             }
             Some(Due::Purge(upto)) => {
+                purging = upto;
                 debug!(upto, "entries are let go of");
                 raft.trigger().purge_log(upto).await
             }
@@ -107,7 +119,7 @@ pub async fn run(raft: Raft, log: LogStore, view: Arc<View>, usual: Limits) -> E
 }
 
 impl Log {
-    fn of(metrics: &RaftMetrics<TypeConfig>) -> Self {
+    fn of<P: Platform>(metrics: &RaftMetrics<Types<P>>) -> Self {
         let index = |at: &Option<LogId>| at.as_ref().map_or(0, |log_id| log_id.index);
         let [applied, snapshot, purged] =
             [&metrics.last_applied, &metrics.snapshot, &metrics.purged].map(index);

@@ -50,19 +50,19 @@ impl Config {
     }
 }
 
-/// How fast a manager is, and how patient.
+/// How fast a manager is, and how patient, on a local network. Latency between the managers
+/// stretches these times, and the cluster's spec can replace those of Raft.
 #[derive(Clone, Debug)]
 pub struct Timings {
-    /// Between two heartbeats of the leader, and what one may take. Short enough that several fit
-    /// in the time after which a dead leader is replaced, long enough for a starved machine to
-    /// answer one and for an idle one to sleep: openraft wakes up five times in it.
+    /// Between two heartbeats of the leader. Short enough that several fit in the lease, long
+    /// enough for an idle machine to sleep.
     pub raft_heartbeat: Duration,
-    /// Shortest time without a leader before an election. With the lease, which lasts as long as
-    /// the longest, a dead leader is replaced after one to two seconds.
-    pub election_min: Duration,
-    /// Longest time without a leader before an election; also how long a follower stands by its
-    /// leader. The spread keeps two candidates from splitting the votes.
-    pub election_max: Duration,
+    /// How long a follower stands by a leader that it has heard, and a leader takes writes after a
+    /// quorum has answered. Raft's own calls must be answered within it.
+    pub lease: Duration,
+    /// An election begins one to two times this after the lease has ended. The spread keeps two
+    /// candidates from splitting the votes.
+    pub election_spread: Duration,
     /// Entries between two snapshots, where the cluster's spec says nothing: `SwarmKit`'s number,
     /// and a replay of these takes a second or two.
     pub snapshot_after: u64,
@@ -84,8 +84,8 @@ impl Default for Timings {
     fn default() -> Self {
         Self {
             raft_heartbeat: Duration::from_millis(300),
-            election_min: Duration::from_millis(500),
-            election_max: Duration::from_millis(1_000),
+            lease: Duration::from_millis(1_000),
+            election_spread: Duration::from_millis(500),
             snapshot_after: 10_000,
             kept_entries: 1_000,
             snapshot_transfer: Duration::from_secs(60),
@@ -98,12 +98,18 @@ impl Default for Timings {
 
 impl Timings {
     /// Raft's own configuration.
-    pub(crate) fn raft(&self) -> openraft::Config {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn raft(&self) -> openraft::Config {
         openraft::Config {
             cluster_name: "shoal".into(),
-            heartbeat_interval: millis(self.raft_heartbeat),
-            election_timeout_min: millis(self.election_min),
-            election_timeout_max: millis(self.election_max),
+            // `pacemaker` decides when heartbeats and elections are due. What is left of these
+            // three is, in their order: the limit of a heartbeat, that of a vote, and the lease.
+            heartbeat_interval: millis(self.lease * 9 / 10),
+            election_timeout_min: millis(self.lease * 19 / 20),
+            election_timeout_max: millis(self.lease),
+            enable_tick: false,
+            enable_heartbeat: false,
             install_snapshot_timeout: millis(self.snapshot_transfer),
             // Snapshots and purges follow the cluster's spec, see `compaction`.
             snapshot_policy: SnapshotPolicy::Never,

@@ -8,8 +8,10 @@
 mod address_book;
 mod announce;
 pub mod backup;
+mod chronicle;
 mod compaction;
 mod config;
+mod deed;
 mod error;
 mod events;
 mod external_ca;
@@ -21,6 +23,7 @@ pub mod fuzzing;
 mod identity;
 mod keeper;
 mod leader;
+mod links;
 mod listeners;
 mod log_broker;
 mod log_store;
@@ -28,11 +31,16 @@ mod manager;
 mod members;
 mod network;
 mod pacemaker;
+#[doc(hidden)]
+pub mod parts;
+mod platform;
 mod proxy_broker;
 mod rpc;
+mod shelf;
 mod size;
 mod snapshot;
 mod state_machine;
+mod tempo;
 mod types;
 mod vault;
 

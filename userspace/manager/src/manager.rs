@@ -34,6 +34,7 @@ use tracing::{info, warn};
 use crate::address_book::AddressBook;
 use crate::announce::Announcer;
 use crate::backup::{self, NodeFiles, Source};
+use crate::chronicle;
 use crate::compaction;
 use crate::config::Config;
 use crate::error::ManagerError;
@@ -42,13 +43,16 @@ use crate::founding::Founding;
 use crate::identity::{self, LOG, explain};
 use crate::keeper::Keeper;
 use crate::leader::{Clocks, Desk, LastHeard, Leadership, Reply};
+use crate::links::Links;
 use crate::log_store::{self, LogStore, OpenError};
 use crate::network::Network;
 use crate::pacemaker;
+use crate::platform::Env;
 use crate::rpc::{self, Shared};
 use crate::snapshot;
 use crate::state_machine::Raft;
 use crate::state_machine::{StateMachine, View};
+use crate::tempo::Metronome;
 use crate::types::Identity;
 use crate::types::{Peer, SnapshotMeta, TypeConfig};
 use crate::vault::Vault;
@@ -195,11 +199,19 @@ impl Manager {
             generation: generation(),
         }));
         let runtime = RaftRuntime::new().map_err(|e| ManagerError::io("run", &state_dir, e))?;
-        let clocks = Clocks::default();
+        let env = Env::default();
+        let clocks = Clocks::new(env.clone());
+        let metronome = Metronome::new(timings.clone(), view.clone());
+        let links = Links::new(book.clone(), credentials.clone(), metronome.clone());
         let raft = {
-            let (view, book, credentials) = (view.clone(), book.clone(), credentials.clone());
-            let clocks = clocks.clone();
-            let network = Network { id: raft_id, view, book, credentials, clocks };
+            let network = Network {
+                id: raft_id,
+                view: view.clone(),
+                links: links.clone(),
+                credentials: credentials.clone(),
+                clocks: clocks.clone(),
+                metronome: metronome.clone(),
+            };
             let start = Raft::new(raft_id, Arc::new(raft_config), network, log, machine);
             runtime.spawn(start).await.map_err(ManagerError::raft)?
         };
@@ -220,16 +232,15 @@ impl Manager {
             view: view.clone(),
             disk,
             desk: Desk::default(),
-            last_heard: LastHeard::default(),
+            last_heard: LastHeard::new(env.clone()),
             credentials: credentials.clone(),
             book: book.clone(),
             line: rpc::to_leader::Line::default(),
             logs: Arc::default(),
             proxy: Arc::default(),
             snapshots: Semaphore::new(rpc::raft::SNAPSHOTS),
-            read_timeout: timings.read_timeout,
-            write_timeout: timings.write_timeout,
-            lease: timings.election_max,
+            links: links.clone(),
+            metronome: metronome.clone(),
         });
         let announcer = Announcer {
             raft: raft.clone(),
@@ -239,28 +250,32 @@ impl Manager {
             last_heard: shared.last_heard.clone(),
             credentials,
             join_addrs,
-            patience: timings.election_max,
+            metronome: metronome.clone(),
         };
         let limits =
             compaction::Limits { interval: timings.snapshot_after, kept: timings.kept_entries };
         runtime.spawn(lasting("announcer", announcer.run()));
         let pacemaker =
-            pacemaker::run(raft.clone(), shared.last_heard.clone(), timings.raft_heartbeat);
+            pacemaker::run(raft.clone(), shared.last_heard.clone(), metronome.clone(), env.clone());
         runtime.spawn(lasting("pacemaker", pacemaker));
-        let compaction = compaction::run(raft.clone(), kept_log, view.clone(), limits);
+        runtime.spawn(lasting("links", links.follow(raft.clone())));
+        runtime.spawn(lasting("chronicle", chronicle::run(shared.clone())));
+        let fitting = move |upto, bytes| kept_log.fitting(upto, bytes);
+        let compaction = compaction::run(raft.clone(), fitting, view.clone(), limits);
         runtime.spawn(lasting("compaction", compaction));
         let leadership = Leadership {
             raft,
+            env,
             raft_id,
             view,
             desk: shared.desk.clone(),
             last_heard: shared.last_heard.clone(),
             clocks,
-            bootstrap: founder,
+            bootstrap: founder.map(Founding::into_control),
             forced,
             founding: Mutex::new(founding),
             agent_heartbeat: timings.agent_heartbeat,
-            lease: timings.election_max,
+            metronome,
         };
         let steps = Steps::default();
         let leadership = steps.clone().count(lasting("leader", leadership.run()));

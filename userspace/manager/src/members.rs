@@ -13,13 +13,16 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::RaftMetrics;
 use openraft::{ChangeMembers, Instant as _, ServerState};
 use shoal_api::NodeRole;
+use shoal_api::escape::terminal;
 use shoal_control::Store;
 use tracing::{info, warn};
 
+use crate::deed::Deed;
 use crate::leader::{Command, Desk};
+use crate::platform::{Env, Platform};
 use crate::state_machine::Raft;
 use crate::state_machine::View;
-use crate::types::{Peer, TypeConfig};
+use crate::types::{Peer, Types};
 
 /// Entries that a learner may lack when it becomes a voter: it gets them within one round trip.
 const CAUGHT_UP: u64 = 64;
@@ -29,7 +32,7 @@ const RETRY: Duration = Duration::from_millis(200);
 const HAND_OVER: Duration = Duration::from_secs(2);
 
 /// The next step towards the wanted membership.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 enum Step {
     Learn(u64, Peer),
     Promote(u64),
@@ -42,6 +45,26 @@ enum Step {
     HandOver(u64),
     /// A joint configuration that an earlier leader left half-way.
     Finish,
+}
+
+impl Step {
+    /// For the log.
+    fn tell(&self, view: &View, members: &Members) -> String {
+        let name = |id: &u64| {
+            let addr = || Some(terminal(members.addrs.get(id)?).into_owned());
+            view.host_name(*id).or_else(addr).unwrap_or_else(|| id.to_string())
+        };
+        match self {
+            Self::Learn(id, _) => format!("manager {} receives the cluster's state", name(id)),
+            Self::Promote(id) => format!("manager {} gets a vote", name(id)),
+            Self::Move(id, to) => {
+                format!("manager {} is reached at {}", name(id), terminal(&to.addr))
+            }
+            Self::Remove(id) | Self::Forget(id) => format!("{} leaves the managers", name(id)),
+            Self::HandOver(id) => format!("leadership is handed over to {}", name(id)),
+            Self::Finish => "an interrupted change of the managers is finished".to_owned(),
+        }
+    }
 }
 
 /// Members as Raft sees them.
@@ -58,9 +81,17 @@ struct Members {
 
 /// Follows the store until dropped, or until this leader is to go: then the Raft id of the manager
 /// that shall lead. `None` when Raft has ended.
-pub async fn reconcile(raft: &Raft, raft_id: u64, view: &View, desk: &Desk) -> Option<u64> {
+pub async fn reconcile<P: Platform>(
+    raft: &Raft<P>,
+    raft_id: u64,
+    view: &View,
+    desk: &Desk,
+    env: &Env,
+) -> Option<u64> {
     let mut metrics = raft.metrics();
     let mut applied = view.events.applied();
+    // A step that is tried again is not logged again.
+    let mut tried = None;
     loop {
         let members = {
             let now = metrics.borrow_and_update();
@@ -76,18 +107,27 @@ pub async fn reconcile(raft: &Raft, raft_id: u64, view: &View, desk: &Desk) -> O
                 drop(desk.send(Command::MemberRemoved { raft_id }));
             }
             if let Some(step) = next(&wanted(&store), &members, raft_id) {
-                info!(?step, "changing the managers");
+                let what = step.tell(view, &members);
+                let is_new = tried.replace(step.clone()).as_ref() != Some(&step);
+                if is_new {
+                    info!("{what}");
+                }
                 if let Step::HandOver(heir) = step {
                     return Some(heir);
                 }
                 if let Err(refused) = take(raft, &step).await {
-                    warn!(?step, error = refused, "the managers could not be changed");
-                    tokio::time::sleep(RETRY).await;
+                    if is_new {
+                        warn!("Raft refused that {what}, and is asked again: {refused}");
+                    }
+                    env.sleep(RETRY).await;
+                } else {
+                    env.witness(&Deed::ChangedMembers(&what));
                 }
                 continue;
             }
         }
         let changed = tokio::select! {
+            biased;
             changed = metrics.changed() => changed.is_ok(),
             changed = applied.changed() => changed.is_ok(),
         };
@@ -98,7 +138,7 @@ pub async fn reconcile(raft: &Raft, raft_id: u64, view: &View, desk: &Desk) -> O
 }
 
 /// Makes another voter the leader, and returns when it is, or will not be.
-pub async fn hand_over(raft: &Raft, heir: u64) {
+pub async fn hand_over<P: Platform>(raft: &Raft<P>, heir: u64, env: &Env) {
     if let Err(ended) = raft.trigger().transfer_leader(heir).await {
         warn!(%ended, "leadership was not handed over");
         return;
@@ -111,12 +151,12 @@ pub async fn hand_over(raft: &Raft, heir: u64) {
             }
         }
     };
-    if tokio::time::timeout(HAND_OVER, handed_over).await.is_err() {
+    if env.timeout(HAND_OVER, handed_over).await.is_none() {
         warn!(raft.id = heir, "no other manager took over in time");
     }
 }
 
-async fn take(raft: &Raft, step: &Step) -> Result<(), String> {
+async fn take<P: Platform>(raft: &Raft<P>, step: &Step) -> Result<(), String> {
     let (change, retain) = match step {
         Step::Learn(id, peer) => {
             let nodes = BTreeMap::from([(*id, peer.clone())]);
@@ -138,7 +178,7 @@ async fn take(raft: &Raft, step: &Step) -> Result<(), String> {
 
 /// Raft ids of the managers that answered the leader within `lease`, itself among them; empty where
 /// this manager does not lead.
-pub fn reachable(metrics: &RaftMetrics<TypeConfig>, lease: Duration) -> BTreeSet<u64> {
+pub fn reachable<P: Platform>(metrics: &RaftMetrics<Types<P>>, lease: Duration) -> BTreeSet<u64> {
     let Some(heard) = &metrics.heartbeat else { return BTreeSet::new() };
     let recent = heard.iter().filter(|(_, heard)| {
         heard.as_ref().is_some_and(|heard| heard.into_inner().elapsed() < lease)
@@ -162,7 +202,7 @@ fn wanted(store: &Store) -> BTreeMap<u64, String> {
         .collect()
 }
 
-fn members(metrics: &RaftMetrics<TypeConfig>) -> Members {
+fn members<P: Platform>(metrics: &RaftMetrics<Types<P>>) -> Members {
     let membership = metrics.membership_config.membership();
     let matched = |id: u64| {
         let progress = metrics.replication.as_ref()?;

@@ -1,8 +1,7 @@
-//! Carries Raft's messages to the other managers over gRPC.
+//! Raft's messages to the other managers, over gRPC.
 //!
-//! Every peer and purpose (entries, heartbeats, snapshots, votes) has its own connection, so a dead
-//! peer or a long snapshot delays nobody else. A connection on which requests time out is given up:
-//! TCP would wait out its own back-off, many seconds, after a cut host is reachable again.
+//! Heartbeats, votes and short appends share the peer's [`Link`], which is always open. Long appends
+//! and snapshots have connections of their own, so that they delay no heartbeat.
 
 use std::future::Future;
 use std::io;
@@ -22,13 +21,14 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use shoal_api::RaftMessage;
 use shoal_api::raft_client::RaftClient;
-use shoal_transport::{Credentials, Dial, DialError};
+use shoal_transport::{Credentials, DialError};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
-use crate::address_book::AddressBook;
 use crate::leader::Clocks;
+use crate::links::{Link, Links, RETRY, dial};
 use crate::state_machine::View;
+use crate::tempo::Metronome;
 use crate::types::{ENCODING, Peer, Snapshot, TypeConfig, Vote, from_message, to_message};
 
 /// Messages may be larger than gRPC's default of 4 MiB: a few hundred entries go in one.
@@ -37,10 +37,12 @@ pub const MAX_MESSAGE: usize = 64 << 20;
 const PIECE: usize = 1 << 20;
 /// How long a peer may take to store entries; a disk's flush can take a while under load.
 const APPEND: Duration = Duration::from_secs(1);
-/// Time-outs in a row before a connection is given up; one can be a busy moment of the peer.
-const PATIENCE: u32 = 2;
-/// Between two tries to reach a peer: a joining or returning manager is found within this.
-const RETRY: Duration = Duration::from_millis(100);
+/// Longest message that goes over the link.
+const SHORT: usize = 32 << 10;
+/// Round trips in which a new connection is made and TCP finds its pace.
+const WARM_UP: u32 = 10;
+/// Bytes that it carries in each round trip from then on, at least.
+const WINDOW: usize = 512 << 10;
 
 type RpcError = RPCError<TypeConfig>;
 
@@ -52,84 +54,64 @@ pub async fn connect(credentials: &Credentials, addr: &str) -> Result<Channel, D
     shoal_transport::connect(credentials, addr, &dial()).await
 }
 
-/// A dead peer is noticed though nothing is asked of it: the next call must not wait for it.
-fn dial() -> Dial {
-    Dial { keepalive_while_idle: true, ..Dial::default() }
-}
-
 /// Makes the connections.
+#[derive(Clone)]
 pub struct Network {
     /// This manager.
     pub id: u64,
     /// Knows the cluster.
     pub view: Arc<View>,
-    /// Where the others are, when not where the membership says.
-    pub book: Arc<AddressBook>,
+    /// To the other managers.
+    pub links: Links,
     /// This node's certificate.
     pub credentials: Credentials,
     /// What time the others have.
     pub clocks: Clocks,
+    /// How far away they are.
+    pub metronome: Metronome,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Connection;
 
     async fn new_client(&mut self, target: u64, peer: &Peer) -> Connection {
-        Connection {
-            id: self.id,
-            view: self.view.clone(),
-            book: self.book.clone(),
-            credentials: self.credentials.clone(),
-            clocks: self.clocks.clone(),
-            target,
-            addr: peer.addr.clone(),
-            client: None,
-            timeouts: 0,
-        }
+        let link = self.links.to(target, &peer.addr);
+        Connection { network: self.clone(), target, link, bulk: None }
     }
 }
 
-/// One connection to one peer.
+/// Raft's way to one peer, for one purpose.
 pub struct Connection {
-    id: u64,
-    view: Arc<View>,
-    book: Arc<AddressBook>,
-    credentials: Credentials,
-    clocks: Clocks,
+    network: Network,
     target: u64,
-    /// Of the membership when this was made.
-    addr: String,
-    /// And the address that it goes to, with which of our certificates.
-    client: Option<(String, u64, RaftClient<Channel>)>,
-    timeouts: u32,
+    link: Arc<Link>,
+    /// For long messages: where to, and with which of our certificates.
+    bulk: Option<(String, u64, Channel)>,
 }
 
 impl Connection {
-    fn client(&mut self) -> Result<RaftClient<Channel>, RpcError> {
-        let addr = self.book.addr(self.target).unwrap_or_else(|| self.addr.clone());
+    fn bulk(&mut self) -> Result<Channel, RpcError> {
+        let (addr, credentials) = (self.link.addr(), &self.network.credentials);
         // One that was made under an older certificate may be refused soon.
-        let generation = self.credentials.generation();
-        if let Some((to, with, client)) = &self.client
+        let generation = credentials.generation();
+        if let Some((to, with, channel)) = &self.bulk
             && (to, *with) == (&addr, generation)
         {
-            return Ok(client.clone());
+            return Ok(channel.clone());
         }
-        let channel = shoal_transport::lazy(&self.credentials, &addr, &dial())
-            .map_err(|e| RPCError::Unreachable(Unreachable::new(&e)))?;
-        let client = RaftClient::new(channel)
-            .max_decoding_message_size(MAX_MESSAGE)
-            .max_encoding_message_size(MAX_MESSAGE);
-        self.client = Some((addr, generation, client.clone()));
-        Ok(client)
+        let channel =
+            shoal_transport::lazy(credentials, &addr, &dial()).map_err(|e| unreachable(&e))?;
+        self.bulk = Some((addr, generation, channel.clone()));
+        Ok(channel)
     }
 
     /// A message for this peer and no other.
     fn message<T: Serialize>(&self, value: &T) -> io::Result<RaftMessage> {
-        let cluster_id = self.view.cluster_id().unwrap_or_default();
+        let cluster_id = self.network.view.cluster_id().unwrap_or_default();
         Ok(RaftMessage { to: self.target, cluster_id, ..to_message(value)? })
     }
 
-    /// One request, one answer, within `ttl`.
+    /// One request, one answer, within `ttl` and the time on the way.
     async fn call<Q, A, F>(
         &mut self,
         action: RPCTypes,
@@ -142,31 +124,42 @@ impl Connection {
         A: DeserializeOwned,
         F: Future<Output = Result<Response<RaftMessage>, Status>>,
     {
-        let client = self.client()?;
         let message = self.message(request).map_err(|e| network(&e))?;
-        match tokio::time::timeout(ttl, send(client, message)).await {
-            Ok(Ok(response)) => {
-                self.timeouts = 0;
-                self.clocks.heard(self.target, response.get_ref().now_ns);
-                from_message(response.get_ref()).map_err(|e| network(&e))
+        let bytes = message.payload.len();
+        let windows = u32::try_from(bytes / WINDOW).unwrap_or(u32::MAX).saturating_add(WARM_UP);
+        let ttl =
+            ttl + self.network.metronome.round_trip() * if bytes > SHORT { windows } else { 2 };
+        let answer = async {
+            if bytes > SHORT {
+                let answer = send(client(self.bulk()?), message).await;
+                return answer.map_err(|status| self.bulk_failed(&status));
             }
-            Ok(Err(status)) => Err(self.failed(&status)),
+            let Some(open) = self.link.open().await else {
+                return Err(unreachable(&io::Error::from(io::ErrorKind::NotConnected)));
+            };
+            send(client(open.channel.clone()), message).await.map_err(|status| {
+                self.link.give_up(&open);
+                unreachable(&status)
+            })
+        };
+        match tokio::time::timeout(ttl, answer).await {
+            Ok(answer) => {
+                let answer = answer?.into_inner();
+                self.network.clocks.heard(self.target, answer.now_ns);
+                from_message(&answer).map_err(|e| network(&e))
+            }
+            // The peer may be busy. A connection for long messages that is cut ends by its pings.
             Err(_elapsed) => {
-                self.timeouts += 1;
-                if self.timeouts >= PATIENCE {
-                    self.timeouts = 0;
-                    self.client = None;
-                }
-                let (id, target) = (self.id, self.target);
+                self.link.doubt();
+                let (id, target) = (self.network.id, self.target);
                 Err(RPCError::Timeout(Timeout { action, id, target, timeout: ttl }))
             }
         }
     }
 
-    /// Makes Raft wait a moment before it tries the peer again.
-    fn failed(&mut self, status: &Status) -> RpcError {
-        self.client = None;
-        RPCError::Unreachable(Unreachable::new(status))
+    fn bulk_failed(&mut self, status: &Status) -> RpcError {
+        self.bulk = None;
+        unreachable(status)
     }
 }
 
@@ -178,8 +171,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
-        // Raft itself gives up a heartbeat at the hard limit; ours comes first so that it counts.
-        let ttl = if request.entries.is_empty() { option.hard_ttl() * 9 / 10 } else { APPEND };
+        let ttl = if request.entries.is_empty() { option.soft_ttl() } else { APPEND };
         self.call(RPCTypes::AppendEntries, ttl, &request, |mut client, message| async move {
             client.append_entries(message).await
         })
@@ -217,7 +209,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let mut client = self.client()?;
+        let mut client = client(self.bulk()?);
         let head = self.message(&(vote, snapshot.meta)).map_err(|e| streaming(&e))?;
         let bytes = snapshot.snapshot;
         let pieces = bytes.len().div_ceil(PIECE);
@@ -234,7 +226,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             closed = cancel => Err(StreamingError::Closed(closed)),
             answer = client.install_snapshot(request) => match answer {
                 Ok(response) => from_message(response.get_ref()).map_err(|e| streaming(&e)),
-                Err(status) => Err(self.failed(&status).into()),
+                Err(status) => Err(self.bulk_failed(&status).into()),
             },
         }
     }
@@ -254,6 +246,17 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     fn backoff(&self) -> Option<Backoff> {
         Some(Backoff::new(std::iter::repeat(RETRY)))
     }
+}
+
+fn client(channel: Channel) -> RaftClient<Channel> {
+    RaftClient::new(channel)
+        .max_decoding_message_size(MAX_MESSAGE)
+        .max_encoding_message_size(MAX_MESSAGE)
+}
+
+/// Makes Raft wait a moment before it tries the peer again.
+fn unreachable(failure: &(impl std::error::Error + 'static)) -> RpcError {
+    RPCError::Unreachable(Unreachable::new(failure))
 }
 
 fn network(failure: &io::Error) -> RpcError {

@@ -1,39 +1,71 @@
-//! Lets Raft's own clock rest while nothing depends on it.
+//! Sends the leader's heartbeats and starts elections, in place of Raft's own clock.
 //!
-//! That clock looks sixteen times a second whether a heartbeat or an election is due. A leader only
-//! needs to send its heartbeats, and a follower that hears them has nothing to look for. So the
-//! clock ticks while nobody is heard, and stands otherwise: an idle manager wakes up for heartbeats
-//! alone.
-//!
-//! An election comes no later for it: a follower stands by its leader for longer than it takes here
-//! to notice silence.
-
-use std::time::Duration;
+//! The times of that clock are fixed when Raft starts, and it wakes an idle manager many times a
+//! second. These follow the [`Tempo`](crate::tempo::Tempo), and wake it only when something is due.
 
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
 use shoal_loops::End;
-use tokio::time::{MissedTickBehavior, interval};
 
 use crate::leader::LastHeard;
+use crate::platform::{Env, Platform};
 use crate::state_machine::Raft;
+use crate::tempo::Metronome;
 
 /// Runs until Raft ends.
-///
-/// * `beat` - between two heartbeats.
-pub async fn run(raft: Raft, last_heard: LastHeard, beat: Duration) -> End {
-    let metrics = raft.metrics();
-    let mut beats = interval(beat);
-    beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
+pub async fn run<P: Platform>(
+    raft: Raft<P>,
+    last_heard: LastHeard,
+    metronome: Metronome,
+    env: Env,
+) -> End {
+    let mut dice = StdRng::from_seed(env.random());
+    let mut metrics = raft.server_metrics();
+    let mut known_vote = None;
+    // When this manager last voted, campaigned or sent a heartbeat.
+    let mut acted = env.now();
+    let mut share: f64 = dice.random();
+    let mut is_start = true;
     loop {
-        beats.tick().await;
-        let state = metrics.borrow_watched().state;
-        if state == ServerState::Shutdown {
-            return End::Told;
+        let (state, vote, is_only_voter) = {
+            let now = metrics.borrow_and_update();
+            let voters = now.membership_config.membership().voter_ids();
+            (now.state, now.vote, voters.eq([now.id]))
+        };
+        if known_vote.replace(vote) != Some(vote) {
+            (acted, share) = (env.now(), dice.random());
         }
         let leads = state == ServerState::Leader;
-        raft.runtime_config().tick(!leads && !last_heard.within(beat * 2));
-        if leads && raft.trigger().heartbeat().await.is_err() {
+        // An only voter's campaign waits for nothing but its disk, and a second one would undo it.
+        // Raft's own clock knows whether one is under way.
+        raft.runtime_config().tick(is_only_voter && !leads);
+        let tempo = metronome.tempo();
+        let due = match state {
+            ServerState::Shutdown => return End::Told,
+            ServerState::Leader => acted + tempo.heartbeat,
+            ServerState::Follower if is_only_voter && is_start => acted,
+            _ if is_only_voter => env.now() + tempo.election,
+            _ => {
+                let again = acted + tempo.campaign;
+                let silent = last_heard.at().map_or(again, |heard| heard + tempo.election);
+                again.max(silent) + tempo.spread.mul_f64(share)
+            }
+        };
+        if due <= env.now() {
+            let trigger = raft.trigger();
+            // With a pre-vote, which disturbs no leader that the others still hear.
+            let done = if leads { trigger.heartbeat().await } else { trigger.elect(true).await };
+            if done.is_err() {
+                return End::Told;
+            }
+            (acted, share, is_start) = (env.now(), dice.random(), false);
+            continue;
+        }
+        // A shorter time that is set meanwhile holds from the next look on.
+        let look = due.saturating_duration_since(env.now()).min(tempo.lease * 2);
+        if let Some(Err(_ended)) = env.timeout(look, metrics.changed()).await {
             return End::Told;
         }
     }

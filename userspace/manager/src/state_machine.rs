@@ -14,13 +14,18 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, RaftSnapshotBuilder};
 use parking_lot::RwLock;
 use prost::Message;
-use shoal_control::Store;
-use tracing::{debug, error, warn};
+use shoal_api::RaftSpec;
+use shoal_api::escape::terminal;
+use shoal_control::{Claim, Store};
+use tracing::{debug, error};
 
+use crate::deed::Deed;
 use crate::events::Events;
+use crate::platform::{Env, Platform};
+use crate::shelf::{Folder, Shelf as _};
 use crate::size::Size;
 use crate::snapshot::{self, older};
-use crate::types::{LogId, Outcome, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::types::{LogId, Outcome, Real, Snapshot, SnapshotMeta, StoredMembership, Types};
 use crate::vault::Vault;
 
 /// Between two tries to write a snapshot to a disk that refuses: the log only grows meanwhile.
@@ -51,6 +56,21 @@ impl View {
         managers.map(|manager| manager.raft_id).collect()
     }
 
+    /// Host name of the manager with this Raft id, fit for a log.
+    #[must_use]
+    pub fn host_name(&self, raft_id: u64) -> Option<String> {
+        let store = self.store.read();
+        let node = store.node(store.holder(&Claim::RaftId(raft_id))?)?;
+        Some(terminal(node.hostname()).into_owned())
+    }
+
+    /// What the cluster's spec says about Raft.
+    #[must_use]
+    pub fn raft_spec(&self) -> RaftSpec {
+        let store = self.store.read();
+        store.cluster().and_then(|cluster| cluster.spec.as_ref()?.raft).unwrap_or_default()
+    }
+
     /// Id of the cluster, once this manager knows it.
     #[must_use]
     pub fn cluster_id(&self) -> Option<String> {
@@ -59,14 +79,14 @@ impl View {
 }
 
 /// The Raft node with our state machine.
-pub type Raft = openraft::Raft<TypeConfig, StateMachine>;
+pub type Raft<P = Real> = openraft::Raft<Types<P>, StateMachine<P>>;
 
 /// Raft's state machine around the store.
 #[derive(Clone)]
-pub struct StateMachine {
+pub struct StateMachine<P: Platform = Real> {
     view: Arc<View>,
-    folder: PathBuf,
-    vault: Vault,
+    shelf: P::Shelf,
+    env: Env,
     applied: Option<LogId>,
     membership: StoredMembership,
     current: Arc<RwLock<Option<Current>>>,
@@ -85,26 +105,8 @@ impl StateMachine {
     /// # Errors
     /// The snapshot cannot be read or is damaged.
     pub fn open(folder: PathBuf, vault: Vault, view: Arc<View>) -> io::Result<Self> {
-        let mut machine = Self {
-            view,
-            folder,
-            vault,
-            applied: None,
-            membership: StoredMembership::default(),
-            current: Arc::default(),
-            saving: Arc::default(),
-        };
-        if let Some(bytes) = snapshot::load(&machine.folder, &machine.vault)? {
-            let (meta, store) = snapshot::decode(&bytes)?;
-            machine.take(&meta, store, bytes.len());
-            *machine.current.write() = Some(Current { meta, bytes: Weak::new() });
-        }
-        Ok(machine)
-    }
-
-    /// Index of the last entry that the snapshot holds, right after [`StateMachine::open`].
-    pub fn applied(&self) -> Option<u64> {
-        self.applied.map(|last| last.index)
+        let stored = snapshot::load(&folder, &vault)?;
+        Self::new(Folder { path: folder, vault }, stored.as_deref(), view, Env::default())
     }
 
     /// Seals the snapshot on the disk under the vault's newest key, and takes away the older ones,
@@ -114,15 +116,7 @@ impl StateMachine {
     /// The disk refused.
     pub async fn reseal(&self) -> io::Result<()> {
         let _only_one = self.saving.lock().await;
-        let (folder, vault) = (self.folder.clone(), self.vault.clone());
-        let again = move || {
-            older::prune(&folder, 0)?;
-            match snapshot::load(&folder, &vault)? {
-                Some(bytes) => snapshot::save(&folder, &vault, &bytes),
-                None => Ok(()),
-            }
-        };
-        tokio::task::spawn_blocking(again).await.map_err(io::Error::other)?
+        self.shelf.reseal().await
     }
 
     /// Takes away all but the newest `count` of the snapshots beside the newest.
@@ -131,9 +125,43 @@ impl StateMachine {
     /// The disk refused.
     pub async fn prune_older(&self, count: usize) -> io::Result<()> {
         let _only_one = self.saving.lock().await;
-        let folder = self.folder.clone();
-        let prune = move || older::prune(&folder, count);
-        tokio::task::spawn_blocking(prune).await.map_err(io::Error::other)?
+        self.shelf.prune_older(count).await
+    }
+}
+
+impl<P: Platform> StateMachine<P> {
+    /// Starts from the snapshot that is `stored` on the shelf, or empty.
+    ///
+    /// # Errors
+    /// The snapshot is damaged.
+    pub fn new(
+        shelf: P::Shelf,
+        stored: Option<&[u8]>,
+        view: Arc<View>,
+        env: Env,
+    ) -> io::Result<Self> {
+        let mut machine = Self {
+            view,
+            shelf,
+            env,
+            applied: None,
+            membership: StoredMembership::default(),
+            current: Arc::default(),
+            saving: Arc::default(),
+        };
+        if let Some(bytes) = stored {
+            let (meta, store) = snapshot::decode(bytes)?;
+            machine.env.witness(&Deed::Restores { meta: &meta, store: &store, sent: false });
+            machine.take(&meta, store, bytes.len());
+            *machine.current.write() = Some(Current { meta, bytes: Weak::new() });
+        }
+        Ok(machine)
+    }
+
+    /// Index of the last entry that the snapshot holds, right after [`StateMachine::open`].
+    #[must_use]
+    pub fn applied(&self) -> Option<u64> {
+        self.applied.map(|last| last.index)
     }
 
     /// * `bytes` - of the snapshot.
@@ -150,50 +178,28 @@ impl StateMachine {
     ///
     /// One that is being built may be older than one that came from the leader meanwhile; it must
     /// not take that one's place, for the log between them is gone.
-    async fn save(&self, meta: &SnapshotMeta, bytes: Arc<Vec<u8>>) -> io::Result<()> {
-        loop {
-            match self.try_save(meta, &bytes).await? {
-                Ok(()) => return Ok(()),
-                Err(refused) => error!(error = %refused, "cannot write a snapshot, trying again"),
-            }
-            tokio::time::sleep(RETRY).await;
+    async fn save(&self, meta: &SnapshotMeta, bytes: Arc<Vec<u8>>) {
+        while let Err(refused) = self.try_save(meta, &bytes).await {
+            error!(error = %refused, "cannot write a snapshot, trying again");
+            self.env.sleep(RETRY).await;
         }
     }
 
-    async fn try_save(
-        &self,
-        meta: &SnapshotMeta,
-        bytes: &Arc<Vec<u8>>,
-    ) -> io::Result<io::Result<()>> {
+    async fn try_save(&self, meta: &SnapshotMeta, bytes: &Arc<Vec<u8>>) -> io::Result<()> {
         let _only_one = self.saving.lock().await;
         let covers = |current: &Current| current.meta.last_log_id >= meta.last_log_id;
         if self.current.read().as_ref().is_some_and(covers) {
-            return Ok(Ok(()));
+            return Ok(());
         }
-        let (folder, vault, copy) = (self.folder.clone(), self.vault.clone(), bytes.clone());
         let last = self.current.read().as_ref().and_then(|current| current.meta.last_log_id);
         let keep = older::wanted(&self.view.store()).unwrap_or(0);
-        let save = move || {
-            // The newest counts, the older ones are for whoever looks back.
-            let refused = |what: &str, done: io::Result<()>| {
-                done.unwrap_or_else(|error| warn!(%error, "cannot {what} an older snapshot"));
-            };
-            if let Some(last) = last.filter(|_| keep > 0) {
-                refused("keep", older::keep(&folder, last.index));
-            }
-            snapshot::save(&folder, &vault, &copy)?;
-            refused("take away", older::prune(&folder, keep));
-            Ok(())
-        };
-        let written = tokio::task::spawn_blocking(save).await.map_err(io::Error::other)?;
-        if written.is_ok() {
-            let bytes = Arc::downgrade(bytes);
-            *self.current.write() = Some(Current { meta: meta.clone(), bytes });
-        }
-        Ok(written)
+        self.shelf.save(bytes.clone(), last.map(|last| last.index), keep).await?;
+        *self.current.write() = Some(Current { meta: meta.clone(), bytes: Arc::downgrade(bytes) });
+        Ok(())
     }
 
     /// What a snapshot of now would hold; cheap.
+    #[must_use]
     pub fn now(&self) -> (SnapshotMeta, Store) {
         let meta =
             SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() };
@@ -201,9 +207,9 @@ impl StateMachine {
     }
 }
 
-impl RaftStateMachine<TypeConfig> for StateMachine {
+impl<P: Platform> RaftStateMachine<Types<P>> for StateMachine<P> {
     type SnapshotData = Arc<Vec<u8>>;
-    type SnapshotBuilder = Builder;
+    type SnapshotBuilder = Builder<P>;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         Ok((self.applied, self.membership.clone()))
@@ -211,9 +217,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
-        S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + Send,
+        S: Stream<Item = io::Result<EntryResponder<Types<P>>>> + Unpin + Send,
     {
         while let Some((entry, responder)) = entries.try_next().await? {
+            self.env.witness(&Deed::Applies { before: self.applied, entry: &entry });
             let index = entry.log_id.index;
             let mut outcome = Outcome { index, ..Outcome::default() };
             let (mut at_ns, mut bytes) = (0, 0);
@@ -228,7 +235,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                         Ok(events) => outcome.events = Arc::new(events),
                         Err(conflict) => {
                             debug!(index, %conflict, "a batch was refused");
-                            outcome.conflict = Some(conflict.to_string());
+                            let conflict = outcome.conflict.insert(conflict.to_string());
+                            self.env.witness(&Deed::Refuses(index, conflict));
                         }
                     }
                 }
@@ -243,7 +251,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Ok(())
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
+    async fn get_snapshot_builder(&mut self) -> Builder<P> {
         let (meta, store) = self.now();
         Builder { store, meta, covered: self.view.size.written(), machine: self.clone() }
     }
@@ -255,7 +263,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     ) -> io::Result<()> {
         let (_, store) = snapshot::decode(&bytes)?;
         let length = bytes.len();
-        self.save(meta, bytes).await?;
+        self.save(meta, bytes).await;
+        self.env.witness(&Deed::Restores { meta, store: &store, sent: true });
         self.take(meta, store, length);
         Ok(())
     }
@@ -274,9 +283,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         if let Some(snapshot) = known {
             return Ok(Some(Snapshot { meta, snapshot }));
         }
-        let (folder, vault) = (self.folder.clone(), self.vault.clone());
-        let read = tokio::task::spawn_blocking(move || snapshot::load(&folder, &vault)).await;
-        let bytes = read.map_err(io::Error::other)??;
+        let bytes = self.shelf.load().await?;
         let bytes = Arc::new(bytes.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?);
         *self.current.write() = Some(Current { meta: meta.clone(), bytes: Arc::downgrade(&bytes) });
         Ok(Some(Snapshot { meta, snapshot: bytes }))
@@ -284,20 +291,20 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 }
 
 /// Writes a snapshot of the store as it was when the builder was made.
-pub struct Builder {
+pub struct Builder<P: Platform> {
     store: Store,
     meta: SnapshotMeta,
     /// Bytes that were written until then.
     covered: u64,
-    machine: StateMachine,
+    machine: StateMachine<P>,
 }
 
-impl RaftSnapshotBuilder<TypeConfig> for Builder {
+impl<P: Platform> RaftSnapshotBuilder<Types<P>> for Builder<P> {
     type SnapshotData = Arc<Vec<u8>>;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let bytes = Arc::new(snapshot::encode(&self.meta, &self.store)?);
-        self.machine.save(&self.meta, bytes.clone()).await?;
+        self.machine.save(&self.meta, bytes.clone()).await;
         self.machine.view.size.snapshot(bytes.len(), self.covered);
         Ok(Snapshot { meta: self.meta.clone(), snapshot: bytes })
     }

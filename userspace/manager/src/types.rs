@@ -8,7 +8,11 @@ use std::fmt;
 use std::io;
 use std::sync::Arc;
 
-use openraft::impls::leader_id_std;
+use openraft::impls::{
+    BoxedErrorSource, InlineBatch, ProgressResponder, TokioRuntime, leader_id_std,
+};
+use openraft::vote::RaftLeaderId;
+use openraft::{AsyncRuntime, RaftTypeConfig};
 use prost::Message;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -17,15 +21,42 @@ use shoal_api::{Batch, RaftMessage};
 /// Version of the encoding of log entries and Raft messages.
 pub const ENCODING: u32 = 1;
 
-openraft::declare_raft_types!(
-    /// Raft as the managers run it: one leader per term, tokio, no change of the defaults else.
-    pub TypeConfig:
-        D = Proposal,
-        R = Outcome,
-        NodeId = u64,
-        Node = Peer,
-        LeaderId = leader_id_std::LeaderId<u64, u64>,
-);
+/// Raft as the managers run it, on the runtime that `P` names: one leader per term, else its defaults.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Types<P>(P);
+
+/// Names a runtime. Raft asks these traits of its types, and runtimes do not have them.
+pub trait Runs: Copy + fmt::Debug + Default + Ord + Send + Sync + 'static {
+    /// What Raft runs on.
+    type Runtime: AsyncRuntime;
+}
+
+/// This process, on tokio.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Real;
+
+impl Runs for Real {
+    type Runtime = TokioRuntime;
+}
+
+/// Raft on tokio.
+pub type TypeConfig = Types<Real>;
+
+impl<P: Runs> RaftTypeConfig for Types<P> {
+    type D = Proposal;
+    type R = Outcome;
+    type NodeId = u64;
+    type Node = Peer;
+    type Term = u64;
+    type LeaderId = leader_id_std::LeaderId<u64, u64>;
+    type Vote = openraft::impls::Vote<Self::LeaderId>;
+    type Payload = openraft::EntryPayload<Proposal, u64, Peer>;
+    type Entry = openraft::Entry<<Self::LeaderId as RaftLeaderId>::Committed, Self::Payload>;
+    type Responder<T: Send + 'static> = ProgressResponder<Self, T>;
+    type Batch<T: Send + 'static> = InlineBatch<T>;
+    type AsyncRuntime = P::Runtime;
+    type ErrorSource = BoxedErrorSource;
+}
 
 /// Term and index of an entry.
 pub type LogId = openraft::alias::LogIdOf<TypeConfig>;

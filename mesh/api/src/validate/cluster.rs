@@ -2,6 +2,8 @@
 //!
 //! Source: `SwarmKit`, manager/controlapi/cluster.go; moby, daemon/cluster, for the texts.
 
+use std::ops::RangeInclusive;
+
 use ipnetwork::Ipv4Network;
 use prost::Message;
 
@@ -9,7 +11,7 @@ use super::{Invalid, size};
 use crate::duration::NODE_CERT_EXPIRY_MIN;
 use crate::{
     CaSpec, ClusterSpec, ExternalCa, NodeAvailability, NodeDescription, NodeRole, NodeSpec,
-    SUBNET_SIZE,
+    RaftSpec, SUBNET_SIZE,
 };
 
 /// A cluster has this name, as in Docker.
@@ -24,6 +26,12 @@ pub(super) const SHORTEST_PREFIX: u32 = 8;
 /// Shortest heartbeat period. A node is down after three missed heartbeats, so with a shorter
 /// period a moment's load on the network or on the leader's disk would take every node down.
 const SHORTEST_HEARTBEAT_NS: u64 = 100_000_000;
+
+/// What a spec may set as the time between two heartbeats of the leader.
+const RAFT_HEARTBEAT_NS: RangeInclusive<u64> = 50_000_000..=30_000_000_000;
+/// What it may set as the leader's silence before an election. Without a leader the setting cannot
+/// be taken back, so a slip must not cost more than a minute.
+const ELECTION_TIMEOUT_NS: RangeInclusive<u64> = 1_000_000_000..=60_000_000_000;
 
 /// Largest description of a node, in bytes. It holds some names, versions and numbers.
 const MAX_DESCRIPTION_BYTES: usize = 16 << 10;
@@ -43,13 +51,29 @@ pub fn cluster_spec(spec: &ClusterSpec) -> Result<(), Invalid> {
     if spec.dispatcher_heartbeat_ns.is_some_and(|period| period < SHORTEST_HEARTBEAT_NS) {
         return Err(Invalid::HeartbeatTooShort);
     }
-    if spec.raft.is_some_and(|raft| raft.snapshot_interval == Some(0)) {
-        return Err(Invalid::SnapshotInterval);
-    }
+    spec.raft.as_ref().map_or(Ok(()), raft_spec)?;
     if spec.health_port > u16::MAX.into() {
         return Err(Invalid::HealthPort { port: spec.health_port });
     }
     spec.ca.as_ref().map_or(Ok(()), ca_spec)
+}
+
+fn raft_spec(raft: &RaftSpec) -> Result<(), Invalid> {
+    if raft.snapshot_interval == Some(0) {
+        return Err(Invalid::SnapshotInterval);
+    }
+    if raft.heartbeat_ns.is_some_and(|period| !RAFT_HEARTBEAT_NS.contains(&period)) {
+        return Err(Invalid::RaftHeartbeat);
+    }
+    match (raft.election_timeout_ns, raft.heartbeat_ns) {
+        (Some(timeout), _) if !ELECTION_TIMEOUT_NS.contains(&timeout) => {
+            Err(Invalid::ElectionTimeout)
+        }
+        (Some(timeout), Some(period)) if timeout < 2 * period => {
+            Err(Invalid::ElectionBeforeHeartbeat)
+        }
+        _ => Ok(()),
+    }
 }
 
 fn ca_spec(ca: &CaSpec) -> Result<(), Invalid> {
@@ -162,6 +186,27 @@ mod tests {
         check(|spec| spec.dispatcher_heartbeat_ns = Some(100_000_000), Ok(()));
         let raft = crate::RaftSpec { snapshot_interval: Some(0), ..crate::RaftSpec::default() };
         check(|spec| spec.raft = Some(raft), Err("snapshot interval must be at least 1 entry"));
+    }
+
+    #[test]
+    fn an_election_waits_for_two_heartbeats_and_a_minute_at_most() {
+        let timed = |heartbeat: Option<u64>, election: Option<u64>, expected| {
+            let raft = RaftSpec {
+                heartbeat_ns: heartbeat.map(|ms| ms * 1_000_000),
+                election_timeout_ns: election.map(|ms| ms * 1_000_000),
+                ..RaftSpec::default()
+            };
+            check(|spec| spec.raft = Some(raft), expected);
+        };
+        timed(Some(1_000), Some(10_000), Ok(()));
+        timed(Some(50), None, Ok(()));
+        timed(None, Some(1_000), Ok(()));
+        timed(Some(49), None, Err("Raft heartbeat must be between 50ms and 30s"));
+        for election in [0, 999, 60_001] {
+            timed(None, Some(election), Err("Raft election timeout must be between 1s and 1m0s"));
+        }
+        let text = "Raft election timeout must be at least twice the Raft heartbeat";
+        timed(Some(1_000), Some(1_999), Err(text));
     }
 
     #[test]

@@ -9,16 +9,16 @@ use openraft::{AsyncRuntime, Instant as _};
 use openraft_rt_sim::{SimInstant, SimRuntime};
 use shoal_api::assignment_change::Item;
 use shoal_api::pieces::Pieces;
+use shoal_api::session_message::Message;
 use shoal_api::{
-    Assignments, AssignmentsType, RenewWrite, SessionRequest, Task, TaskState, TaskStatus,
-    TaskStatusUpdate, Write, write, write_result,
+    Assignments, AssignmentsType, HeartbeatRequest, NodeRole, RenewWrite, SessionMessage,
+    SessionRequest, Task, TaskState, TaskStatus, TaskStatusUpdate, Write, write, write_result,
 };
+use shoal_manager::parts::Command;
 use tokio::sync::{mpsc, oneshot};
 
-use super::desk::{Command, ToAgent};
 use super::front::{End, write_through};
 use super::host::Host;
-use super::leader::session_queue;
 use super::manager::{self, Running, Start};
 use super::network::{Sending, call};
 use super::world::World;
@@ -26,6 +26,11 @@ use super::world::World;
 const TICK: Duration = Duration::from_millis(100);
 const HEARTBEAT: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_millis(1_500);
+/// Messages that may wait for one agent: few, so that a queue overflows now and then.
+const SESSION_QUEUE: usize = 64;
+
+/// What the leader's loop sends; an error ends the session.
+type Messages = mpsc::Receiver<Result<SessionMessage, tonic::Status>>;
 
 /// A task as the node runs it.
 struct Run {
@@ -39,14 +44,14 @@ struct Run {
 struct Session {
     id: String,
     leader: u32,
-    messages: mpsc::Receiver<ToAgent>,
-    inbox: VecDeque<(SimInstant, ToAgent)>,
+    messages: Messages,
+    inbox: VecDeque<(SimInstant, Message)>,
     beat_at: SimInstant,
 }
 
 /// What became of the wish for a session.
 enum Opened {
-    Session(mpsc::Receiver<ToAgent>),
+    Session(Messages),
     NotLeader,
     Removed,
 }
@@ -123,14 +128,19 @@ impl Agent {
             // The leader may learn of the broken stream, or only miss the heartbeats.
             let session_id = session.id;
             if let Some(running) = self.world.running(session.leader) {
-                running.desk.send(Command::Close { session_id });
+                drop(running.desk.send(Command::Close { session_id }));
             }
         }
         self.retry_at = SimInstant::now() + self.world.dice.between_ms(50, 800);
     }
 
     fn sending(&self, to: u32) -> Sending {
-        Sending { from: self.host.number, to, ttl: PATIENCE, doubles: false }
+        Sending {
+            from: self.host.number,
+            to,
+            ttl: PATIENCE + self.world.rules.round_trip * 2,
+            doubles: false,
+        }
     }
 
     /// `None`: the session is over.
@@ -163,9 +173,9 @@ impl Agent {
                 if store.cluster().is_some_and(|cluster| cluster.has_removed(&request.node_id)) {
                     return Some(Opened::Removed);
                 }
-                let (messages, queue) = session_queue();
-                let open = Command::Open { session_id, request: Box::new(request), messages };
-                let taken = running.desk.send(open);
+                let (messages, queue) = mpsc::channel(SESSION_QUEUE);
+                let open = Command::Open { session_id, request, messages };
+                let taken = running.desk.send(open).is_ok();
                 Some(if taken { Opened::Session(queue) } else { Opened::NotLeader })
             }
         });
@@ -191,10 +201,15 @@ impl Agent {
             self.world.running(leader)?;
             loop {
                 match session.messages.try_recv() {
-                    Ok(message) => {
+                    Ok(Err(closed)) => {
+                        let (node, why) = (&self.node_id, closed.message());
+                        self.world.trace.note(format_args!("session of {node} closed: {why}"));
+                        return None;
+                    }
+                    Ok(Ok(SessionMessage { message })) => {
                         let arrives = SimInstant::now() + self.world.dice.between_ms(0, 300);
                         let after = session.inbox.back().map_or(arrives, |(at, _)| *at);
-                        session.inbox.push_back((arrives.max(after), message));
+                        session.inbox.push_back((arrives.max(after), message?));
                     }
                     Err(mpsc::error::TryRecvError::Empty) => break,
                     Err(mpsc::error::TryRecvError::Disconnected) => return None,
@@ -205,8 +220,9 @@ impl Agent {
             && session.inbox.front().is_some_and(|(at, _)| *at <= SimInstant::now())
         {
             match session.inbox.pop_front().expect("it was looked at").1 {
-                ToAgent::Assignments(assignments) => self.apply(assignments),
-                ToAgent::IsManager(is) => self.follow(is).await,
+                Message::Assignments(assignments) => self.apply(assignments),
+                Message::Standing(told) => self.follow(told.role() == NodeRole::Manager).await,
+                _ => {}
             }
         }
         Some(())
@@ -219,16 +235,18 @@ impl Agent {
         }
         session.beat_at = SimInstant::now() + self.host.clock.takes(HEARTBEAT);
         let (to, session_id) = (session.leader, session.id.clone());
-        let (held, node_id) = (self.held, self.node_id.clone());
+        let request =
+            HeartbeatRequest { session_id, held_index: self.held, ..HeartbeatRequest::default() };
+        let node_id = self.node_id.clone();
         let asked = call(&self.world, self.sending(to), move |running: Arc<Running>| {
-            let (session_id, node_id) = (session_id.clone(), node_id.clone());
+            let (request, caller) = (request.clone(), node_id.clone());
             async move {
                 let (reply, known) = oneshot::channel();
-                running.desk.send(Command::Heartbeat { session_id, node_id, held, reply });
+                running.desk.send(Command::Heartbeat { caller, request, reply }).ok()?;
                 known.await.ok()
             }
         });
-        asked.await.ok().filter(|known| *known).map(drop)
+        asked.await.ok().flatten().map(drop)
     }
 
     async fn report(&mut self) -> Option<()> {
@@ -245,11 +263,11 @@ impl Agent {
         let updates: Vec<_> = updates.collect();
         let (to, session_id, node_id) = (session.leader, session.id.clone(), self.node_id.clone());
         let asked = call(&self.world, self.sending(to), move |running: Arc<Running>| {
-            let (session_id, node_id) = (session_id.clone(), node_id.clone());
+            let (session_id, caller) = (session_id.clone(), node_id.clone());
             let updates = updates.clone();
             async move {
                 let (reply, answer) = oneshot::channel();
-                running.desk.send(Command::Statuses { session_id, node_id, updates, reply });
+                running.desk.send(Command::Statuses { session_id, caller, updates, reply }).ok()?;
                 answer.await.ok().map(|result| result.is_ok())
             }
         });

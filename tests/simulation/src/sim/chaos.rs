@@ -115,7 +115,7 @@ async fn liars_fail(world: &Arc<World>) {
             world.power_on(&host).await;
             let back = world.running(host.number);
             let caught_up =
-                || back.as_ref().is_none_or(|it| it.view.applied() + 1 >= world.judge.chosen());
+                || back.as_ref().is_none_or(|it| it.applied() + 1 >= world.judge.chosen());
             while !caught_up() && !world.is_calm() {
                 SimRuntime::sleep(TICK).await;
             }

@@ -1,5 +1,4 @@
-//! A host's clocks: one that counts a little too fast or too slow, and one on the wall that jumps;
-//! and the cluster's time, which a leader makes of them.
+//! A host's clocks: one that counts a little too fast or too slow, and one on the wall that jumps.
 
 use std::time::Duration;
 
@@ -7,7 +6,6 @@ use openraft::Instant as _;
 use openraft_rt_sim::SimInstant;
 use parking_lot::Mutex;
 use shoal_api::time::Timestamp;
-use shoal_control::{Store, cluster_time};
 
 /// When runs begin, by a clock that is right.
 const BEGIN_NS: u64 = 1_700_000_000_000_000_000;
@@ -43,22 +41,5 @@ impl HostClock {
     pub(super) fn takes(&self, wanted: Duration) -> Duration {
         let nanos = wanted.as_nanos() * 1_000_000 / u128::from(self.rate);
         Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
-    }
-}
-
-/// The cluster's time: never before what an earlier leader wrote.
-pub(super) struct ClusterClock {
-    started_ns: u64,
-    epoch_ns: u64,
-}
-
-impl ClusterClock {
-    pub(super) fn start(host: &HostClock, store: &Store) -> Self {
-        let epoch_ns = cluster_time(store, host.wall(), &[]).nanos();
-        Self { started_ns: host.counted_ns(), epoch_ns }
-    }
-
-    pub(super) fn now(&self, host: &HostClock) -> Timestamp {
-        Timestamp(self.epoch_ns + (host.counted_ns() - self.started_ns))
     }
 }

@@ -12,11 +12,11 @@ use std::time::Duration;
 use openraft::AsyncRuntime;
 use openraft::async_runtime::WatchReceiver;
 use openraft_rt_sim::SimRuntime;
-use shoal_api::{NodeState, TaskState, UpdateState};
+use shoal_api::{NodeProgress, NodeState, TaskState, UpdateState};
 use shoal_control::Store;
+use shoal_manager::parts::Command;
 use tokio::sync::oneshot;
 
-use super::desk::Command;
 use super::invariants::Event;
 use super::manager::Running;
 use super::world::World;
@@ -62,18 +62,20 @@ async fn check(world: &Arc<World>) -> Result<(), String> {
     let store = leader.view.store();
     members(leader, &running, &store)?;
     for other in &running {
-        let (has, wanted) = (other.view.applied(), leader.view.applied());
+        let (has, wanted) = (other.applied(), leader.applied());
         if has != wanted {
             return Err(format!("{} is at {has}, the leader at {wanted}", other.raft_id));
         }
     }
     services(world, &store)?;
     let (reply, progress) = oneshot::channel();
-    leader.desk.send(Command::Progress { reply });
+    drop(leader.desk.send(Command::Progress { kernels: false, reply }));
     let progress = progress.await.map_err(|_| "the leader has ended".to_owned())?;
-    match progress.iter().find(|(_, (wanted, held))| wanted != held) {
+    match progress.iter().find(|node| node.wanted_index != node.held_index) {
         None => Ok(()),
-        Some((node, (wanted, held))) => Err(format!("{node} holds {held}, not {wanted}")),
+        Some(NodeProgress { node_id, wanted_index, held_index, .. }) => {
+            Err(format!("{node_id} holds {held_index}, not {wanted_index}"))
+        }
     }
 }
 

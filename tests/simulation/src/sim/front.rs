@@ -9,18 +9,16 @@ use openraft::{AsyncRuntime, Instant as _};
 use openraft_rt_sim::{SimInstant, SimRuntime};
 use shoal_api::{Write, WriteResult};
 use shoal_control::{Refusal, Store};
+use shoal_manager::parts::Command;
 use tokio::sync::oneshot;
 
-use super::desk::Command;
-use super::leader::leader;
+use super::broken;
 use super::manager::Running;
 use super::network::{CallError, Sending, call};
 use super::world::World;
 
 const RETRY: Duration = Duration::from_millis(50);
 const ANSWER: Duration = Duration::from_secs(1);
-const WRITE: Duration = Duration::from_secs(6);
-const READ: Duration = Duration::from_secs(4);
 
 /// How a write ended.
 #[derive(Clone, Debug)]
@@ -35,9 +33,9 @@ pub(super) enum End {
 
 /// Does a write on the leader.
 pub(super) async fn write(world: Arc<World>, running: Arc<Running>, write: Write) -> End {
-    let deadline = SimInstant::now() + WRITE;
+    let deadline = SimInstant::now() + running.metronome.tempo().write;
     loop {
-        if let Some(answer) = hand_in(&running, &write) {
+        if let Some(answer) = hand_in(&world, &running, &write) {
             return match SimRuntime::timeout_at(deadline, answer).await {
                 Ok(Ok(Ok(result))) => End::Stored(Box::new(result)),
                 Ok(Ok(Err(refusal))) => End::Refused(refusal),
@@ -45,13 +43,13 @@ pub(super) async fn write(world: Arc<World>, running: Arc<Running>, write: Write
             };
         }
         let now = SimInstant::now();
-        if let Some((_, to)) = leader(&running).filter(|(id, _)| *id != running.raft_id) {
+        if let Some((_, to)) = running.leader().filter(|(id, _)| *id != running.raft_id) {
             let from = running.host.number;
             let sending = Sending { from, to, ttl: deadline - now, doubles: false };
-            let write = write.clone();
+            let (write, there) = (write.clone(), world.clone());
             let forwarded = call(&world, sending, move |running: Arc<Running>| {
-                let write = write.clone();
-                async move { Some(forwarded(running, write).await) }
+                let (write, world) = (write.clone(), there.clone());
+                async move { Some(forwarded(&world, running, write).await) }
             });
             match forwarded.await {
                 Ok(End::NotTaken) | Err(CallError::Unreachable) => {}
@@ -66,8 +64,8 @@ pub(super) async fn write(world: Arc<World>, running: Arc<Running>, write: Write
 }
 
 /// On the leader.
-async fn forwarded(running: Arc<Running>, write: Write) -> End {
-    let Some(answer) = hand_in(&running, &write) else { return End::NotTaken };
+async fn forwarded(world: &World, running: Arc<Running>, write: Write) -> End {
+    let Some(answer) = hand_in(world, &running, &write) else { return End::NotTaken };
     match answer.await {
         Ok(Ok(result)) => End::Stored(Box::new(result)),
         Ok(Err(refusal)) => End::Refused(refusal),
@@ -77,30 +75,37 @@ async fn forwarded(running: Arc<Running>, write: Write) -> End {
 
 type Answer = oneshot::Receiver<Result<WriteResult, Refusal>>;
 
-fn hand_in(running: &Running, write: &Write) -> Option<Answer> {
+fn hand_in(world: &World, running: &Running, write: &Write) -> Option<Answer> {
     let (reply, answer) = oneshot::channel();
+    if world.rules.refuses_at_once
+        && running.desk.is_open()
+        && let Some(refusal) = broken::refusal(running.view.store(), &running.log.newest()?, write)
+    {
+        drop(reply.send(Err(refusal)));
+        return Some(answer);
+    }
     let taken = running.desk.send(Command::Write { write: Box::new(write.clone()), reply });
-    taken.then_some(answer)
+    taken.ok().map(|()| answer)
 }
 
 /// This manager's store, once it holds all that was acknowledged before the call.
 pub(super) async fn read(world: Arc<World>, running: Arc<Running>) -> Option<Store> {
-    let deadline = SimInstant::now() + READ;
+    let deadline = SimInstant::now() + running.metronome.tempo().read;
     if world.rules.reads_at_once {
         return Some(running.view.store());
     }
     let index = loop {
-        match leader(&running) {
+        match running.leader() {
             Some((id, _)) if id == running.raft_id => {
                 if let Some(index) = own_read_index(&running, deadline).await {
                     break index;
                 }
             }
             Some((_, to)) => {
-                let ttl = ANSWER.min(deadline - SimInstant::now());
+                let ttl = (ANSWER + world.rules.round_trip * 3).min(deadline - SimInstant::now());
                 let sending = Sending { from: running.host.number, to, ttl, doubles: false };
                 let asked = call(&world, sending, |running: Arc<Running>| async move {
-                    let deadline = SimInstant::now() + READ;
+                    let deadline = SimInstant::now() + running.metronome.tempo().read;
                     Some(own_read_index(&running, deadline).await)
                 });
                 if let Ok(Some(index)) = asked.await {
@@ -113,7 +118,7 @@ pub(super) async fn read(world: Arc<World>, running: Arc<Running>) -> Option<Sto
             return None;
         }
     };
-    while running.view.applied() < index {
+    while running.applied() < index {
         if !pause(&running, deadline).await {
             return None;
         }
@@ -139,7 +144,7 @@ async fn pause(running: &Running, deadline: SimInstant) -> bool {
 
 /// A write through the manager on a host.
 pub(super) async fn write_through(world: &Arc<World>, from: u32, to: u32, write: Write) -> End {
-    let sending = Sending { from, to, ttl: WRITE + ANSWER, doubles: false };
+    let sending = Sending { from, to, ttl: world.tempo().write + ANSWER, doubles: false };
     let inner = world.clone();
     let asked = call(world, sending, move |running: Arc<Running>| {
         let (world, write) = (inner.clone(), write.clone());
@@ -154,7 +159,7 @@ pub(super) async fn write_through(world: &Arc<World>, from: u32, to: u32, write:
 
 /// A linearizable read through the manager on a host.
 pub(super) async fn read_through(world: &Arc<World>, from: u32, to: u32) -> Option<Store> {
-    let sending = Sending { from, to, ttl: READ + ANSWER, doubles: false };
+    let sending = Sending { from, to, ttl: world.tempo().read + ANSWER, doubles: false };
     let inner = world.clone();
     let asked = call(world, sending, move |running: Arc<Running>| {
         let world = inner.clone();

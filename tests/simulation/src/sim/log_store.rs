@@ -152,6 +152,11 @@ impl LogStore {
         self.memory.lock().last().map_or(0, |last| last.index)
     }
 
+    /// The newest entry.
+    pub(super) fn newest(&self) -> Option<Entry> {
+        self.memory.lock().entries.last_key_value().map(|(_, entry)| entry.clone())
+    }
+
     fn observe(&self, event: &Event<'_>) {
         if let Some(world) = self.world.upgrade() {
             world.judge.observe(event);

@@ -1,29 +1,35 @@
-//! One start of a manager on a host: Raft, the store, the leader's loop; gone when the power fails.
+//! One start of a manager on a host: the product's own parts on a simulated machine; gone when the
+//! power fails.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::Instant;
 
+use futures::future::{AbortHandle, abortable};
+use openraft::AsyncRuntime;
+use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{InitializeError, RaftError};
-use openraft::{AsyncRuntime, SnapshotPolicy};
-use openraft_rt_sim::{SimInstant, SimRuntime};
+use openraft_rt_sim::SimRuntime;
 use parking_lot::Mutex;
 use shoal_control::Founding;
+use shoal_manager::Timings;
+use shoal_manager::parts::{
+    Clocks, Desk, Env, LastHeard, Leadership, Limits, Metronome, Shelf as _, StateMachine, View,
+    compaction, pacemaker,
+};
 
-use super::desk::Desk;
 use super::disk::Mount;
 use super::host::Host;
-use super::leader;
 use super::log_store::LogStore;
-use super::machine::{StateMachine, View};
 use super::raft_net::Network;
-use super::types::{Peer, Raft};
+use super::shelf::SnapshotFile;
+use super::surroundings::Seat;
+use super::types::{Raft, host_of, peer_on};
 use super::world::World;
 
-/// Entries between two snapshots: few, so that followers often need one.
-const SNAPSHOT_AFTER: u64 = 40;
-/// Entries kept behind a snapshot.
-const KEPT: u64 = 20;
+/// Few entries between two snapshots and behind one, so that followers often need a snapshot.
+const LIMITS: Limits = Limits { interval: 30, kept: 5 };
 
 /// A manager that runs.
 pub(super) struct Running {
@@ -32,17 +38,11 @@ pub(super) struct Running {
     pub(super) raft: Raft,
     pub(super) view: Arc<View>,
     pub(super) desk: Desk,
-    pub(super) mount: Mount,
-    /// The leader that was heard last, and when.
-    pub(super) last_heard: Mutex<Option<(u64, SimInstant)>>,
+    pub(super) last_heard: LastHeard,
+    pub(super) metronome: Metronome,
     pub(super) log: LogStore,
-}
-
-impl Running {
-    /// Whether the power is still on.
-    pub(super) fn is_live(&self) -> bool {
-        self.mount.is_live()
-    }
+    mount: Mount,
+    loops: Mutex<Vec<AbortHandle>>,
 }
 
 /// What a manager is started as.
@@ -54,27 +54,54 @@ pub(super) struct Start {
     pub(super) founding: Option<Founding>,
 }
 
-/// Raft's own configuration: the manager's (userspace/manager/src/config.rs) by this host's clock.
-fn config(host: &Host) -> openraft::Config {
-    let millis = |wanted: u64| {
-        let taken = host.clock.takes(Duration::from_millis(wanted)).as_millis();
-        u64::try_from(taken).expect("timers are short")
-    };
-    openraft::Config {
-        cluster_name: "shoal".into(),
-        heartbeat_interval: millis(150),
-        election_timeout_min: millis(500),
-        election_timeout_max: millis(1_000),
-        install_snapshot_timeout: millis(5_000),
-        snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_AFTER),
-        max_in_snapshot_log_to_keep: KEPT,
-        purge_batch_size: 16,
-        replication_lag_threshold: SNAPSHOT_AFTER + KEPT,
-        enable_pre_vote: Some(true),
-        enable_leader_restore: Some(false),
-        // Else a leader ends when a follower has less than it said, as after a disk that lied.
-        allow_log_reversion: Some(true),
-        ..openraft::Config::default()
+impl Running {
+    /// Whether the power is still on.
+    pub(super) fn is_live(&self) -> bool {
+        self.mount.is_live()
+    }
+
+    /// Index of the newest applied entry, with or without changes.
+    pub(super) fn applied(&self) -> u64 {
+        *self.view.events.applied().borrow()
+    }
+
+    /// Raft id and host of the leader, as this manager knows it.
+    pub(super) fn leader(&self) -> Option<(u64, u32)> {
+        let metrics = self.raft.metrics();
+        let now = metrics.borrow_watched();
+        let id = now.current_leader?;
+        Some((id, host_of(now.membership_config.membership().get_node(&id)?)))
+    }
+
+    /// Ends what is left of a manager whose disk is gone.
+    pub(super) fn stop(&self) {
+        self.loops.lock().drain(..).for_each(|task| task.abort());
+        let raft = self.raft.clone();
+        drop(SimRuntime::spawn(async move { drop(raft.shutdown().await) }));
+    }
+
+    /// Runs a loop until the power fails. The judge hears of one that ends before.
+    fn keep(
+        &self,
+        world: &Arc<World>,
+        name: &'static str,
+        work: impl Future<Output: Send + 'static> + Send + 'static,
+    ) {
+        let (work, handle) = abortable(work);
+        self.loops.lock().push(handle);
+        let task = SimRuntime::spawn(work);
+        let (world, mount, raft) = (world.clone(), self.mount.clone(), self.raft.clone());
+        drop(SimRuntime::spawn(async move {
+            let ended = task.await;
+            let now = raft.metrics().borrow_watched().clone();
+            let why = match (ended, now.running_state) {
+                (Err(panic), _) => panic.to_string(),
+                _ if !mount.is_live() => return,
+                (_, Err(fatal)) => format!("Raft ended: {fatal}"),
+                (_, Ok(())) => "it returned".to_owned(),
+            };
+            world.judge.complain(format!("the loop {name} of {} ended: {why}", now.id));
+        }));
     }
 }
 
@@ -91,41 +118,82 @@ pub(super) async fn start(
     if !host.is_powered() {
         return Ok(());
     }
+    let fail = |what: &(dyn Display + Sync)| format!("{node_id} cannot start: {what}");
     let mount = host.disk.mount();
-    let fail = |what: &dyn std::fmt::Display| format!("{node_id} cannot start: {what}");
+    let env = Env(Arc::new(Seat {
+        world: Arc::downgrade(world),
+        host: host.clone(),
+        mount: mount.clone(),
+        raft_id,
+        origin: Instant::now(),
+        breaker: Mutex::default(),
+    }));
     let log = LogStore::open(world, &mount, raft_id).map_err(|e| fail(&e))?;
     let view = Arc::new(View::default());
-    let machine = StateMachine::open(world, &mount, raft_id, view.clone()).map_err(|e| fail(&e))?;
-    let config = Arc::new(config(host).validate().map_err(|e| fail(&e))?);
-    let network =
-        Network { world: Arc::downgrade(world), mount: mount.clone(), host: host.number, raft_id };
+    let shelf = SnapshotFile(mount.clone());
+    let stored = shelf.load().await.map_err(|e| fail(&e))?;
+    let machine = StateMachine::new(shelf, stored.as_deref(), view.clone(), env.clone());
+    let machine = machine.map_err(|e| fail(&e))?;
+    let timings = Timings::default();
+    // Raft reads the runtime's clock, which is right; this host's is not.
+    let skewed = Timings { lease: host.clock.takes(timings.lease), ..timings.clone() };
+    let config = Arc::new(skewed.raft().validate().map_err(|e| fail(&e))?);
+    let metronome = Metronome::new(timings.clone(), view.clone());
+    // The probes that measure it are gRPC calls, and not simulated.
+    metronome.measured(0, world.rules.round_trip);
+    let clocks = Clocks::new(env.clone());
+    let network = Network {
+        world: Arc::downgrade(world),
+        mount: mount.clone(),
+        host: host.number,
+        raft_id,
+        clocks: clocks.clone(),
+    };
     let raft = Raft::new(raft_id, config, network, log.clone(), machine).await;
     let raft = raft.map_err(|e| fail(&e))?;
     let running = Arc::new(Running {
         host: host.clone(),
         raft_id,
         raft: raft.clone(),
-        view,
+        view: view.clone(),
         desk: Desk::default(),
-        mount,
-        last_heard: Mutex::new(None),
+        last_heard: LastHeard::new(env.clone()),
+        metronome: metronome.clone(),
         log,
+        mount,
+        loops: Mutex::default(),
     });
-    if !running.is_live() {
-        drop(raft.shutdown().await);
-        return Ok(());
-    }
-    if founding.is_some() {
-        let members = BTreeMap::from([(raft_id, Peer::of_host(host.number))]);
-        match raft.initialize(members).await {
+    if founding.is_some() && running.is_live() {
+        match raft.initialize(BTreeMap::from([(raft_id, peer_on(host.number))])).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
             Err(failure) if running.is_live() => return Err(fail(&failure)),
-            Err(_) => return Ok(()),
+            Err(_) => {}
         }
     }
-    if running.is_live() {
-        *host.running.lock() = Some(running.clone());
-        drop(SimRuntime::spawn(leader::supervise(world.clone(), running, founding)));
+    if !running.is_live() {
+        running.stop();
+        return Ok(());
     }
+    *host.running.lock() = Some(running.clone());
+    let last_heard = running.last_heard.clone();
+    let beats = pacemaker(raft.clone(), last_heard.clone(), metronome.clone(), env.clone());
+    running.keep(world, "pacemaker", beats);
+    let all_fit = |_upto, _bytes| u64::MAX;
+    running.keep(world, "compaction", compaction(raft.clone(), all_fit, view.clone(), LIMITS));
+    let leadership = Leadership {
+        raft,
+        env,
+        raft_id,
+        view,
+        desk: running.desk.clone(),
+        last_heard,
+        clocks,
+        bootstrap: founding,
+        forced: None,
+        founding: Mutex::new(None),
+        agent_heartbeat: timings.agent_heartbeat,
+        metronome,
+    };
+    running.keep(world, "leader", leadership.run());
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! A whole cluster under a seed, with Raft in it: the real control plane and store under the real
-//! openraft, on virtual time, on simulated disks and a simulated network.
+//! A whole cluster under a seed, with Raft in it: the managers' own loop, members, pacemaker and
+//! state machine under the real openraft, on virtual time, on simulated disks and a simulated network.
 //!
 //! One thread runs all: managers, agents, clients, and the chaos that crashes hosts, cuts the
 //! network, slows disks and sets clocks. Each run has three phases: safety under faults, then all
@@ -7,27 +7,27 @@
 //! `history` checks what clients were told for linearizability, `converged` the end. A seed is a
 //! run, to the microsecond: `cargo xtask sim --seed 17` repeats it and tells what happened.
 //!
-//! Not in it: TLS, gRPC, redb (the manager's own tests have these), and the data plane.
+//! Not in it: TLS, gRPC, redb (the manager's own tests have these), and the data plane. `front`,
+//! `raft_net` and `log_store` stand in for the manager's code that is bound to them.
 
 mod agent;
+mod broken;
 mod chaos;
 mod client;
 mod clock;
 mod converged;
-mod desk;
 mod dice;
 mod disk;
 mod front;
 mod history;
 mod host;
 mod invariants;
-mod leader;
 mod log_store;
-mod machine;
 mod manager;
-mod members;
 mod network;
 mod raft_net;
+mod shelf;
+mod surroundings;
 mod trace;
 mod types;
 mod world;
@@ -67,6 +67,8 @@ pub struct Rules {
     pub hurried: bool,
     /// Nothing fails but the power of lying disks, one at a time and never the leader's.
     pub only_liars_fail: bool,
+    /// Every message between two hosts takes half of this longer.
+    pub round_trip: Duration,
 }
 
 impl Rules {

@@ -77,7 +77,12 @@ impl Net {
             return None;
         }
         let late = weather.delay_ms > 0 && world.dice.one_in(3);
-        Some(world.dice.between_ms(0, if late { weather.delay_ms } else { 2 }))
+        let way = if from.max(to) < CLIENTS && from != to {
+            world.rules.round_trip / 2
+        } else {
+            Duration::ZERO
+        };
+        Some(way + world.dice.between_ms(0, if late { weather.delay_ms } else { 2 }))
     }
 }
 

@@ -15,13 +15,13 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use openraft_rt_sim::SimInstant;
+use shoal_manager::parts::Clocks;
 
 use super::disk::Mount;
 use super::invariants::Event;
 use super::manager::Running;
 use super::network::{CallError, Sending, call};
-use super::types::{Peer, Snapshot, TypeConfig, Vote};
+use super::types::{Peer, Snapshot, TypeConfig, Vote, host_of};
 use super::world::World;
 
 /// As in the manager: how long a peer may take to store entries.
@@ -39,6 +39,7 @@ pub(super) struct Network {
     pub(super) mount: Mount,
     pub(super) host: u32,
     pub(super) raft_id: u64,
+    pub(super) clocks: Clocks,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
@@ -47,7 +48,8 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     async fn new_client(&mut self, target: u64, peer: &Peer) -> Connection {
         let (world, mount) = (self.world.clone(), self.mount.clone());
         let (host, raft_id) = (self.host, self.raft_id);
-        Connection { world, mount, host, raft_id, target, to: peer.host() }
+        let clocks = self.clocks.clone();
+        Connection { world, mount, host, raft_id, clocks, target, to: host_of(peer) }
     }
 }
 
@@ -57,6 +59,7 @@ pub(super) struct Connection {
     mount: Mount,
     host: u32,
     raft_id: u64,
+    clocks: Clocks,
     target: u64,
     to: u32,
 }
@@ -81,6 +84,7 @@ impl Connection {
         };
         let world = self.world.upgrade().filter(|_| self.mount.is_live()).ok_or_else(gone)?;
         let (id, target) = (self.raft_id, self.target);
+        let ttl = ttl + world.rules.round_trip * 2;
         let sending = Sending { from: self.host, to: self.to, ttl, doubles };
         let handle = Arc::new(handle);
         let asked = call(&world, sending, move |running: Arc<Running>| {
@@ -89,11 +93,15 @@ impl Connection {
                 if running.raft_id != target {
                     return None;
                 }
-                handle(running, request).await
+                let answer = handle(running.clone(), request).await?;
+                Some((answer, running.host.clock.wall()))
             }
         });
         match asked.await {
-            Ok(answer) if self.mount.is_live() => Ok(answer),
+            Ok((answer, wall)) if self.mount.is_live() => {
+                self.clocks.heard(target, wall.nanos());
+                Ok(answer)
+            }
             Ok(_) | Err(CallError::Unreachable) => Err(gone()),
             Err(CallError::Lost) => {
                 Err(RPCError::Timeout(Timeout { action, id, target, timeout: ttl }))
@@ -110,7 +118,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
-        let ttl = if request.entries.is_empty() { option.hard_ttl() * 9 / 10 } else { APPEND };
+        let ttl = if request.entries.is_empty() { option.soft_ttl() } else { APPEND };
         if let Some(world) = self.world.upgrade().filter(|_| self.mount.is_live()) {
             let term = request.vote.leader_id.term;
             world.judge.observe(&Event::Acted { raft_id: self.raft_id, term });
@@ -119,7 +127,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             let from = request.vote.leader_id.voted_for;
             let answer = running.raft.append_entries(request).await.ok()?;
             if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
-                *running.last_heard.lock() = Some((from, <SimInstant as openraft::Instant>::now()));
+                running.last_heard.note(from);
             }
             Some(answer)
         };

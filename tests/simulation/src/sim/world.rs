@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use openraft::AsyncRuntime;
-use openraft_rt_sim::SimRuntime;
 use parking_lot::Mutex;
 use shoal_api::{JoinRequest, JoinTokens, NodeRole, NodeSpec, RootCa, SigningCa, token};
 use shoal_control::Founding;
+use shoal_manager::Timings;
+use shoal_manager::parts::{Metronome, Tempo};
 
 use super::Rules;
 use super::dice::Dice;
@@ -18,7 +18,7 @@ use super::invariants::Judge;
 use super::manager::{self, Running, Start};
 use super::network::Net;
 use super::trace::Trace;
-use super::types::Peer;
+use super::types::peer_on;
 
 /// Hosts of a run: five managers bear two failures, and one more comes and goes.
 pub(super) const HOSTS: u32 = 6;
@@ -151,6 +151,13 @@ impl World {
         self.calm.store(true, Ordering::Relaxed);
     }
 
+    /// How long managers wait at this run's latency.
+    pub(super) fn tempo(&self) -> Tempo {
+        let metronome = Metronome::new(Timings::default(), Arc::default());
+        metronome.measured(0, self.rules.round_trip);
+        metronome.tempo()
+    }
+
     /// A number that no other spec carries.
     pub(super) fn mark(&self) -> u64 {
         self.marks.fetch_add(1, Ordering::Relaxed) + 1
@@ -178,7 +185,7 @@ impl World {
 
     /// The newest store that anyone holds.
     pub(super) fn newest(&self) -> Option<Arc<Running>> {
-        self.all_running().into_iter().max_by_key(|running| running.view.applied())
+        self.all_running().into_iter().max_by_key(|running| running.applied())
     }
 
     /// A manager ends for good, its disk goes with it.
@@ -188,7 +195,7 @@ impl World {
         host.disk.wipe();
         if let Some(running) = running {
             self.trace.note(format_args!("manager {} ends for good", running.raft_id));
-            stop(&running);
+            running.stop();
         }
     }
 
@@ -213,7 +220,7 @@ impl World {
         seen.torn_writes += u64::from(loss.torn);
         drop(seen);
         if let Some(running) = running {
-            stop(&running);
+            running.stop();
         }
     }
 
@@ -257,13 +264,6 @@ impl World {
     }
 }
 
-/// What is left of a manager whose disk is gone: it can do nothing any more.
-fn stop(running: &Arc<Running>) {
-    running.desk.close();
-    let raft = running.raft.clone();
-    drop(SimRuntime::spawn(async move { drop(raft.shutdown().await) }));
-}
-
 fn tokens() -> (String, JoinTokens) {
     let digest = "ab".repeat(32);
     let compose = |secret: &str| token::compose(&digest, secret).unwrap_or_default();
@@ -278,7 +278,7 @@ pub(super) fn join_request(host: u32, node_id: &str, role: NodeRole) -> JoinRequ
     JoinRequest {
         node_id: node_id.to_owned(),
         spec: Some(NodeSpec { role: role.into(), ..NodeSpec::default() }),
-        addr: Peer::of_host(host).addr,
+        addr: peer_on(host).addr,
         data_path_addr: format!("10.88.0.{host}"),
         token: if role == NodeRole::Manager { tokens.manager } else { tokens.worker },
         ..JoinRequest::default()

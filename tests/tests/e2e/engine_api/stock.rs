@@ -20,7 +20,7 @@ const COMMANDS: &str = include_str!("commands.txt");
 
 /// What stock Docker says, and what Shoal says there.
 const OTHERWISE: [(&str, &str); 6] = [
-    // The managers' own clock, which nobody can set.
+    // Raft's timing follows the latency until somebody sets it.
     ("Heartbeat Tick: 1", "Heartbeat Tick: 0"),
     ("Election Tick: 10", "Election Tick: 0"),
     // Nodes are missed sooner.

@@ -29,6 +29,14 @@ pub struct SpecFlags {
     /// How many log entries lie between two Raft snapshots [default: 10000].
     #[arg(long, value_name = "N")]
     snapshot_interval: Option<u64>,
+    /// Longest time between two heartbeats of the leader to the other managers, which get two a
+    /// second at least; `0s` follows the latency between them [default: 0s].
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    raft_heartbeat: Option<Duration>,
+    /// How long the leader may be silent before another is elected, from 1s to 1m; `0s` follows
+    /// the latency between the managers [default: 0s].
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    raft_election_timeout: Option<Duration>,
     #[command(flatten)]
     pub ca: CaFlags,
 }
@@ -66,6 +74,15 @@ impl SpecFlags {
             let spec = spec.raft.get_or_insert_with(RaftSpec::default);
             spec.max_snapshots = raft.0.or(spec.max_snapshots);
             spec.snapshot_interval = raft.1.or(spec.snapshot_interval);
+            set(true);
+        }
+        let fixed = |time: Duration| (!time.is_zero()).then(|| nanos(time));
+        if let Some(period) = self.raft_heartbeat {
+            spec.raft.get_or_insert_default().heartbeat_ns = fixed(period);
+            set(true);
+        }
+        if let Some(timeout) = self.raft_election_timeout {
+            spec.raft.get_or_insert_default().election_timeout_ns = fixed(timeout);
             set(true);
         }
         set(self.ca.merge(spec));
@@ -165,6 +182,15 @@ mod tests {
             ..before
         };
         assert_eq!(after, expected);
+    }
+
+    #[test]
+    fn a_time_of_raft_is_set_and_zero_takes_it_back() {
+        let both = ["--raft-heartbeat", "200ms", "--raft-election-timeout", "5s"];
+        let set = merged(&both, ClusterSpec::default()).unwrap();
+        assert_eq!(set.raft.unwrap().election_timeout_ns, Some(5_000_000_000));
+        let raft = merged(&["--raft-election-timeout", "0s"], set).unwrap().raft.unwrap();
+        assert_eq!((raft.heartbeat_ns, raft.election_timeout_ns), (Some(200_000_000), None));
     }
 
     #[test]

@@ -7,7 +7,7 @@ use axum::response::Response;
 use axum::routing::{get, post};
 use serde_json::json;
 use shoal_api::{
-    GetUnlockKeyRequest, InitRequest, JoinClusterRequest, LeaveRequest, UnlockRequest,
+    GetUnlockKeyRequest, InitRequest, JoinClusterRequest, LeaveRequest, RaftSpec, UnlockRequest,
     UpdateClusterRequest,
 };
 
@@ -87,7 +87,7 @@ async fn init(
         init.data_path_port = 0;
     }
     let root = root(&init.spec);
-    let mut spec = init.spec.into_cluster()?;
+    let mut spec = init.spec.into_cluster(RaftSpec::default())?;
     spec.autolock |= init.autolock;
     let request = InitRequest {
         advertise_addr: init.advertise,
@@ -136,9 +136,10 @@ async fn update(
     Json(spec): Json<ClusterSpec>,
 ) -> Result<StatusCode, Error> {
     let (version, root) = (query.version("swarm")?, root(&spec));
-    let mut spec = spec.into_cluster()?;
+    let stored = daemon.cluster().await?.spec.unwrap_or_default();
+    let mut spec = spec.into_cluster(stored.raft.unwrap_or_default())?;
     // Docker's clients do not know it, so they do not send it back.
-    spec.health_port = daemon.cluster().await?.spec.map_or(0, |stored| stored.health_port);
+    spec.health_port = stored.health_port;
     let request = UpdateClusterRequest {
         version,
         root,

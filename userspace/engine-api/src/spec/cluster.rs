@@ -28,6 +28,8 @@ object! {
         snapshot_interval: u64 = "SnapshotInterval",
         snapshots: Option<u64> = "KeepOldSnapshots",
         slow: u64 = "LogEntriesForSlowFollowers",
+        election: u64 = "ElectionTick",
+        heartbeat: u64 = "HeartbeatTick",
     }
 
     /// How nodes are heard of.
@@ -63,6 +65,21 @@ const SNAPSHOT_INTERVAL: u64 = 10_000;
 const SLOW_FOLLOWERS: u64 = 1_000;
 const CERT_EXPIRY_NS: u64 = 90 * 86_400 * 1_000_000_000;
 
+/// Docker's unit of Raft's times.
+const TICK_NS: u64 = 1_000_000_000;
+
+/// A time of Raft in whole ticks; 0 where it follows the latency.
+fn ticks(time_ns: Option<u64>) -> u64 {
+    time_ns.map_or(0, |time_ns| time_ns.div_ceil(TICK_NS))
+}
+
+/// The time that `sent` ticks ask for. Zero says nothing, and neither does the number that was
+/// shown: it may be rounded.
+fn time_ns(sent: u64, stored_ns: Option<u64>) -> Option<u64> {
+    let is_news = sent != 0 && sent != ticks(stored_ns);
+    if is_news { Some(sent.saturating_mul(TICK_NS)) } else { stored_ns }
+}
+
 fn heartbeat() -> u64 {
     let heartbeat = cluster::duration::HEARTBEAT_PERIOD.as_nanos();
     u64::try_from(heartbeat).expect("a default is seconds long")
@@ -89,6 +106,8 @@ impl ClusterSpec {
                 snapshot_interval: raft.snapshot_interval.unwrap_or(SNAPSHOT_INTERVAL),
                 snapshots: Some(raft.max_snapshots.unwrap_or_default()),
                 slow: raft.log_entries_for_slow_followers.unwrap_or(SLOW_FOLLOWERS),
+                election: ticks(raft.election_timeout_ns),
+                heartbeat: ticks(raft.heartbeat_ns),
                 ..Raft::default()
             },
             dispatcher: Dispatcher {
@@ -108,9 +127,11 @@ impl ClusterSpec {
 
     /// As the cluster keeps it: 0 means the default, as in Docker.
     ///
+    /// * `stored` - what an update replaces; its times stay unless other ticks are asked for.
+    ///
     /// # Errors
     /// It asks for what Shoal has not.
-    pub fn into_cluster(self) -> Result<cluster::ClusterSpec, Error> {
+    pub fn into_cluster(self, stored: RaftSpec) -> Result<cluster::ClusterSpec, Error> {
         refuse(&self.tasks.rest, "TaskDefaults", &["LogDriver"])?;
         let external = |it: External| {
             if !matches!(it.protocol.as_str(), "" | "cfssl") {
@@ -123,6 +144,8 @@ impl ClusterSpec {
             snapshot_interval: number(self.raft.snapshot_interval, SNAPSHOT_INTERVAL),
             max_snapshots: self.raft.snapshots.and_then(said),
             log_entries_for_slow_followers: number(self.raft.slow, SLOW_FOLLOWERS),
+            heartbeat_ns: time_ns(self.raft.heartbeat, stored.heartbeat_ns),
+            election_timeout_ns: time_ns(self.raft.election, stored.election_timeout_ns),
         };
         let ca = cluster::CaSpec {
             node_cert_expiry_ns: number(self.ca.expiry, CERT_EXPIRY_NS),
@@ -164,7 +187,28 @@ mod tests {
         };
         let shown = serde_json::to_value(ClusterSpec::of(&spec)).unwrap();
         let read = serde_json::from_value::<ClusterSpec>(shown).unwrap();
-        assert_eq!(read.into_cluster().unwrap(), spec);
+        assert_eq!(read.into_cluster(RaftSpec::default()).unwrap(), spec);
+    }
+
+    #[test]
+    fn ticks_are_seconds_and_only_other_ticks_change_the_timing() {
+        let stored = RaftSpec {
+            heartbeat_ns: Some(200_000_000),
+            election_timeout_ns: Some(2_500_000_000),
+            ..RaftSpec::default()
+        };
+        let after = |sent| {
+            let sent = serde_json::from_value::<ClusterSpec>(sent).unwrap();
+            sent.into_cluster(stored).unwrap().raft.unwrap()
+        };
+        let spec = cluster::ClusterSpec { raft: Some(stored), ..cluster::ClusterSpec::default() };
+        let shown = serde_json::to_value(ClusterSpec::of(&spec)).unwrap();
+        assert_eq!(shown["Raft"]["HeartbeatTick"], 1);
+        assert_eq!(shown["Raft"]["ElectionTick"], 3);
+        assert_eq!(after(shown), stored);
+        assert_eq!(after(json!({ "Raft": { "ElectionTick": 0, "HeartbeatTick": 0 } })), stored);
+        let longer = RaftSpec { election_timeout_ns: Some(10_000_000_000), ..stored };
+        assert_eq!(after(json!({ "Raft": { "ElectionTick": 10, "HeartbeatTick": 1 } })), longer);
     }
 
     #[test]
@@ -173,6 +217,7 @@ mod tests {
             "Orchestration": {}, "Raft": { "ElectionTick": 0, "HeartbeatTick": 0 }, "CAConfig": {},
             "TaskDefaults": {}, "EncryptionConfig": { "AutoLockManagers": false }, "Labels": null,
         }));
-        assert_eq!(read.unwrap().into_cluster().unwrap(), cluster::ClusterSpec::default());
+        let spec = read.unwrap().into_cluster(RaftSpec::default());
+        assert_eq!(spec.unwrap(), cluster::ClusterSpec::default());
     }
 }

@@ -13,6 +13,8 @@ use shoal_control::Refusal;
 use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
+use crate::platform::Env;
+
 /// Commands that may wait for the loop; beyond it callers are told to come back later.
 const QUEUE: usize = 4096;
 /// Signs of life that may wait beside them: an agent gives its session up after three that nobody
@@ -115,6 +117,7 @@ impl Desk {
     }
 
     /// Whether the loop runs here.
+    #[must_use]
     pub fn is_open(&self) -> bool {
         self.0.lock().as_ref().is_some_and(|queues| !queues.commands.is_closed())
     }
@@ -137,6 +140,7 @@ impl Inbox {
     /// The next of either kind; `None` when the desk is closed and nothing waits any more.
     pub(super) async fn next(&mut self) -> Option<Command> {
         tokio::select! {
+            biased;
             Some(command) = self.commands.recv() => Some(command),
             Some(beat) = self.beats.recv() => Some(beat),
             else => None,
@@ -155,8 +159,11 @@ impl Inbox {
 }
 
 /// When this manager last heard a leader, and which.
-#[derive(Clone, Default)]
-pub struct LastHeard(Arc<Mutex<Heard>>);
+#[derive(Clone)]
+pub struct LastHeard {
+    heard: Arc<Mutex<Heard>>,
+    env: Env,
+}
 
 #[derive(Default)]
 struct Heard {
@@ -166,24 +173,39 @@ struct Heard {
 }
 
 impl LastHeard {
+    /// None was heard yet.
+    #[must_use]
+    pub fn new(env: Env) -> Self {
+        Self { heard: Arc::default(), env }
+    }
+
     /// The leader with this Raft id was heard now.
     pub fn note(&self, raft_id: u64) {
-        *self.0.lock() = Heard { last: Some((raft_id, Instant::now())), taken: false };
+        *self.heard.lock() = Heard { last: Some((raft_id, self.env.now())), taken: false };
+    }
+
+    /// When a leader was heard last.
+    #[must_use]
+    pub fn at(&self) -> Option<Instant> {
+        self.heard.lock().last.map(|(_, heard)| heard)
     }
 
     /// Whether a leader was heard within that time.
+    #[must_use]
     pub fn within(&self, time: Duration) -> bool {
-        self.0.lock().last.is_some_and(|(_, heard)| heard.elapsed() < time)
+        self.at().is_some_and(|heard| self.env.since(heard) < time)
     }
 
     /// Whether a leader with another Raft id was heard within that time.
+    #[must_use]
     pub fn another_within(&self, raft_id: u64, time: Duration) -> bool {
-        self.0.lock().last.is_some_and(|(id, heard)| id != raft_id && heard.elapsed() < time)
+        let last = self.heard.lock().last;
+        last.is_some_and(|(id, heard)| id != raft_id && self.env.since(heard) < time)
     }
 
     /// Which leader was heard last, and when; once only.
     pub(super) fn take(&self) -> Option<(u64, Instant)> {
-        let mut heard = self.0.lock();
+        let mut heard = self.heard.lock();
         let taken = std::mem::replace(&mut heard.taken, true);
         heard.last.filter(|_| !taken)
     }

@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use tokio::time::{Instant, timeout};
+use crate::platform::Env;
 
 /// How often it is looked at.
 const LOOK: Duration = Duration::from_millis(250);
@@ -12,14 +12,14 @@ const LOOK: Duration = Duration::from_millis(250);
 const LATE: Duration = Duration::from_millis(250);
 
 /// Awaits something, and says beside it whether this process was held up meanwhile.
-pub(super) async fn watched<T>(work: impl Future<Output = T>) -> (T, bool) {
+pub(super) async fn watched<T>(env: &Env, work: impl Future<Output = T>) -> (T, bool) {
     let mut work = pin!(work);
     let mut held_up = false;
     loop {
-        let since = Instant::now();
-        let done = timeout(LOOK, &mut work).await;
-        held_up |= since.elapsed() > LOOK + LATE;
-        if let Ok(done) = done {
+        let since = env.now();
+        let done = env.timeout(LOOK, &mut work).await;
+        held_up |= env.since(since) > LOOK + LATE;
+        if let Some(done) = done {
             return (done, held_up);
         }
     }

@@ -27,17 +27,20 @@ use tonic::Status;
 use tracing::{debug, error, info, warn};
 
 use self::clock::Clock;
-pub use self::clock::{Clocks, wall};
+pub use self::clock::Clocks;
 use self::desk::Inbox;
 pub use self::desk::{Command, Desk, LastHeard, Messages, NotServing, Reply};
 use self::held_up::watched;
 use self::kernels::Kernels;
 use self::reports::Reports;
 pub use self::supervisor::{Leadership, has_quorum};
+use crate::deed::Deed;
 use crate::members;
+use crate::platform::{Env, Platform};
 use crate::rpc::status;
 use crate::state_machine::Raft;
 use crate::state_machine::View;
+use crate::tempo::Metronome;
 use crate::types::{Outcome, Proposal};
 
 mod clock;
@@ -67,8 +70,9 @@ struct Session {
     messages: Messages,
 }
 
-struct Leader {
-    raft: Raft,
+struct Leader<P: Platform> {
+    raft: Raft<P>,
+    env: Env,
     /// In which it leads: no other's proposals are its own.
     term: u64,
     view: Arc<View>,
@@ -76,7 +80,7 @@ struct Leader {
     control: Control,
     /// Where the cluster's spec says nothing.
     usual_heartbeat: Duration,
-    lease: Duration,
+    metronome: Metronome,
     sessions: BTreeMap<String, Session>,
     kernels: Kernels,
     /// Who waits for the answer to a ticket.
@@ -89,22 +93,23 @@ struct Leader {
     held_up: bool,
 }
 
-impl Leader {
-    fn new(leadership: &Leadership, term: u64) -> Self {
+impl<P: Platform> Leader<P> {
+    fn new(leadership: &Leadership<P>, term: u64) -> Self {
         let view = leadership.view.clone();
         let store = view.store();
         let clock = Clock::start(&store, &leadership.clocks);
         let last_seen = leadership.last_seen(&store, &clock);
-        let control =
-            Control::new(&store, IdSource::keyed(rand::random()), clock.now(), &last_seen);
+        let ids = IdSource::keyed(leadership.env.random());
+        let control = Control::new(&store, ids, clock.now(), &last_seen);
         let mut leader = Self {
             raft: leadership.raft.clone(),
+            env: leadership.env.clone(),
             term,
             view,
             clock,
             control,
             usual_heartbeat: leadership.agent_heartbeat,
-            lease: leadership.lease,
+            metronome: leadership.metronome.clone(),
             sessions: BTreeMap::new(),
             kernels: Kernels::default(),
             waiting: BTreeMap::new(),
@@ -120,7 +125,7 @@ impl Leader {
             // After a restart nobody waits for it.
             let waiting = leadership.founding.lock().take();
             let id = leader.ticket(waiting);
-            let founding = Box::new(founding.into_control());
+            let founding = Box::new(founding);
             leader.inputs.push(Input::Bootstrap { id, founding });
         }
         if let Some(node) = leadership.forced.clone()
@@ -141,14 +146,15 @@ impl Leader {
             let deadlines = [self.control.deadline(), self.reports.deadline()];
             let deadline = deadlines.into_iter().flatten().min();
             let wait = deadline.map_or(Duration::MAX, |deadline| deadline.since(self.clock.now()));
-            let (next, held_up) = watched(tokio::time::timeout(wait, inbox.next())).await;
+            let (next, held_up) = watched(&self.env, self.env.timeout(wait, inbox.next())).await;
             let mut next = match next {
-                Ok(None) => return,
-                Ok(first) => first,
-                Err(_due) => None,
+                Some(None) => return,
+                Some(first) => first,
+                // A deadline is due.
+                None => None,
             };
             if std::mem::take(&mut self.held_up) || held_up {
-                tokio::time::sleep(LISTEN).await;
+                self.env.sleep(LISTEN).await;
             }
             for beat in inbox.beats() {
                 self.take(beat);
@@ -257,7 +263,8 @@ impl Leader {
     /// Which managers' nodes answer this leader.
     fn reachable(&self, store: &Store) -> BTreeSet<String> {
         let metrics = self.raft.metrics();
-        let reachable = members::reachable(&metrics.borrow_watched(), self.lease);
+        let lease = self.metronome.tempo().lease;
+        let reachable = members::reachable(&metrics.borrow_watched(), lease);
         let nodes = store.managers().filter(|node| {
             node.manager.as_ref().is_some_and(|manager| reachable.contains(&manager.raft_id))
         });
@@ -280,9 +287,9 @@ impl Leader {
                 drop(session.messages.try_send(Err(status::refused(&reason))));
             }
         }
-        let proposed = step.batch.is_some();
+        let mut committed = None;
         if let Some(batch) = step.batch {
-            let (outcome, held_up) = watched(self.propose(batch)).await;
+            let (outcome, held_up) = watched(&self.env, self.propose(batch)).await;
             self.held_up |= held_up;
             let outcome = outcome?;
             if let Some(conflict) = outcome.conflict {
@@ -293,10 +300,11 @@ impl Leader {
                 for id in lost.chain(step.refused.iter().map(|(id, _)| id)) {
                     self.waiting.remove(id);
                 }
-                tokio::time::sleep(RETRY).await;
+                self.env.sleep(RETRY).await;
                 return Some(());
             }
             self.control.committed(outcome.index);
+            committed = Some(outcome.index);
         }
         for line in step.log {
             if line.is_warning { warn!("{}", line.text) } else { info!("{}", line.text) }
@@ -305,7 +313,7 @@ impl Leader {
         let stored = step.on_commit.into_iter().map(|(id, answer)| (id, Ok(answer.result(&store))));
         let refused = step.refused.into_iter().map(|(id, refusal)| (id, Err(refusal)));
         let answers = stored.chain(refused).collect();
-        self.answer(answers, proposed);
+        self.answer(answers, committed);
         self.tell_managers(&store);
         self.tell_certificate_policies(&store);
         self.tell_assignments(&store);
@@ -315,7 +323,13 @@ impl Leader {
     /// Answers what a step decided. A refusal speaks of the step's batch as of the store, so it is
     /// told once that has committed; where there was none, once a quorum has confirmed that nobody
     /// else leads. The loop does not wait for that.
-    fn answer(&mut self, answers: Vec<(u64, Result<WriteResult, Refusal>)>, committed: bool) {
+    ///
+    /// * `committed` - index of the step's batch.
+    fn answer(
+        &mut self,
+        answers: Vec<(u64, Result<WriteResult, Refusal>)>,
+        committed: Option<u64>,
+    ) {
         let answers: Vec<_> = answers
             .into_iter()
             .filter_map(|(id, answer)| Some((self.waiting.remove(&id)?, answer)))
@@ -329,19 +343,21 @@ impl Leader {
                 drop(reply.send(answer));
             }
         };
-        if committed {
+        if let Some(index) = committed {
+            self.env.witness(&Deed::Answers { term: self.term, index });
             return tell();
         }
         let raft = self.raft.clone();
-        tokio::spawn(async move {
+        self.env.spawn(Box::pin(async move {
             if raft.ensure_linearizable(ReadPolicy::ReadIndex).await.is_ok() {
                 tell();
             }
-        });
+        }));
     }
 
     /// Proposes until Raft takes the batch: a starved machine's lease may be in doubt for a moment.
     async fn propose(&self, batch: Batch) -> Option<Outcome> {
+        self.env.witness(&Deed::Proposes(self.term, &batch));
         loop {
             let (responder, complete) = ProgressResponder::complete_only();
             let write = self.raft.write(Proposal(batch.clone()));
@@ -354,7 +370,8 @@ impl Leader {
                 // It was refused before it entered the log, so it may be proposed again.
                 Ok(Err(ClientWriteError::ForwardToLeader(reason))) => {
                     debug!(%reason, "the proposal must wait");
-                    tokio::time::sleep(RETRY).await;
+                    self.env.witness(&Deed::Waits);
+                    self.env.sleep(RETRY).await;
                 }
                 Ok(Err(failure)) => {
                     warn!(%failure, "the proposal failed");

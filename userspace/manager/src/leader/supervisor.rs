@@ -11,21 +11,24 @@ use openraft::{Instant as _, ServerState};
 use parking_lot::Mutex;
 use shoal_api::JoinRequest;
 use shoal_api::time::Timestamp;
-use shoal_control::Store;
+use shoal_control::{Founding, Store};
 use shoal_loops::End;
-use tracing::{info, warn};
+use tracing::{debug, warn};
 
 use super::clock::{Clock, Clocks};
 use super::{Desk, LastHeard, Leader, Reply, knows};
-use crate::founding::Founding;
+use crate::deed::Deed;
 use crate::members;
+use crate::platform::{Env, Platform};
 use crate::state_machine::Raft;
 use crate::state_machine::View;
-use crate::types::TypeConfig;
+use crate::tempo::Metronome;
+use crate::types::{Real, Types};
 
 /// How long a leader goes on without a word of a quorum: longer than its lease, which a starved
 /// machine may miss for a moment, and shorter than the silence after which a node is down. It may
-/// be the one that is cut off, so it must not judge nodes by their silence.
+/// be the one that is cut off, so it must not judge nodes by their silence. Latency does not
+/// stretch it: the newest answer is a heartbeat and a round trip old at most, which is far less.
 const ALONE: Duration = Duration::from_secs(2);
 /// How long a leader that hands over finishes what it has taken.
 const DRAIN: Duration = Duration::from_secs(1);
@@ -34,9 +37,11 @@ const DRAIN: Duration = Duration::from_secs(1);
 const HEARD_AT_MOST: Duration = Duration::from_secs(2);
 
 /// What the supervisor of the loop needs.
-pub struct Leadership {
+pub struct Leadership<P: Platform = Real> {
     /// The Raft node.
-    pub raft: Raft,
+    pub raft: Raft<P>,
+    /// Clocks, timers and chance.
+    pub env: Env,
     /// This manager's Raft id.
     pub raft_id: u64,
     /// The store.
@@ -55,11 +60,11 @@ pub struct Leadership {
     pub founding: Mutex<Option<Reply>>,
     /// How often an agent must send a heartbeat, where the cluster's spec says nothing.
     pub agent_heartbeat: Duration,
-    /// How long a leader counts a manager's answer.
-    pub lease: Duration,
+    /// How long the other managers are waited for.
+    pub metronome: Metronome,
 }
 
-impl Leadership {
+impl<P: Platform> Leadership<P> {
     /// Runs the loop whenever this manager leads, until the Raft node stops.
     pub async fn run(self) -> End {
         let mut metrics = self.raft.metrics();
@@ -77,22 +82,27 @@ impl Leadership {
             };
             if let Some(term) = term {
                 let commands = self.desk.open();
-                info!(term, "leading");
+                debug!(term, "leading");
+                self.env.witness(&Deed::Leads(term));
                 let mut leader = pin!(Leader::new(&self, term).run(commands));
                 tokio::select! {
+                    biased;
+                    // First, so that a loop whose office is over takes no further step.
+                    () = self.lost(term) => {}
                     () = &mut leader => {}
                     heir = self.reconcile() => if let Some(heir) = heir {
                         // What was taken is answered; what comes now waits for the next leader.
                         self.desk.close();
-                        if tokio::time::timeout(DRAIN, leader).await.is_err() {
+                        let drain = DRAIN + self.metronome.round_trip() * 3;
+                        if self.env.timeout(drain, leader).await.is_none() {
                             warn!("some writes have no answer yet");
                         }
-                        members::hand_over(&self.raft, heir).await;
+                        members::hand_over(&self.raft, heir, &self.env).await;
                     },
-                    () = self.lost(term) => {}
                 }
                 self.desk.close();
-                info!(term, "not leading any more");
+                debug!(term, "not leading any more");
+                self.env.witness(&Deed::StopsLeading);
             }
             if metrics.changed().await.is_err() {
                 return End::Told;
@@ -109,7 +119,7 @@ impl Leadership {
                 return None;
             }
         }
-        members::reconcile(&self.raft, self.raft_id, &self.view, &self.desk).await
+        members::reconcile(&self.raft, self.raft_id, &self.view, &self.desk, &self.env).await
     }
 
     /// Returns when this manager does not lead in `term` any more, or nobody follows: its nodes are
@@ -125,11 +135,11 @@ impl Leadership {
                 quorum_lasts(&now)
             };
             if left.is_zero() {
-                warn!(term, "no quorum of managers answers");
+                debug!(term, "no quorum of managers answers");
                 return;
             }
             // Nothing changes while nobody answers.
-            if let Ok(Err(_ended)) = tokio::time::timeout(left, metrics.changed()).await {
+            if let Some(Err(_ended)) = self.env.timeout(left, metrics.changed()).await {
                 return;
             }
         }
@@ -139,24 +149,26 @@ impl Leadership {
     pub(super) fn last_seen(&self, store: &Store, clock: &Clock) -> BTreeMap<String, Timestamp> {
         // Used once: nobody led since whom this manager followed.
         let Some((raft_id, heard)) = self.last_heard.take() else { return BTreeMap::new() };
+        // A session takes four round trips to open.
+        let back = HEARD_AT_MOST.saturating_sub(self.metronome.round_trip() * 4);
         let of_old_leader = |node: &shoal_api::Node| {
             node.manager.as_ref().is_some_and(|manager| manager.raft_id == raft_id)
         };
         store
             .managers()
             .filter(|node| raft_id != self.raft_id && of_old_leader(node))
-            .map(|node| (node.id.clone(), clock.at(heard).max(clock.now() - HEARD_AT_MOST)))
+            .map(|node| (node.id.clone(), clock.at(heard).max(clock.now() - back)))
             .collect()
     }
 }
 
 /// Whether a quorum followed this leader a moment ago.
-pub fn has_quorum(now: &RaftMetrics<TypeConfig>) -> bool {
+pub fn has_quorum<P: Platform>(now: &RaftMetrics<Types<P>>) -> bool {
     !quorum_lasts(now).is_zero()
 }
 
 /// For how long that still holds without another answer.
-fn quorum_lasts(now: &RaftMetrics<TypeConfig>) -> Duration {
+fn quorum_lasts<P: Platform>(now: &RaftMetrics<Types<P>>) -> Duration {
     if now.membership_config.membership().voter_ids().count() == 1 {
         return ALONE;
     }

@@ -15,8 +15,10 @@ use crate::address_book::AddressBook;
 use crate::config::Timings;
 use crate::founding::{Founding, NewCluster};
 use crate::identity::{self, LOG};
+use crate::links::Links;
 use crate::log_store::LogStore;
 use crate::network::Network as RaftNetwork;
+use crate::platform::wall;
 use crate::state_machine::StateMachine;
 use crate::types::Identity;
 use crate::types::Peer;
@@ -43,7 +45,7 @@ fn founding() -> (Founding, Credentials) {
 
 impl Alone {
     async fn start(folder: &Path) -> Self {
-        Self::start_beside(folder, Clocks::default()).await
+        Self::start_beside(folder, Clocks::new(Env::default())).await
     }
 
     /// Beside managers whose clocks say that.
@@ -57,24 +59,32 @@ impl Alone {
         let log = LogStore::open(&folder.join(LOG), &vault, &identity).unwrap();
         let machine = StateMachine::open(folder.into(), vault, view.clone()).unwrap();
         let book = Arc::new(AddressBook::new(shoal_api::ManagerAddress::default()));
-        let network =
-            RaftNetwork { id: 1, view: view.clone(), book, credentials, clocks: clocks.clone() };
+        let metronome = Metronome::new(Timings::default(), view.clone());
+        let network = RaftNetwork {
+            id: 1,
+            view: view.clone(),
+            links: Links::new(book, credentials.clone(), metronome.clone()),
+            credentials,
+            clocks: clocks.clone(),
+            metronome: metronome.clone(),
+        };
         let config = Arc::new(Timings::default().raft().validate().unwrap());
         let raft = Raft::new(1, config, network, log, machine).await.unwrap();
         raft.initialize(BTreeMap::from([(1, Peer::default())])).await.unwrap();
         let desk = Desk::default();
         let leadership = Leadership {
             raft,
+            env: Env::default(),
             raft_id: 1,
             view: view.clone(),
             desk: desk.clone(),
-            last_heard: LastHeard::default(),
+            last_heard: LastHeard::new(Env::default()),
             clocks,
-            bootstrap: Some(founding),
+            bootstrap: Some(founding.into_control()),
             forced: None,
             founding: Mutex::new(None),
             agent_heartbeat: Duration::from_secs(1),
-            lease: Duration::from_secs(1),
+            metronome,
         };
         tokio::spawn(leadership.run());
         let alone = Self { desk, view, token };
@@ -178,7 +188,7 @@ async fn a_node_that_is_silent_beside_a_busy_leader_is_down() {
 async fn a_leader_whose_clock_is_years_ahead_goes_by_the_other_managers() {
     let folder = tempfile::tempdir().unwrap();
     let right = wall() - Duration::from_secs(5 * 365 * 24 * 60 * 60);
-    let clocks = Clocks::default();
+    let clocks = Clocks::new(Env::default());
     clocks.heard(2, right.nanos());
     let leader = Alone::start_beside(folder.path(), clocks).await;
     let store = leader.view.store();
@@ -193,7 +203,7 @@ fn time_goes_on_after_a_leader_whose_clock_was_ahead() {
     let mut store = Store::default();
     let network = Network { id: "n".into(), ..Network::default() };
     store.apply(1, &Batch { changes: vec![network.put()], now_ns: ahead.nanos() }).unwrap();
-    assert!(Clock::start(&store, &Clocks::default()).now() >= ahead);
+    assert!(Clock::start(&store, &Clocks::new(Env::default())).now() >= ahead);
 }
 
 #[test]

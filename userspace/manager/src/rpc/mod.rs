@@ -17,7 +17,6 @@ pub mod to_leader;
 mod watching;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use shoal_api::ca_server::CaServer;
 use shoal_api::control_server::ControlServer;
@@ -38,11 +37,13 @@ use tonic::service::interceptor::InterceptedService;
 
 use crate::address_book::AddressBook;
 use crate::leader::{Desk, LastHeard};
+use crate::links::Links;
 use crate::log_broker::LogBroker;
 use crate::network::MAX_MESSAGE;
 use crate::proxy_broker::ProxyBroker;
 use crate::state_machine::Raft;
 use crate::state_machine::View;
+use crate::tempo::Metronome;
 
 /// Longest request for a certificate: a few kilobytes are usual, and anybody may send one.
 const MAX_JOIN: usize = 64 << 10;
@@ -71,17 +72,17 @@ pub struct Shared {
     pub proxy: Arc<ProxyBroker>,
     /// Snapshots that may be taken in at once.
     pub snapshots: Semaphore,
-    pub read_timeout: Duration,
-    pub write_timeout: Duration,
-    /// How long a leader counts a manager's answer.
-    pub lease: Duration,
+    /// To the other managers.
+    pub links: Links,
+    /// How long they are waited for.
+    pub metronome: Metronome,
 }
 
 impl Shared {
     /// Whether this manager leads or was just led by another than this Raft member: its store then
     /// has all that happened but for the last moment.
     fn has_leader_beside(&self, raft_id: u64) -> bool {
-        self.desk.is_open() || self.last_heard.another_within(raft_id, self.lease)
+        self.desk.is_open() || self.last_heard.another_within(raft_id, self.metronome.tempo().lease)
     }
 
     /// Node id of a Raft member.

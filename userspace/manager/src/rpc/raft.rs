@@ -19,7 +19,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::caller::{self, RaftPeer};
 use super::{Shared, status};
-use crate::leader::wall;
+use crate::platform::wall;
 use crate::types::{ENCODING, Snapshot, SnapshotMeta, TypeConfig, Vote, from_message, to_message};
 use crate::{snapshot, types};
 

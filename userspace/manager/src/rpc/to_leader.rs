@@ -31,9 +31,8 @@ const RETRY: Duration = Duration::from_millis(50);
 const LOOKING: Duration = Duration::from_secs(5);
 /// What a leader that is there answers within; a dead one must not take up a read's whole time.
 const ANSWER: Duration = Duration::from_secs(1);
-/// A leader that was heard within this is worth a call without a new connection: a write that a
-/// dead one's connection swallows has no known outcome.
-const FRESH: Duration = Duration::from_millis(400);
+/// How late a heartbeat may be beside half a round trip, see [`is_fresh`].
+const LATE: Duration = Duration::from_millis(100);
 
 /// The connection to the leader that was used last: where to, and with which of our certificates.
 #[derive(Default)]
@@ -69,7 +68,7 @@ pub enum Way {
 /// # Errors
 /// There is none.
 pub async fn way(shared: &Shared) -> Result<Way, Status> {
-    let deadline = Instant::now() + LOOKING;
+    let deadline = Instant::now() + LOOKING.max(shared.metronome.tempo().read);
     loop {
         if shared.desk.is_open() {
             return Ok(Way::Here);
@@ -88,7 +87,7 @@ pub async fn way(shared: &Shared) -> Result<Way, Status> {
 
 /// Does a write on the leader.
 pub async fn write(shared: &Shared, caller: Caller, write: Write) -> Result<WriteResult, Status> {
-    let deadline = Instant::now() + shared.write_timeout;
+    let deadline = Instant::now() + shared.metronome.tempo().write;
     loop {
         match timeout_at(deadline, serve::write(shared, &caller, write.clone())).await {
             Ok(Ok(result)) => return Ok(result),
@@ -112,7 +111,7 @@ pub async fn write(shared: &Shared, caller: Caller, write: Write) -> Result<Writ
                 }
                 Ok(Err(refusal)) => return Err(refusal),
                 Err(_late) => {
-                    hang_up(shared);
+                    keep_or_hang_up(shared, None);
                     return Err(unconfirmed(shared));
                 }
             }
@@ -123,7 +122,7 @@ pub async fn write(shared: &Shared, caller: Caller, write: Write) -> Result<Writ
 
 /// Waits until this manager's store holds all that was acknowledged before the call.
 pub async fn catch_up(shared: &Shared) -> Result<Caught, Status> {
-    let deadline = Instant::now() + shared.read_timeout;
+    let deadline = Instant::now() + shared.metronome.tempo().read;
     let caught = loop {
         if let Some(caught) = read_index(shared, deadline).await {
             break caught;
@@ -137,12 +136,12 @@ pub async fn catch_up(shared: &Shared) -> Result<Caught, Status> {
 }
 
 /// Index that a linearizable read must wait for, if there is a leader that can tell.
-async fn read_index(shared: &Shared, deadline: Instant) -> Option<Caught> {
+pub async fn read_index(shared: &Shared, deadline: Instant) -> Option<Caught> {
     match leader(shared) {
         Some((id, _)) if id == shared.raft_id => own_read_index(shared, deadline).await,
         Some(_) => {
             let mut client = client(shared, deadline).await?;
-            let answer = deadline.min(Instant::now() + ANSWER);
+            let answer = answer_by(shared, deadline);
             match timeout_at(answer, client.read_index(ReadIndexRequest {})).await {
                 Ok(Ok(response)) => {
                     let response = response.into_inner();
@@ -164,7 +163,7 @@ pub async fn own_read_index(shared: &Shared, deadline: Instant) -> Option<Caught
     let read = shared.raft.get_read_log_id(ReadPolicy::ReadIndex);
     let (read_log_id, _) = timeout_at(deadline, read).await.ok()?.ok()?;
     let metrics = shared.raft.metrics();
-    let reachable = members::reachable(&metrics.borrow_watched(), shared.lease);
+    let reachable = members::reachable(&metrics.borrow_watched(), shared.metronome.tempo().lease);
     Some(Caught { index: read_log_id.log_id().index, reachable })
 }
 
@@ -173,7 +172,7 @@ pub async fn progress(
     shared: &Shared,
     request: StatusRequest,
 ) -> Result<Vec<NodeProgress>, Status> {
-    let deadline = Instant::now() + shared.read_timeout;
+    let deadline = Instant::now() + shared.metronome.tempo().read;
     let StatusRequest { kernels } = request;
     loop {
         let (reply, answer) = oneshot::channel();
@@ -182,7 +181,7 @@ pub async fn progress(
                 return Ok(progress);
             }
         } else if let Some(mut client) = client(shared, deadline).await {
-            let answer = deadline.min(Instant::now() + ANSWER);
+            let answer = answer_by(shared, deadline);
             match timeout_at(answer, client.status(request)).await {
                 Ok(Ok(response)) => return Ok(response.into_inner().nodes),
                 failed => keep_or_hang_up(shared, failed.ok().and_then(Result::err)),
@@ -200,9 +199,7 @@ async fn client(shared: &Shared, deadline: Instant) -> Option<LeaderClient<Chann
     }
     let kept = shared.line.0.lock().clone();
     let generation = shared.credentials.generation();
-    let kept = kept.filter(|(to, with, _)| {
-        *to == addr && *with == generation && shared.last_heard.within(FRESH)
-    });
+    let kept = kept.filter(|(to, with, _)| *to == addr && *with == generation && is_fresh(shared));
     let channel = match kept {
         Some((_, _, channel)) => channel,
         None => {
@@ -215,16 +212,30 @@ async fn client(shared: &Shared, deadline: Instant) -> Option<LeaderClient<Chann
     Some(LeaderClient::new(channel).max_decoding_message_size(network::MAX_MESSAGE))
 }
 
+/// Whether the leader is worth a call without a new connection: a write that a dead one's
+/// connection swallows has no known outcome.
+fn is_fresh(shared: &Shared) -> bool {
+    let tempo = shared.metronome.tempo();
+    shared.last_heard.within(tempo.heartbeat.max(tempo.round_trip) + tempo.round_trip / 2 + LATE)
+}
+
+/// When a leader that is there has answered: the question and its answer take one round trip, a
+/// heartbeat that is under way and the one that confirms the leader take two more.
+fn answer_by(shared: &Shared, deadline: Instant) -> Instant {
+    deadline.min(Instant::now() + ANSWER + shared.metronome.round_trip() * 3)
+}
+
 /// The next call to the leader makes a new connection.
 fn hang_up(shared: &Shared) {
     shared.line.0.lock().take();
 }
 
-/// An answer came over a connection that works; silence or a transport's failure did not.
+/// An answer came over a connection that works; a transport's failure did not. Silence counts
+/// against it only where the leader's heartbeats are missing, too.
 fn keep_or_hang_up(shared: &Shared, failure: Option<Status>) {
     let useless =
         |failure: Status| failure.source().is_some() || status::wants_new_connection(&failure);
-    if failure.is_none_or(useless) {
+    if failure.map_or_else(|| !is_fresh(shared), useless) {
         hang_up(shared);
     }
 }

@@ -3,7 +3,10 @@
 use std::time::{Duration, Instant};
 
 use shoal_api::object::Object;
-use shoal_api::{ListRequest, ListTasksRequest, NodeState, SessionRequest, Task, WatchRequest};
+use shoal_api::{
+    GetClusterRequest, ListRequest, ListTasksRequest, NodeState, SessionRequest, Task,
+    UpdateClusterRequest, WatchRequest,
+};
 use tonic::Code;
 
 use crate::harness::{Cluster, data_path, description, eventually};
@@ -241,4 +244,29 @@ async fn a_leader_without_a_quorum_ends_its_sessions_and_declares_nobody_down() 
             break;
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_election_waits_as_long_as_the_spec_says() {
+    const TIMEOUT: Duration = Duration::from_secs(4);
+    let mut cluster = Cluster::start(3).await;
+    let leader = cluster.leader().await;
+    let mut control = cluster.hosts[leader].control();
+    let stored = control.get_cluster(GetClusterRequest::default()).await.unwrap();
+    let stored = stored.into_inner().cluster.unwrap();
+    let mut spec = stored.spec.unwrap();
+    spec.raft.get_or_insert_default().election_timeout_ns = TIMEOUT.as_nanos().try_into().ok();
+    let version = stored.meta.unwrap().version;
+    let update = UpdateClusterRequest { version, spec: Some(spec), ..Default::default() };
+    control.update_cluster(update).await.unwrap();
+    cluster.settled().await;
+    cluster.hosts[leader].kill();
+    let killed = Instant::now();
+    eventually("another leads", || async {
+        let mut running = cluster.hosts.iter().filter(|host| host.is_running());
+        running.any(|host| host.manager().is_leader()).then_some(())
+    })
+    .await;
+    // The last heartbeat came a moment before the leader's death.
+    assert!(killed.elapsed() > TIMEOUT - Duration::from_secs(1), "{:?}", killed.elapsed());
 }

@@ -37,7 +37,7 @@ impl Invariant for Forward {
         match event {
             Event::Chosen { entry, events, .. } => {
                 if let EntryPayload::Normal(proposal) = &entry.payload {
-                    let (was, is) = (self.now_ns, proposal.batch.now_ns);
+                    let (was, is) = (self.now_ns, proposal.0.now_ns);
                     self.now_ns = is;
                     if is < was {
                         let ms = (was - is) / 1_000_000;

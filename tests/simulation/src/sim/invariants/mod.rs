@@ -19,6 +19,7 @@ use std::collections::BTreeMap;
 
 use openraft::EntryPayload;
 use parking_lot::Mutex;
+use shoal_api::Batch;
 use shoal_control::{Store, Written};
 
 use super::types::{Entry, LogId, SnapshotMeta};
@@ -33,8 +34,12 @@ pub(super) enum Event<'a> {
     Leads { raft_id: u64, term: u64, term_at: &'a dyn Fn(u64) -> Option<Option<u64>> },
     /// A manager sent entries or heartbeats as the leader of a term.
     Acted { raft_id: u64, term: u64 },
-    /// A manager applied an entry; `conflict`: the store refused the batch.
-    Applied { raft_id: u64, before: Option<LogId>, entry: &'a Entry, conflict: Option<&'a str> },
+    /// The leader's loop of a term proposed a batch.
+    Proposed { term: u64, batch: &'a Batch },
+    /// A manager applied an entry.
+    Applied { raft_id: u64, before: Option<LogId>, entry: &'a Entry },
+    /// A manager's store refused the batch of an entry.
+    Refused { index: u64, conflict: &'a str },
     /// A manager's store came from a snapshot.
     Restored { raft_id: u64, meta: &'a SnapshotMeta, store: &'a Store },
     /// An entry was applied for the first time by anyone; the store has it.
@@ -124,7 +129,7 @@ impl State {
         let mut store = std::mem::take(&mut self.store);
         let events = match &entry.payload {
             EntryPayload::Normal(proposal) => {
-                let written = store.apply(entry.log_id.index, &proposal.batch);
+                let written = store.apply(entry.log_id.index, &proposal.0);
                 written.unwrap_or_default().iter().map(Written::event).collect()
             }
             EntryPayload::Blank | EntryPayload::Membership(_) => Vec::new(),

@@ -4,29 +4,38 @@
 //! Source: ARCHITECTURE.md, invariant 2 (the leader is the single writer); Ongaro and Ousterhout
 //! 2014, section 5.4.2 (a term's entries are its leader's).
 
+use std::collections::BTreeSet;
+
 use openraft::EntryPayload;
+use prost::Message;
 
 use super::{Event, Invariant};
+use crate::sim::trace::fnv;
 use crate::sim::types::term_of;
 
-/// Term of the newest committed entry.
+/// Term of the newest committed entry, and what each term's loop proposed.
 #[derive(Default)]
-pub(super) struct StaleLeader(u64);
+pub(super) struct StaleLeader {
+    term: u64,
+    /// Term, and the hash of the batch.
+    proposed: BTreeSet<(u64, u64)>,
+}
 
 impl Invariant for StaleLeader {
     fn observe(&mut self, event: &Event<'_>) -> Result<(), String> {
+        if let Event::Proposed { term, batch } = event {
+            self.proposed.insert((*term, fnv(&batch.encode_to_vec())));
+        }
         let Event::Chosen { entry, .. } = event else { return Ok(()) };
         let term = term_of(&entry.log_id);
-        let before = std::mem::replace(&mut self.0, term);
+        let before = std::mem::replace(&mut self.term, term);
         if term < before {
             return Err(format!("{} follows an entry of term {before}", entry.log_id));
         }
-        match &entry.payload {
-            EntryPayload::Normal(proposal) if proposal.term != term => Err(format!(
-                "{} was made by the leader's loop of term {}",
-                entry.log_id, proposal.term
-            )),
-            _ => Ok(()),
+        let EntryPayload::Normal(proposal) = &entry.payload else { return Ok(()) };
+        if self.proposed.contains(&(term, fnv(&proposal.0.encode_to_vec()))) {
+            return Ok(());
         }
+        Err(format!("{} was not made by the leader's loop of its term", entry.log_id))
     }
 }

@@ -29,7 +29,7 @@ fn hash(store: &Store) -> u64 {
 impl Invariant for StateMachineSafety {
     fn observe(&mut self, event: &Event<'_>) -> Result<(), String> {
         match event {
-            Event::Applied { raft_id, before, entry, conflict } => {
+            Event::Applied { raft_id, before, entry } => {
                 let index = entry.log_id.index;
                 let bytes = encode(*entry).map_err(|e| e.to_string())?;
                 let applied = (term_of(&entry.log_id), fnv(&bytes));
@@ -38,10 +38,10 @@ impl Invariant for StateMachineSafety {
                 if before.is_some_and(|before| before.index + 1 != index) {
                     return Err(format!("{raft_id} applied {index} after {before:?}"));
                 }
-                match conflict {
-                    None => Ok(()),
-                    Some(conflict) => Err(format!("the store refused {index}: {conflict}")),
-                }
+                Ok(())
+            }
+            Event::Refused { index, conflict } => {
+                Err(format!("the store refused {index}: {conflict}"))
             }
             Event::Restored { raft_id, meta, store } => {
                 let Some(last) = meta.last_log_id else { return Ok(()) };

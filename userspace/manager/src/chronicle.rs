@@ -1,0 +1,146 @@
+//! Logs each change of the leader, and each loss and return of the quorum, as one line with host
+//! names. Every manager tells what it sees itself, and says nothing while that stays the same.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::ServerState;
+use openraft::async_runtime::WatchReceiver;
+use shoal_loops::End;
+use tokio::time::{Instant, timeout};
+use tracing::{info, warn};
+
+use crate::leader::has_quorum;
+use crate::rpc::{Shared, to_leader};
+
+/// Between two looks while Raft's state does not change: a quorum is lost in silence.
+const LOOK: Duration = Duration::from_secs(1);
+
+/// What was told so far.
+#[derive(Default)]
+struct Story {
+    /// Raft id and host name of the last leader.
+    leader: Option<(u64, String)>,
+    /// Since when no leader with a quorum is known.
+    unled: Option<Instant>,
+    /// The loss of the quorum was told.
+    lost: bool,
+}
+
+impl Story {
+    /// A leader has a quorum: the line, if that is news.
+    fn led(&mut self, raft_id: u64, name: String, now: Instant) -> Option<String> {
+        let unled = self.unled.take().map_or(0, |since| (now - since).as_secs());
+        let before = self.leader.replace((raft_id, name.clone()));
+        if std::mem::take(&mut self.lost) {
+            return Some(format!(
+                "the managers have a quorum again after {unled} s: {name} is the leader"
+            ));
+        }
+        match before {
+            None => Some(format!("{name} is the leader")),
+            Some((id, _)) if id == raft_id => None,
+            Some((_, before)) => Some(format!("{name} is the leader in place of {before}")),
+        }
+    }
+
+    /// None has: whether the loss is to be told now. An election is given time first.
+    fn unled(&mut self, patience: Duration, now: Instant) -> bool {
+        let since = *self.unled.get_or_insert(now);
+        now - since >= patience && !std::mem::replace(&mut self.lost, true)
+    }
+}
+
+/// Runs until Raft ends.
+pub async fn run(shared: Arc<Shared>) -> End {
+    let mut metrics = shared.raft.server_metrics();
+    let mut story = Story::default();
+    loop {
+        let members = metrics.borrow_and_update().membership_config.clone();
+        let voters: BTreeSet<u64> = members.membership().voter_ids().collect();
+        let mut silent = &voters - &shared.links.connected();
+        silent.remove(&shared.raft_id);
+        let reaches_majority = silent.len() * 2 < voters.len();
+        let tempo = shared.metronome.tempo();
+        if let Some(leader) = leader(&shared, reaches_majority).await {
+            // A manager that joins hears the leader before it has the names.
+            let line = shared.view.host_name(leader);
+            if let Some(line) = line.and_then(|name| story.led(leader, name, Instant::now())) {
+                info!("{line}");
+            }
+        } else if voters.contains(&shared.raft_id)
+            && story.unled(tempo.election + tempo.spread + tempo.campaign, Instant::now())
+        {
+            let name = |id: u64| {
+                let name = shared.view.host_name(id).or_else(|| shared.book.addr(id));
+                name.unwrap_or_else(|| format!("manager {id}"))
+            };
+            let silent: Vec<String> = silent.into_iter().map(name).collect();
+            warn!("{}", loss(&name(shared.raft_id), &silent, voters.len()));
+        }
+        if let Ok(Err(_ended)) = timeout(LOOK, metrics.changed()).await {
+            return End::Told;
+        }
+    }
+}
+
+/// Raft id of the leader, if it has a quorum.
+async fn leader(shared: &Shared, reaches_majority: bool) -> Option<u64> {
+    let leader = {
+        let metrics = shared.raft.metrics();
+        let now = metrics.borrow_watched();
+        if now.state == ServerState::Leader {
+            return has_quorum(&now).then_some(now.id);
+        }
+        now.current_leader?
+    };
+    let tempo = shared.metronome.tempo();
+    if !shared.last_heard.within(tempo.election) {
+        return None;
+    }
+    // A leader sends heartbeats without a quorum, too; only it can tell whether it has one.
+    let deadline = Instant::now() + tempo.read;
+    (reaches_majority || to_leader::read_index(shared, deadline).await.is_some()).then_some(leader)
+}
+
+fn loss(own: &str, silent: &[String], voters: usize) -> String {
+    let why = match silent {
+        [] => format!("{own} reaches the others, but none is elected"),
+        _ => format!("{own} does not reach {}", silent.join(", ")),
+    };
+    format!("the managers have no quorum, which takes {} of {voters}: {why}", voters / 2 + 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PATIENCE: Duration = Duration::from_secs(2);
+
+    #[test]
+    fn a_fail_over_is_one_line() {
+        let (mut story, now) = (Story::default(), Instant::now());
+        assert_eq!(story.led(1, "n1".into(), now).unwrap(), "n1 is the leader");
+        assert_eq!(story.led(1, "n1".into(), now), None);
+        assert!(!story.unled(PATIENCE, now));
+        assert!(!story.unled(PATIENCE, now + PATIENCE / 2));
+        assert_eq!(story.led(2, "n2".into(), now).unwrap(), "n2 is the leader in place of n1");
+        assert!(!story.unled(PATIENCE, now + PATIENCE * 9), "the wait begins anew");
+    }
+
+    #[test]
+    fn a_lost_quorum_is_told_once_and_so_is_its_return() {
+        let (mut story, now) = (Story::default(), Instant::now());
+        story.led(1, "n1".into(), now);
+        let told = [0, 1, 2, 3].map(|times| story.unled(PATIENCE, now + PATIENCE * times));
+        assert_eq!(told, [false, true, false, false]);
+        let back = story.led(1, "n1".into(), now + PATIENCE * 4).unwrap();
+        assert_eq!(back, "the managers have a quorum again after 8 s: n1 is the leader");
+        assert_eq!(story.led(1, "n1".into(), now + PATIENCE * 5), None);
+        assert_eq!(
+            loss("n1", &["n2".into(), "n3".into()], 3),
+            "the managers have no quorum, which takes 2 of 3: n1 does not reach n2, n3"
+        );
+    }
+}

@@ -1,0 +1,13 @@
+//! The core of a manager in parts, for `tests/simulation`, which puts them on a simulated machine.
+//! Everybody else takes [`Manager`](crate::Manager).
+
+pub use crate::compaction::{Limits, run as compaction};
+pub use crate::deed::Deed;
+pub use crate::leader::{Clocks, Command, Desk, LastHeard, Leadership};
+pub use crate::pacemaker::run as pacemaker;
+pub use crate::platform::{Env, Platform, Surroundings};
+pub use crate::shelf::Shelf;
+pub use crate::state_machine::{Raft, StateMachine, View};
+pub use crate::tempo::{Metronome, Tempo};
+pub use crate::types::{Entry, LogId, Peer, Proposal, Runs, Snapshot, SnapshotMeta, Types, Vote};
+pub use crate::types::{decode, encode, invalid};
