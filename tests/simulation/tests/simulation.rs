@@ -78,6 +78,7 @@ fn chaos_is_chaos() {
         .fold(Seen::default(), |all, seen| all.and(&seen));
     assert!(seen.leaders.len() > 20 && seen.crashes > 40 && seen.blackouts > 3, "{seen:?}");
     assert!(seen.lost_writes > 8 && seen.torn_writes > 4 && seen.slow_disks > 10, "{seen:?}");
+    assert!(seen.dead_daemons > 8, "{seen:?}");
     assert!(seen.partitions > 30 && seen.one_way > 10 && seen.jumps > 15, "{seen:?}");
     assert!(seen.dropped > 400 && seen.doubled > 30 && seen.waited > 0, "{seen:?}");
     assert!(seen.member_changes > 60 && seen.node_changes > 40, "{seen:?}");
@@ -129,6 +130,12 @@ fn a_read_that_does_not_ask_the_leader_is_found() {
 fn a_leaders_loop_that_outlives_its_term_is_found() {
     let rules = Rules { never_steps_down: true, ..Rules::default() };
     check_broken(rules, &["no write by a stale leader"]);
+}
+
+#[test]
+fn a_silent_daemon_that_is_taken_for_a_dead_host_is_found() {
+    let rules = Rules { without_probes: true, ..Rules::default() };
+    check_broken(rules, &["no healthy task is stopped"]);
 }
 
 #[test]

@@ -1,9 +1,9 @@
 //! Keeps one connection to every other manager open, and measures the round trip on it.
 //!
 //! A new connection takes three round trips, which an election does not have. So followers keep
-//! theirs to each other as well. A call that times out costs no connection: a probe asks whether the
-//! peer still answers on it. If not, it serves on until another is made, because TCP would wait out
-//! its own back-off, many seconds, after a cut host is reachable again.
+//! theirs to each other as well. A call that times out costs no connection: a probe asks whether
+//! the peer still answers on it. If not, it serves on until another is made, because TCP would wait
+//! out its own back-off, many seconds, after a cut host is reachable again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error as _;

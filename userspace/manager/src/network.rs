@@ -1,7 +1,7 @@
 //! Raft's messages to the other managers, over gRPC.
 //!
-//! Heartbeats, votes and short appends share the peer's [`Link`], which is always open. Long appends
-//! and snapshots have connections of their own, so that they delay no heartbeat.
+//! Heartbeats, votes and short appends share the peer's [`Link`], which is always open. Long
+//! appends and snapshots have connections of their own, so that they delay no heartbeat.
 
 use std::future::Future;
 use std::io;

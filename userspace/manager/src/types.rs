@@ -21,7 +21,8 @@ use shoal_api::{Batch, RaftMessage};
 /// Version of the encoding of log entries and Raft messages.
 pub const ENCODING: u32 = 1;
 
-/// Raft as the managers run it, on the runtime that `P` names: one leader per term, else its defaults.
+/// Raft as the managers run it, on the runtime that `P` names: one leader per term, else its
+/// defaults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Types<P>(P);
 

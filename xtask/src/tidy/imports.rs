@@ -72,8 +72,8 @@ const TABLE: [(&str, &[&str]); 26] = [
             "shoal-loops",
         ],
     ),
-    // The simulated cluster is the real control plane under simulated managers.
-    ("shoal-simulation", &["shoal-control", "shoal-api"]),
+    // The simulated cluster is the real control plane and manager on simulated machines.
+    ("shoal-simulation", &["shoal-manager", "shoal-control", "shoal-api"]),
     ("shoal-tests", &["shoal-datapath"]),
     (
         "shoal-fuzz",

@@ -184,7 +184,7 @@ mod tests {
         let text = "dispatcher heartbeat period must be at least 100ms";
         check(|spec| spec.dispatcher_heartbeat_ns = Some(99_999_999), Err(text));
         check(|spec| spec.dispatcher_heartbeat_ns = Some(100_000_000), Ok(()));
-        let raft = crate::RaftSpec { snapshot_interval: Some(0), ..crate::RaftSpec::default() };
+        let raft = RaftSpec { snapshot_interval: Some(0), ..RaftSpec::default() };
         check(|spec| spec.raft = Some(raft), Err("snapshot interval must be at least 1 entry"));
     }
 

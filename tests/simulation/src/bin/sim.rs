@@ -79,7 +79,7 @@ fn main() -> ExitCode {
 
 fn summary(seen: &Seen) -> String {
     format!(
-        "{} leaders; {} power failures, {} with unsynced writes lost and {} torn, {} blackouts; {} \
+        "{} leaders; {} power failures, {} with unsynced writes lost and {} torn, {} blackouts; {} dead daemons; {} \
          cuts, {} one way; {} messages lost, {} doubled; {} slow disks; {} clocks set; {} steps of \
          the membership, {} of nodes; {} entries, {} snapshots sent; clients: {} stored, {} refused, {} unknown, {} \
          not taken, {} read",
@@ -88,6 +88,7 @@ fn summary(seen: &Seen) -> String {
         seen.lost_writes,
         seen.torn_writes,
         seen.blackouts,
+        seen.dead_daemons,
         seen.partitions,
         seen.one_way,
         seen.dropped,

@@ -11,8 +11,9 @@ use shoal_api::assignment_change::Item;
 use shoal_api::pieces::Pieces;
 use shoal_api::session_message::Message;
 use shoal_api::{
-    Assignments, AssignmentsType, HeartbeatRequest, NodeRole, RenewWrite, SessionMessage,
-    SessionRequest, Task, TaskState, TaskStatus, TaskStatusUpdate, Write, write, write_result,
+    Assignments, AssignmentsType, HeartbeatRequest, NodeDescription, NodeRole, RenewWrite,
+    RouteNode, SessionMessage, SessionRequest, Task, TaskState, TaskStatus, TaskStatusUpdate,
+    Write, features, write, write_result,
 };
 use shoal_manager::parts::Command;
 use tokio::sync::{mpsc, oneshot};
@@ -61,6 +62,9 @@ struct Agent {
     host: Arc<Host>,
     node_id: String,
     boots: u64,
+    starts: u64,
+    /// The nodes that it has routes to, by number.
+    peers: BTreeMap<u32, RouteNode>,
     session: Option<Session>,
     runs: BTreeMap<String, Run>,
     held: u64,
@@ -74,9 +78,9 @@ pub(super) async fn run(world: Arc<World>, host: Arc<Host>) {
     let mut agent: Option<Agent> = None;
     loop {
         SimRuntime::sleep(TICK).await;
-        let (powered, boots, node_id) = {
+        let (powered, boots, starts, node_id) = {
             let state = host.state.lock();
-            (state.powered, state.boots, state.node_id.clone())
+            (state.powered, state.boots, state.starts, state.node_id.clone())
         };
         let Some(node_id) = node_id else {
             agent = None;
@@ -87,9 +91,11 @@ pub(super) async fn run(world: Arc<World>, host: Arc<Host>) {
             Some(agent) if agent.node_id == node_id => agent,
             other => other.insert(Agent::new(&world, &host, node_id, boots)),
         };
+        if std::mem::replace(&mut agent.starts, starts) != starts {
+            agent.disconnect();
+        }
         if agent.boots != boots {
             agent.boots = boots;
-            agent.disconnect();
             // Nothing that ran does now.
             for run in agent.runs.values_mut().filter(|run| !run.state.is_terminal()) {
                 run.state = TaskState::Failed;
@@ -113,6 +119,8 @@ impl Agent {
             host: host.clone(),
             node_id,
             boots,
+            starts: host.state.lock().starts,
+            peers: BTreeMap::new(),
             session: None,
             runs: BTreeMap::new(),
             held: 0,
@@ -159,9 +167,12 @@ impl Agent {
     async fn open(&mut self) -> Option<()> {
         let to = self.world.any_host();
         let session_id = self.world.dice.id();
+        let feature_level = if self.world.rules.without_probes { 0 } else { features::LEVEL };
+        let description = NodeDescription { feature_level, ..NodeDescription::default() };
         let request = SessionRequest {
             node_id: self.node_id.clone(),
-            instance: format!("{}-{}", self.node_id, self.boots),
+            instance: format!("{}-{}", self.node_id, self.starts),
+            description: Some(description),
             ..SessionRequest::default()
         };
         let id = session_id.clone();
@@ -235,8 +246,12 @@ impl Agent {
         }
         session.beat_at = SimInstant::now() + self.host.clock.takes(HEARTBEAT);
         let (to, session_id) = (session.leader, session.id.clone());
-        let request =
-            HeartbeatRequest { session_id, held_index: self.held, ..HeartbeatRequest::default() };
+        let request = HeartbeatRequest {
+            session_id,
+            held_index: self.held,
+            reachability: Some(self.world.probes.report(self.host.number, self.peers.values())),
+            ..HeartbeatRequest::default()
+        };
         let node_id = self.node_id.clone();
         let asked = call(&self.world, self.sending(to), move |running: Arc<Running>| {
             let (request, caller) = (request.clone(), node_id.clone());
@@ -286,6 +301,7 @@ impl Agent {
         let mut kept = BTreeMap::new();
         if message.r#type() == AssignmentsType::Complete {
             kept = std::mem::take(&mut self.runs);
+            self.peers.clear();
         } else if message.applies_to != self.held {
             let (held, to) = (self.held, message.applies_to);
             let node = &self.node_id;
@@ -295,6 +311,8 @@ impl Agent {
             match change.item {
                 Some(Item::Task(task)) if change.remove => drop(self.runs.remove(&task.id)),
                 Some(Item::Task(task)) => self.put_task(task, &mut kept),
+                Some(Item::Node(node)) if change.remove => drop(self.peers.remove(&node.number)),
+                Some(Item::Node(node)) => drop(self.peers.insert(node.number, node)),
                 _ => {}
             }
         }

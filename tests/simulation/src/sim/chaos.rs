@@ -1,5 +1,5 @@
-//! What goes wrong: power failures, cuts of the network, bad lines, slow disks, clocks that jump,
-//! leaders that are asked to go, nodes that come and go.
+//! What goes wrong: power failures, daemons that die, cuts of the network, bad lines, slow disks,
+//! clocks that jump, leaders that are asked to go, nodes that come and go.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,6 +39,16 @@ fn harm(world: &Arc<World>) {
     if dice.one_in(40) {
         let host = dice.pick(&hosts).expect("there are hosts");
         fail(world, host, dice.between_ms(200, 5_000));
+    }
+    if dice.one_in(100)
+        && let Some(host) = dice.pick(&hosts).filter(|host| host.is_powered())
+    {
+        world.daemon_dies(&host);
+        let (world, away) = (world.clone(), dice.between_ms(1_000, 9_000));
+        drop(SimRuntime::spawn(async move {
+            SimRuntime::sleep(away).await;
+            world.power_on(&host).await;
+        }));
     }
     if dice.one_in(250) {
         // Most of them at once, or all: a blackout.

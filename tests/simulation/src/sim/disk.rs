@@ -157,6 +157,14 @@ impl Disk {
         loss
     }
 
+    /// Who has mounted the disk dies; the kernel stores all that was written.
+    pub(super) fn user_dies(self: &Arc<Self>) {
+        drop(self.mount().sync_folder());
+        let mut state = self.0.lock();
+        state.files.values_mut().for_each(File::sync);
+        state.generation += 1;
+    }
+
     /// A new disk in the place of this one.
     pub(super) fn wipe(&self) {
         let mut state = self.0.lock();

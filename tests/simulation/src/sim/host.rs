@@ -23,7 +23,12 @@ pub(super) struct Host {
 /// What a machine is in the cluster.
 #[derive(Default)]
 pub(super) struct HostState {
+    /// The daemon runs.
     pub(super) powered: bool,
+    /// It does not, but the kernel and the tasks do.
+    pub(super) daemon_died: bool,
+    /// Goes up whenever the daemon ends.
+    pub(super) starts: u64,
     /// Goes up when the power fails: what ran before does not run any more.
     pub(super) boots: u64,
     /// Its node, once it has joined.
@@ -49,6 +54,11 @@ impl Host {
 
     pub(super) fn is_powered(&self) -> bool {
         self.state.lock().powered
+    }
+
+    pub(super) fn has_kernel(&self) -> bool {
+        let state = self.state.lock();
+        state.powered || state.daemon_died
     }
 
     pub(super) fn is_member(&self) -> bool {

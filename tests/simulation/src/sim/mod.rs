@@ -1,11 +1,12 @@
 //! A whole cluster under a seed, with Raft in it: the managers' own loop, members, pacemaker and
-//! state machine under the real openraft, on virtual time, on simulated disks and a simulated network.
+//! state machine under the real openraft, on virtual time, on simulated disks and a simulated
+//! network.
 //!
-//! One thread runs all: managers, agents, clients, and the chaos that crashes hosts, cuts the
-//! network, slows disks and sets clocks. Each run has three phases: safety under faults, then all
-//! is healed, then the cluster must come to rest. The promises are in `invariants`, one in a file;
-//! `history` checks what clients were told for linearizability, `converged` the end. A seed is a
-//! run, to the microsecond: `cargo xtask sim --seed 17` repeats it and tells what happened.
+//! One thread runs all: managers, agents, clients, and the chaos that crashes hosts and daemons,
+//! cuts the network, slows disks and sets clocks. Each run has three phases: safety under faults,
+//! then all is healed, then the cluster must come to rest. The promises are in `invariants`, one in
+//! a file; `history` checks what clients were told for linearizability, `converged` the end. A seed
+//! is a run, to the microsecond: `cargo xtask sim --seed 17` repeats it and tells what happened.
 //!
 //! Not in it: TLS, gRPC, redb (the manager's own tests have these), and the data plane. `front`,
 //! `raft_net` and `log_store` stand in for the manager's code that is bound to them.
@@ -25,6 +26,7 @@ mod invariants;
 mod log_store;
 mod manager;
 mod network;
+mod probes;
 mod raft_net;
 mod shelf;
 mod surroundings;
@@ -63,6 +65,8 @@ pub struct Rules {
     pub reads_at_once: bool,
     /// The leader's loop goes on when leadership is lost, and proposes when it is back.
     pub never_steps_down: bool,
+    /// Nodes do not probe each other, so a silent daemon is taken for a dead host.
+    pub without_probes: bool,
     /// Clients hardly wait, and all of them want the same name.
     pub hurried: bool,
     /// Nothing fails but the power of lying disks, one at a time and never the leader's.
@@ -114,6 +118,7 @@ pub fn run(seed: u64, rules: Rules, aloud: bool) -> Report {
 }
 
 async fn live(world: Arc<World>) {
+    drop(SimRuntime::spawn(probes::run(world.clone())));
     begin(&world).await;
     for host in world.hosts.values() {
         drop(SimRuntime::spawn(agent::run(world.clone(), host.clone())));

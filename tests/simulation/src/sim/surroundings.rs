@@ -72,7 +72,10 @@ impl Surroundings for Seat {
                 world.seen.lock().led(term, raft_id);
             }
             Deed::StopsLeading => world.trace.note(format_args!("{raft_id} leads no more")),
-            Deed::Proposes(term, batch) => judge.observe(&Event::Proposed { term, batch }),
+            Deed::Proposes(term, batch) => {
+                let troubled = &world.probes.troubled(self.host.number);
+                judge.observe(&Event::Proposed { term, batch, troubled });
+            }
             Deed::Waits => world.seen.lock().waited += 1,
             Deed::Answers { term, index } => {
                 judge.observe(&Event::Acknowledged { raft_id, term, index });

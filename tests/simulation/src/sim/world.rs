@@ -17,6 +17,7 @@ use super::host::Host;
 use super::invariants::Judge;
 use super::manager::{self, Running, Start};
 use super::network::Net;
+use super::probes::Probes;
 use super::trace::Trace;
 use super::types::peer_on;
 
@@ -36,6 +37,8 @@ pub struct Seen {
     pub lost_writes: u64,
     /// Of these, with a write stored in part.
     pub torn_writes: u64,
+    /// Daemons that died on a host that went on.
+    pub dead_daemons: u64,
     /// Cuts of the network.
     pub partitions: u64,
     /// Of these, in one direction only.
@@ -85,6 +88,7 @@ impl Seen {
         self.blackouts += other.blackouts;
         self.lost_writes += other.lost_writes;
         self.torn_writes += other.torn_writes;
+        self.dead_daemons += other.dead_daemons;
         self.partitions += other.partitions;
         self.one_way += other.one_way;
         self.slow_disks += other.slow_disks;
@@ -112,6 +116,7 @@ pub(super) struct World {
     pub(super) trace: Trace,
     pub(super) judge: Judge,
     pub(super) net: Net,
+    pub(super) probes: Probes,
     pub(super) seen: Mutex<Seen>,
     pub(super) histories: Mutex<Histories>,
     /// Service names that are in use.
@@ -134,6 +139,7 @@ impl World {
             trace: Trace::new(aloud),
             judge: Judge::new(),
             net: Net::default(),
+            probes: Probes::default(),
             seen: Mutex::default(),
             histories: Mutex::default(),
             names: Mutex::default(),
@@ -210,6 +216,7 @@ impl World {
             let mut state = host.state.lock();
             state.powered = false;
             state.boots += 1;
+            state.starts += 1;
         }
         let running = host.running.lock().take();
         let loss = host.disk.power_fails(&self.dice);
@@ -224,16 +231,31 @@ impl World {
         }
     }
 
+    /// Agent and manager are gone until [`World::power_on`]; the tasks run on.
+    pub(super) fn daemon_dies(&self, host: &Host) {
+        {
+            let mut state = host.state.lock();
+            (state.powered, state.daemon_died) = (false, true);
+            state.starts += 1;
+        }
+        host.disk.user_dies();
+        self.trace.note(format_args!("daemon of h{} dies", host.number));
+        self.seen.lock().dead_daemons += 1;
+        if let Some(running) = host.running.lock().take() {
+            running.stop();
+        }
+    }
+
     pub(super) async fn power_on(self: &Arc<Self>, host: &Arc<Host>) {
         let start = {
             let mut state = host.state.lock();
             if state.powered {
                 return;
             }
-            state.powered = true;
+            (state.powered, state.daemon_died) = (true, false);
             state.manager.clone()
         };
-        self.trace.note(format_args!("power of h{} is back", host.number));
+        self.trace.note(format_args!("h{} is back", host.number));
         if let Some(start) = start {
             self.start(host, start).await;
         }

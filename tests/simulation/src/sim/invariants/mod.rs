@@ -7,6 +7,7 @@
 mod acknowledged;
 mod election_safety;
 mod forward;
+mod healthy_tasks;
 mod leader_append_only;
 mod leader_completeness;
 mod log_matching;
@@ -15,7 +16,7 @@ mod stale_leader;
 mod state_machine_safety;
 mod unique;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::EntryPayload;
 use parking_lot::Mutex;
@@ -34,8 +35,9 @@ pub(super) enum Event<'a> {
     Leads { raft_id: u64, term: u64, term_at: &'a dyn Fn(u64) -> Option<Option<u64>> },
     /// A manager sent entries or heartbeats as the leader of a term.
     Acted { raft_id: u64, term: u64 },
-    /// The leader's loop of a term proposed a batch.
-    Proposed { term: u64, batch: &'a Batch },
+    /// The leader's loop of a term proposed a batch. `troubled`: the hosts that its own did not
+    /// reach a moment ago.
+    Proposed { term: u64, batch: &'a Batch, troubled: &'a BTreeSet<u32> },
     /// A manager applied an entry.
     Applied { raft_id: u64, before: Option<LogId>, entry: &'a Entry },
     /// A manager's store refused the batch of an entry.
@@ -82,6 +84,7 @@ impl Judge {
             ("nothing belongs to two", Box::<unique::Unique>::default()),
             ("no write by a stale leader", Box::<stale_leader::StaleLeader>::default()),
             ("raft ids are never reused", Box::<raft_ids::RaftIds>::default()),
+            ("no healthy task is stopped", Box::<healthy_tasks::HealthyTasks>::default()),
         ];
         let store = Store::default();
         Self(Mutex::new(State { invariants, store, chosen: 0, broken: Vec::new() }))

@@ -23,7 +23,7 @@ pub(super) struct StaleLeader {
 
 impl Invariant for StaleLeader {
     fn observe(&mut self, event: &Event<'_>) -> Result<(), String> {
-        if let Event::Proposed { term, batch } = event {
+        if let Event::Proposed { term, batch, .. } = event {
             self.proposed.insert((*term, fnv(&batch.encode_to_vec())));
         }
         let Event::Chosen { entry, .. } = event else { return Ok(()) };
