@@ -105,6 +105,11 @@ fn a_cluster_is_run_as_its_page_says() {
 }
 
 #[test]
+fn failures_are_met_as_their_page_says() {
+    follow("mf", "failures.md");
+}
+
+#[test]
 fn troubles_are_found_as_their_page_says() {
     follow("mr", "troubleshooting.md");
 }

@@ -185,9 +185,10 @@ fn the_cause_why_a_node_does_not_help_is_one_command_away() {
     cluster.must(lab.cut("n3"));
     cluster.must(lab.kill("n4"));
     shows(&cluster, "n1", "heartbeat failure", &[]);
-    cluster.wait("both to be down", 10, || {
+    shows(&cluster, "n1", "the host responds to probes", &[]);
+    cluster.wait("one to be down, and one unknown", 10, || {
         let states = lab.shoal("n1", &["node", "ls", "--format", "{{.Status}}"])?;
-        ensure!(states.matches("Down").count() == 2, "{states}");
+        ensure!(states.contains("Down") && states.contains("Unknown"), "{states}");
         Ok(())
     });
     let renewed = cluster.must(lab.shoal_output("n1", &["ca", "--rotate", "--timeout", "1s"]));

@@ -204,7 +204,7 @@ pub const SUITES: [Suite; 13] = [
 
 /// Tests of rotating suites that run every time: the README, Docker's tutorial, and some for each
 /// section of `docs/guarantees.md`.
-pub const CORE: [&str; 16] = [
+pub const CORE: [&str; 17] = [
     "the_readme_works_as_it_stands",
     "dockers_tutorial_runs_word_for_word_on_three_hosts",
     "init_and_join_need_no_flag_beside_docker0_and_a_second_network",
@@ -214,6 +214,7 @@ pub const CORE: [&str; 16] = [
     "no_request_fails_in_a_stop_first_update_a_drain_and_a_paused_update",
     "forwarding_outlives_all_daemons_and_their_return_changes_nothing",
     "a_cut_host_is_replaced_and_welcome_again",
+    "a_silent_daemon_keeps_its_tasks_and_their_traffic",
     "tasks_find_a_service_by_its_name_and_reach_all_of_it_from_every_host",
     "tasks_reach_the_outside_unless_they_are_on_internal_networks_alone",
     "an_image_made_to_break_out_harms_neither_its_host_nor_its_neighbours",
