@@ -167,7 +167,7 @@ fn the_tour_runs_on_machines_whose_cards_keep_their_link() {
         ensure!(status == 0, "`{command}`: exit status {status}: {said}");
         Ok(())
     };
-    // As `docs/upgrade.md` says, with the time that an emulated daemon needs to start.
+    // An emulated daemon may miss heartbeats, and an update passes over a node that is not ready.
     manage("shoal update --dispatcher-heartbeat 20s").unwrap();
     let update = || manage("shoal service update --env-add VERSION=2 web");
     let asked = asked_meanwhile(machines, update).unwrap();

@@ -154,4 +154,22 @@ fn the_readmes_install_commands_work_beside_a_docker_engine_with_its_default_bri
          localhost:1/responder /usr/bin/shoal responder");
     assert!(run("docker ps --format '{{.Names}}'").starts_with("web.1."));
     assert!(run(ASK).contains("192.0.2.2:"));
+
+    // A restart of the daemon is no reason for a load balancer to leave; a shutdown is.
+    run("shoal update --health-port 8099");
+    let check = ASK.replace("8080", "8099");
+    wait_for("the node is healthy", Duration::from_secs(10), || machine.run(&check)).unwrap();
+    run("systemctl stop shoal");
+    run(&check);
+    run("systemctl start shoal");
+    run("systemctl poweroff --no-block");
+    let is_refused = || ensure_refused(machine.run(&check));
+    wait_for("the node is unhealthy", Duration::from_secs(10), is_refused).unwrap();
+    run(ASK);
+}
+
+fn ensure_refused(response: Result<String>) -> Result<()> {
+    let error = response.err().context("it responds")?.to_string();
+    ensure!(error.contains("Failed to connect"), "{error}");
+    Ok(())
 }

@@ -24,6 +24,7 @@ impl Feature {
     /// `service rebalance`.
     pub const REBALANCE: Self = Self { name: "service rebalance", level: 1 };
     const RESCHEDULE_AFTER: Self = Self { name: "--reschedule-after", level: 1 };
+    const RAFT_TIMING: Self = Self { name: "setting Raft's timing", level: 1 };
     const HEALTH_PORT: Self = Self { name: "--health-port", level: 1 };
 
     /// The newest feature that a service's spec begins to use, or uses differently.
@@ -37,7 +38,13 @@ impl Feature {
     /// The same for the cluster's spec.
     #[must_use]
     pub fn of_cluster(old: &ClusterSpec, new: &ClusterSpec) -> Option<Self> {
-        (new.health_port != 0 && new.health_port != old.health_port).then_some(Self::HEALTH_PORT)
+        let timing = |spec: &ClusterSpec| {
+            spec.raft.map_or((None, None), |raft| (raft.heartbeat_ns, raft.election_timeout_ns))
+        };
+        if new.health_port != 0 && new.health_port != old.health_port {
+            return Some(Self::HEALTH_PORT);
+        }
+        (timing(new) != (None, None) && timing(new) != timing(old)).then_some(Self::RAFT_TIMING)
     }
 }
 

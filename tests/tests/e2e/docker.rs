@@ -36,8 +36,6 @@ fn names(service: &str, count: usize) -> BTreeSet<String> {
 fn a_service_of_containers_answers_on_every_host_through_restarts_of_daemon_and_engine() {
     needs_root!();
     let cluster = cluster("dk", 2, 2);
-    // No node is to count as down while its daemon is away.
-    cluster.shoal(&["update", "--dispatcher-heartbeat", "20s"]);
     let create = ["service", "create", "--name", "web", "--replicas", "4", "-p", "8080:80"];
     let task = ["--update-monitor", "0s", IMAGE, BINARY, "responder", "--port", "80"];
     cluster.shoal(&[create.as_slice(), &task].concat());
@@ -289,8 +287,6 @@ fn age(cluster: &Cluster, host: &str) -> Result<()> {
 fn no_request_fails_while_daemons_are_killed_and_upgraded_beside_tasks_of_both_kinds() {
     needs_root!();
     let cluster = cluster("du", 2, 1);
-    // Under this load a daemon may need longer to come back than a node may be silent.
-    cluster.shoal(&["update", "--dispatcher-heartbeat", "20s"]);
     let (image, binary) = cluster.must(cluster.lab.image());
     for (name, port, on, image, binary) in
         [("boxed", "8080:80", "n1", IMAGE, BINARY), ("plain", "8081:80", "n2", &*image, &*binary)]

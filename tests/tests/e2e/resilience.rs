@@ -43,6 +43,12 @@ fn await_state(cluster: &Cluster, host: &str, wanted: &str) {
     });
 }
 
+/// Starts a daemon, and waits until its agent runs.
+fn start(cluster: &Cluster, host: &str) {
+    cluster.must(cluster.lab.start(host));
+    cluster.must(cluster.lab.shoal(host, &["info"]));
+}
+
 fn await_log(cluster: &Cluster, host: &str, text: &str) {
     cluster.wait(&format!("{host} to log {text:?}"), 30, || {
         ensure!(std::fs::read_to_string(cluster.lab.log(host))?.contains(text), "it has not");

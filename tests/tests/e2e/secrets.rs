@@ -198,8 +198,6 @@ fn rotate(cluster: &Cluster) {
 fn a_locked_manager_waits_for_its_key_while_tasks_and_packets_go_on() {
     needs_root!();
     let cluster = Cluster::up("l", 3);
-    // No node is to count as down while its daemon is away.
-    cluster.shoal(&["update", "--dispatcher-heartbeat", "20s"]);
     let lab = &cluster.lab;
     cluster.create("web", 3, "8080:80", &[]);
     cluster.shoal(&["update", "--autolock=true"]);

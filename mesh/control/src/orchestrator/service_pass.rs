@@ -176,7 +176,7 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
         let serves = old.state() == TaskState::Running && !head.state().is_terminal();
         if self.makes_way(old, head) && head.state() >= TaskState::Assigned {
             let at = Timestamp(head.start_after_ns);
-            return match at > self.draft.now() {
+            return match at > self.draft.now() && self.serves(old) {
                 true => self.look_again(slot, at),
                 false => self.want(slot, old, TaskState::Shutdown),
             };

@@ -315,6 +315,7 @@ fn progress_tells_who_lags() {
 #[test]
 fn a_lost_batch_is_made_again() {
     let mut bed = Bed::new(2);
+    bed.acknowledge(&["n1".to_owned()]);
     bed.now = bed.now + Duration::from_secs(5);
     let lost = bed.control.step(&bed.store, vec![beat("n1", 0)], bed.now);
     assert!(lost.batch.is_some() && lost.closed.len() == 1);

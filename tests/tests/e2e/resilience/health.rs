@@ -94,7 +94,7 @@ fn haproxy_loses_no_request_through_a_restart_a_drain_and_a_reboot_and_leaves_an
 
     cluster.must(lab.stop("n3", Signal::SIGTERM));
     assert!(is_healthy(&cluster, "n3"), "its kernel answers");
-    cluster.must(lab.start("n3"));
+    super::start(&cluster, "n3");
     assert!(is_healthy(&cluster, "n3"));
 
     cluster.shoal(&["node", "update", "--availability", "drain", "n3"]);

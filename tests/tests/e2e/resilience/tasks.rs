@@ -1,6 +1,6 @@
 //! Tasks outlive silent daemons, stalled disks and short cuts; they move when a user asks.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use nix::sys::signal::{Signal, kill};
@@ -31,7 +31,7 @@ fn a_silent_daemon_keeps_its_tasks_and_their_traffic() {
     await_state(&cluster, "n3", "Unknown");
     await_log(&cluster, "n1", "node n3 is Unknown: no heartbeat, but the host responds to probes");
     tasks_stay(&cluster, &tasks, A_WHILE);
-    cluster.must(cluster.lab.start("n3"));
+    super::start(&cluster, "n3");
     await_state(&cluster, "n3", "Ready");
 
     // As when all its threads wait for a disk.
@@ -61,8 +61,8 @@ fn a_worker_whose_disk_stalls_stays_ready() {
     nix::unistd::mkfifo(&file, nix::sys::stat::Mode::S_IRWXU).unwrap();
     cluster.shoal(&["service", "update", "--detach", "--force", "other"]);
     let asker = Asker::start(&cluster.lab, &hosts(&["n1"]), PORT, EVERY);
-    let end = std::time::Instant::now() + A_WHILE * 2;
-    while std::time::Instant::now() < end {
+    let end = Instant::now() + A_WHILE * 2;
+    while Instant::now() < end {
         assert_eq!(cluster.must(super::state(&cluster, "n1", "n2")), "Ready");
         tasks_stay(&cluster, &cluster.lab.tasks(), EVERY);
     }
@@ -134,4 +134,22 @@ fn a_node_that_returns_keeps_the_tasks_that_could_not_be_replaced_and_a_rebalanc
     assert_eq!(said.trim(), "web is balanced: no task moves");
     let refusal = cluster.lab.shoal("n1", &["service", "rebalance", "db"]).unwrap_err();
     assert!(format!("{refusal:#}").contains("would leave their volumes behind"), "{refusal:#}");
+}
+
+#[test]
+fn the_node_of_a_dead_leader_is_down_three_seconds_after_its_death() {
+    needs_root!();
+    let cluster = Cluster::up("tl", 3);
+    let leader = cluster.must(cluster.leader("n1"));
+    let other = if leader == "n1" { "n2" } else { "n1" };
+    cluster.must(cluster.lab.cut(&leader));
+    let cut = Instant::now();
+    cluster.wait("its node to be down", 30, || {
+        ensure!(super::state(&cluster, other, &leader)? == "Down", "it is not");
+        Ok(())
+    });
+    let down = cut.elapsed();
+    println!("the dead leader's node was down {down:?} after its death");
+    assert!(down > Duration::from_secs(2), "not before three heartbeats are missed: {down:?}");
+    assert!(down < Duration::from_secs(5), "{down:?}");
 }

@@ -56,7 +56,7 @@ fn traffic_leaves_a_dead_host_within_half_a_second_with_and_without_quorum() {
     // The daemon that decides has restarted since the last manager went.
     cluster.must(cluster.lab.kill("n1"));
     cluster.must(cluster.lab.stop("n2", Signal::SIGTERM));
-    cluster.must(cluster.lab.start("n2"));
+    super::start(&cluster, "n2");
     await_served_by(&cluster, "n2", &["n1", "n2", "n3"]);
     traffic_leaves(&cluster, "n3", "n2");
     let info = cluster.must(cluster.lab.shoal("n2", &["info"]));
@@ -133,14 +133,15 @@ fn a_task_that_closes_its_port_is_avoided_and_not_restarted() {
     let cluster = Cluster::up_with("rl", 1, 1);
     let (_, binary) = cluster.must(cluster.lab.image());
     let create = ["service", "create", "-q", "--name", "web", "--replicas", "2", "-p", "8080:80"];
-    let script = "\"$0\" responder --linger 0s & echo $! >/tmp/pid; wait; exec sleep 1000";
+    let script = "\"$0\" responder --linger 0s; exec sleep 1000";
     let task =
         ["--update-monitor", "0s", cluster.lab.image_of_tools(), "sh", "-c", script, &binary];
     cluster.shoal(&[&create[..], &task].concat());
     await_served_by(&cluster, "n1", &["n1", "n2"]);
     let tasks = cluster.lab.tasks();
     let closing = cluster.must(tasks.iter().find(|task| task.host == "n2").context("none on n2"));
-    cluster.must(cluster.lab.run_in(closing, &["sh", "-c", "kill $(cat /tmp/pid)"]));
+    let server = std::fs::read_to_string(format!("/proc/{0}/task/{0}/children", closing.pid));
+    kill(Pid::from_raw(server.unwrap().trim().parse().unwrap()), Signal::SIGKILL).unwrap();
     await_served_by(&cluster, "n1", &["n1"]);
     cluster.wait("`service ps` to say so", 10, || {
         let listed = cluster.lab.shoal("n1", &["service", "ps", "--no-trunc", "web"])?;

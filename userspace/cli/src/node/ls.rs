@@ -103,9 +103,13 @@ fn render(mut view: View, filters: &Filters<'_>, roots: &Roots, output: &Output)
     listing.render(output)
 }
 
-/// What keeps a node that is up from running new tasks.
-fn problem(node: &Node) -> &'static str {
-    if node.state() == NodeState::Ready { node.obstacle().sentence() } else { "" }
+/// What keeps a node that is not down from running new tasks.
+fn problem(node: &Node) -> &str {
+    match node.state() {
+        NodeState::Ready => node.obstacle().sentence(),
+        NodeState::Unknown => node.status.as_ref().map_or("", |status| &status.message),
+        NodeState::Down => "",
+    }
 }
 
 fn is_wanted(node: &Node, filters: &Filters<'_>) -> bool {

@@ -153,9 +153,11 @@ pub fn judge(picture: &Picture<'_>) -> Judgement {
         .filter(|node| node.state() == NodeState::Down)
         .map(|node| node.id.as_str())
         .collect();
+    let silent = nodes.iter().filter(|node| node.silent_since().is_some());
+    let silent: BTreeSet<&str> = silent.map(|node| node.id.as_str()).collect();
     let mut places = ByPlace::new();
     for task in tasks.iter().filter(|task| task.service_id == service.id) {
-        let is_lost = down.contains(task.node_id.as_str());
+        let is_lost = down.contains(&*task.node_id) || silent.contains(&*task.node_id);
         // A place on a lost node is none, and what an earlier run of a job did does not count.
         if (mode.is_global() && is_lost) || (mode.is_job() && task.job_iteration != iteration) {
             continue;

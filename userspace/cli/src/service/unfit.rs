@@ -67,6 +67,9 @@ fn fitting<'n>(placement: &Placement, nodes: &'n [Node]) -> impl Iterator<Item =
 /// Why a node takes no new tasks of any service.
 fn absence(node: &Node) -> Option<&'static str> {
     match node.availability() {
+        _ if node.state() == NodeState::Unknown && node.silent_since().is_some() => {
+            Some("is silent")
+        }
         _ if node.state() != NodeState::Ready => Some("is down"),
         NodeAvailability::Drain => Some("is drained"),
         NodeAvailability::Pause => Some("is paused"),

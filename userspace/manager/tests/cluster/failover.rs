@@ -48,30 +48,6 @@ async fn a_leader_that_ends_in_order_hands_over_at_once() {
     assert_eq!(other.services().await.unwrap(), ["before", "since"]);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_node_of_a_dead_leader_is_down_three_seconds_after_its_death() {
-    let mut cluster = Cluster::start(3).await;
-    let leader = cluster.leader().await;
-    let node_id = cluster.hosts[leader].node_id.clone();
-    let request = SessionRequest {
-        node_id: node_id.clone(),
-        description: Some(description(&node_id)),
-        data_path_addr: data_path(&node_id),
-        ..SessionRequest::default()
-    };
-    let session = cluster.hosts[leader].dispatcher().session(request).await.unwrap();
-    wait_for_state(&cluster, leader, &node_id, NodeState::Ready).await;
-    cluster.hosts[leader].kill();
-    let killed = Instant::now();
-    drop(session);
-    let other = cluster.hosts.iter().position(crate::harness::Host::is_running).unwrap();
-    wait_for_state(&cluster, other, &node_id, NodeState::Down).await;
-    let down = killed.elapsed();
-    println!("the dead leader's node was down {down:?} after its death");
-    assert!(down > Duration::from_secs(2), "not before three heartbeats are missed: {down:?}");
-    assert!(down < Duration::from_secs(5), "{down:?}");
-}
-
 async fn wait_for_state(cluster: &Cluster, through: usize, node_id: &str, state: NodeState) {
     eventually("the node changes its state", || async {
         let nodes = cluster.hosts[through].control().list_nodes(ListRequest {}).await.ok()?;

@@ -34,10 +34,11 @@ fn one_manager_goes_on_by_force_when_the_other_is_lost() {
         let services = hosts.shoal("n1", &["service", "ls", "--format", "json"]);
         String::from_utf8(services.stdout).unwrap().contains("\"web\"").then_some(())
     });
+    // Only its daemon was killed.
     until("n2 is no manager any more", || {
         let nodes = hosts.nodes("n1");
         let b = nodes.iter().find(|node| node["Hostname"] == "n2")?;
-        (b["ManagerStatus"] == "" && b["Status"] == "Down").then_some(())
+        (b["ManagerStatus"] == "" && b["Status"] == "Unknown").then_some(())
     });
     until("its task runs", || hosts.get("n2", "10.88.0.1:8080").ok());
     // A restart goes on from what is new.

@@ -104,7 +104,9 @@ fn stays(commit: &Commit<'_>, task: &Task) {
     let node = store.node(&task.node_id);
     let down = node.is_none_or(|node| node.state() == NodeState::Down);
     let may_wait = node.is_some_and(|node| waits(commit, service, task, node));
-    assert!(!down || may_wait, "{} is wanted on {}, which is down", brief(task), task.node_id);
+    let slot =
+        || SlotTuple::of(store, task).tasks(store).iter().map(|it| brief(it)).collect::<Vec<_>>();
+    assert!(!down || may_wait, "{} is wanted on a node that is down: {:?}", brief(task), slot());
     let Some(node) = node.filter(|_| !down) else { return };
     let drained = node.availability() == NodeAvailability::Drain;
     if drained || !task.misplaced.is_empty() {
