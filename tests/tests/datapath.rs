@@ -1,6 +1,6 @@
 //! The datapath's cases on the library.
 
-use shoal_datapath::Verdict;
+use shoal_datapath::{Verdict, abi::Stage};
 use shoal_tests::testbed::{Hook, cases, check, host};
 
 fn check_hook(hook: Hook) {
@@ -62,4 +62,23 @@ fn a_reason_says_of_itself_whether_packets_are_dropped_for_it() {
         let is_dropped = case.expected.verdict == Verdict::DROP;
         assert_eq!(reason.is_drop(), is_dropped, "{}: {}", case.name, reason.meaning());
     }
+}
+
+#[test]
+fn known_flows_stay_in_their_hook_and_rare_packets_go_to_a_stage() {
+    let cases = cases::all();
+    let check = |name: &str, expected: Option<Stage>| {
+        let case = cases.iter().find(|case| case.name == name).expect(name);
+        assert_eq!(host::stage(case), expected, "{name}");
+    };
+    check("a known flow's segment reaches the local task", None);
+    check("a known flow of the host reaches the local task", None);
+    check("a known flow reaches the service's task on this node", None);
+    check("a known flow in a tunnel is not written again", None);
+    check("a flow known where the ring sends it stays", None);
+    check("the task's end of a connection to the outside is noted", None);
+    check("VXLAN from the port of probes passes", None);
+    check("a SYN is never sent on", Some(Stage::Begin));
+    check("an echo request leaves with another identifier", Some(Stage::Outside));
+    check("a response's round is stored", Some(Stage::Answer));
 }

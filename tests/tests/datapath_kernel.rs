@@ -15,6 +15,13 @@ fn tell_size(loaded: &mut kernel::Loaded, hook: Hook, what: &str) {
     eprintln!("{}: {what}, {verified} instructions were verified", hook.program());
 }
 
+fn tell_stages(loaded: &mut kernel::Loaded, stages: &[Stage], what: &str) {
+    for stage in stages {
+        let verified = sizes::of_stage(loaded, *stage).expect("its hook loaded it").verified;
+        eprintln!("{}: {what}, {verified} instructions were verified", stage.program());
+    }
+}
+
 fn check_hook(hook: Hook) {
     if let Some(why) = kernel::why_not() {
         eprintln!("SKIPPED: {why}");
@@ -31,6 +38,7 @@ fn check_hook(hook: Hook) {
         Err(error) => panic!("{:?}: {}: {error:?}", case.hook, case.name),
     });
     tell_size(&mut loaded, hook, &format!("{} cases ran", cases.len()));
+    tell_stages(&mut loaded, kernel::stages_of(hook), "a stage of it");
     for case in refused {
         eprintln!("the kernel takes no such packet: {}", case.name);
     }
@@ -108,6 +116,7 @@ fn traced_programs_do_the_same_and_tell_it() {
     for hook in Hook::ALL.into_iter().filter(|hook| *hook != Hook::NamesTc) {
         tell_size(&mut loaded, hook, "traced");
     }
+    tell_stages(&mut loaded, &Stage::ALL[1..], "traced");
 }
 
 #[test]

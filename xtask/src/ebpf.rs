@@ -5,6 +5,8 @@
 //! is found is taken: rustup's nightly, then Debian's. `made-from` beside the objects tells by a
 //! hash what they were built from; where it is today's source, there is nothing to build.
 
+mod stack;
+
 use std::ffi::OsString;
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -13,6 +15,7 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail, ensure};
 
+use self::stack::Stacks;
 use crate::shell::{cargo, free, run, which};
 use crate::{made_from, setup};
 
@@ -23,6 +26,8 @@ const OBJECTS: &str = "ebpf/objects";
 const NAMES: [&str; 3] = ["shoal", "traced", "bench"];
 /// What the objects were built from, and by whom.
 const MADE_FROM: &str = "ebpf/objects/made-from";
+/// How much stack the programs take.
+const STACK: &str = "ebpf/objects/stack";
 /// What makes a program what it is. Names in the symbols' table tell where the source lay.
 const SECTIONS: [&str; 8] =
     [".text", "classifier", "xdp.frags", "license", ".maps", ".rodata", ".BTF", ".BTF.ext"];
@@ -58,7 +63,7 @@ const FLAGS: [&str; 4] = [
 /// Builds the objects where the source is another than they were built from.
 ///
 /// # Errors
-/// No compiler or linker, or a source that does not compile.
+/// No compiler or linker, a source that does not compile, or a program with too little free stack.
 pub fn build(root: &Path) -> Result<()> {
     if is_current(root)? {
         return Ok(());
@@ -71,8 +76,33 @@ pub fn build(root: &Path) -> Result<()> {
         let object = objects.join(name).with_extension("o");
         std::fs::rename(&new, &object).with_context(|| format!("cannot replace {name}.o"))?;
     }
+    // Before the hashes are written, so that objects without the margin never count as built.
+    let stacks = stacks(root)?;
+    stacks.check()?;
+    std::fs::write(root.join(STACK), stacks.table())
+        .with_context(|| format!("cannot write {STACK}"))?;
     let text = format!("{}{}\n", hashes(root)?, compiler.says("--version")?);
     std::fs::write(root.join(MADE_FROM), text).with_context(|| format!("cannot write {MADE_FROM}"))
+}
+
+/// Prints how much stack each program takes.
+///
+/// # Errors
+/// One has too little free, or an object cannot be read.
+pub fn print_stacks(root: &Path) -> Result<()> {
+    let stacks = stacks(root)?;
+    stacks.check()?;
+    print!("{}", stacks.table());
+    Ok(())
+}
+
+/// Of the objects that daemons load.
+fn stacks(root: &Path) -> Result<Stacks> {
+    let mut stacks = Stacks::default();
+    for name in ["shoal", "traced"] {
+        stacks.read(name, &object(root, name))?;
+    }
+    Ok(stacks)
 }
 
 /// Whether the objects were built from today's source.
@@ -303,4 +333,17 @@ fn flags(root: &Path, compiler: &Compiler) -> Result<OsString> {
 /// flags.
 fn source(root: &Path) -> Result<u64> {
     made_from::hash(root, &["ebpf"], FLAGS.concat().as_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_programs_have_the_stack_that_is_recorded_and_leave_the_margin() {
+        let root = crate::shell::root();
+        let stacks = stacks(&root).unwrap();
+        stacks.check().unwrap();
+        assert_eq!(stacks.table(), std::fs::read_to_string(root.join(STACK)).unwrap());
+    }
 }

@@ -45,7 +45,7 @@ struct Cli {
 enum Chore {
     /// Make this machine ready: toolchain, linker, packages. Quiet when nothing is missing.
     Setup,
-    /// Build the programs for the kernel anew, if their source has changed.
+    /// Build the programs for the kernel anew, if their source has changed, and print their stack.
     BuildEbpf {
         /// Load them too, and hold their sizes against those recorded.
         #[arg(long)]
@@ -127,6 +127,7 @@ fn run(chore: Chore) -> Result<ExitCode> {
         Chore::Setup => setup::all()?,
         Chore::BuildEbpf { sizes } => {
             ebpf::build(&shell::root())?;
+            ebpf::print_stacks(&shell::root())?;
             if sizes {
                 ebpf::sizes()?;
             }

@@ -23,7 +23,7 @@ pub use self::{
 
 /// Grows with every change to this module; kept in [`Config::abi`] so that a daemon recognises the
 /// maps of another release.
-pub const ABI_VERSION: u32 = 30;
+pub const ABI_VERSION: u32 = 31;
 
 const _: () = {
     assert!(size_of::<Frontend>() == 12);
@@ -43,5 +43,6 @@ const _: () = {
     assert!(size_of::<SnatKey>() == 24);
     assert!(size_of::<SnatEntry>() == 32);
     assert!(size_of::<Config>() == 36);
+    assert!(size_of::<Request>() == 28);
     assert!(size_of::<Counter>() == 16);
 };

@@ -3,8 +3,8 @@
 use crate::abi::Mac;
 
 /// A MAC as the two words that it is copied in. Copies of bytes stay copies of bytes in a program,
-/// six loads and six stores each.
-pub(crate) type MacWords = (u32, u16);
+/// six loads and six stores each, and every byte that is kept takes eight of the stack.
+pub type MacWords = (u32, u16);
 
 #[inline(always)]
 pub(crate) const fn mac_words(mac: &Mac) -> MacWords {

@@ -5,6 +5,9 @@
 //! 2. [`track`] remembers the flow, so that the answer finds back.
 //! 3. [`translate`] gives the packet the task's address and port.
 //!
+//! A hook does this only where step 1 needs no search. It leaves the rest to
+//! [`begin_tc`](crate::begin_tc), which starts again from step 1.
+//!
 //! The task sees its clients' own addresses, and all that tells two flows of one client apart is
 //! the client's port, because all published addresses become the task's one. But a client chooses
 //! its port for each server anew, so it may use one port for two published addresses at a time:
@@ -26,8 +29,8 @@
 use crate::{
     Skb, Tables, Tunnel,
     abi::{
-        ASKED_AGAIN, Address, Backend, CLOSED, Counter, Endpoint, FINISHED, Flow, FlowKey, Mac,
-        OPEN, UNCONFIRMED, VNI_DAISY_CHAIN,
+        ASKED_AGAIN, Address, Backend, CLOSED, Caller, Config, Counter, Endpoint, FINISHED, Flow,
+        FlowKey, OPEN, Request, UNCONFIRMED, VNI_DAISY_CHAIN,
     },
     bytes::{MacWords, mac_words},
     flow::{
@@ -41,43 +44,38 @@ use crate::{
     previous_owners::PreviousOwners,
     protocol::{Protocol, SYN, both_ports},
     reason::Reason,
+    stage::Within,
     tables::Candidates,
 };
 
-/// Where a request came through and where it goes, besides what its headers say.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Request {
+impl Request {
     /// MAC of the task that it is for.
-    pub mac: Mac,
-    /// Who else may know its flow.
-    pub previous_owners: PreviousOwners,
-    /// Whether it has been at no task's node before, so that `mac` is the ring's choice.
-    pub is_first_hop: bool,
-    /// The network that it came on; 0 for the ingress network.
-    pub vni: u32,
-    /// The ring that the address and port stand for.
-    pub service: u16,
-    /// Port that the task listens on, host order.
-    pub target_port: u16,
-    /// The ingress node's number; 0 on an overlay network.
-    pub ingress: u16,
-    /// This node's number.
-    pub own: u16,
-    /// The underlay's VXLAN port, host order.
-    pub vxlan_port: u16,
-    /// What a hook counts when it drops the packet.
-    pub drops: Drops,
-}
+    #[inline(always)]
+    const fn mac(&self) -> MacWords {
+        (self.mac_start, self.mac_end)
+    }
 
-/// Each hook's own reasons to drop a request.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Drops {
-    /// No task has the MAC.
-    pub no_endpoint: Reason,
-    /// The task is of another service than the port; `None` where the hook has chosen it itself.
-    pub other_service: Option<Reason>,
+    /// Of the reasons of TC at the uplink, behind the tunnel and at a task, the caller's.
+    #[inline(always)]
+    pub(crate) const fn reason(&self, uplink: Reason, mesh: Reason, task: Reason) -> Reason {
+        match self.caller {
+            Caller::Uplink | Caller::Host => uplink,
+            Caller::Mesh => mesh,
+            Caller::Overlay => task,
+        }
+    }
+
     /// The kernel refuses a change.
-    pub refused: Reason,
+    #[inline(always)]
+    pub(crate) const fn refused(&self) -> Reason {
+        self.reason(Reason::TcRefused, Reason::MeshRefused, Reason::TaskRefused)
+    }
+
+    /// No task has the MAC.
+    #[inline(always)]
+    const fn no_endpoint(&self) -> Reason {
+        self.reason(Reason::TcNoEndpoint, Reason::MeshNoEndpoint, Reason::TaskNoEndpoint)
+    }
 }
 
 /// What became of a request.
@@ -86,6 +84,8 @@ pub(crate) enum Delivery {
     Task(u32),
     /// It goes to the node of a previous owner, unchanged so far.
     NextHop(NextHop),
+    /// It needs a search, which no hook does. Nothing is changed.
+    Search,
 }
 
 /// The way to a previous owner on another node.
@@ -107,15 +107,16 @@ pub(crate) struct NextHop {
 pub(crate) fn dnat_to_task<F: Family, P: Skb, T: Tables>(
     packet: &mut P,
     ip: &Ip<F>,
-    request: &Request,
+    (request, within): (&Request, Within),
+    config: &Config,
     tables: &T,
     add: Counter,
 ) -> Result<Delivery, Reason> {
     // The task's answer, which says what a stranger wants it to say, would leave a node of the
     // cluster for another node's tunnel. On an overlay network answers never leave for the underlay
     // as they are.
-    let is_from_tunnel = ip.protocol == Protocol::Udp && ip.source_port == request.vxlan_port;
-    if request.vni == 0 && is_from_tunnel {
+    let is_from_tunnel = ip.protocol == Protocol::Udp && ip.source_port == config.vxlan_port;
+    if within == Within::Hook && request.vni == 0 && is_from_tunnel {
         return Err(Reason::FlowReflected);
     }
     let flags = tcp_flags(packet, ip);
@@ -137,19 +138,28 @@ pub(crate) fn dnat_to_task<F: Family, P: Skb, T: Tables>(
         task_port: request.target_port.to_be(),
         protocol: flow_protocol(request.vni, ip.protocol),
     };
-    let named = named_task::<F, _>(&mut key, &flow, request, (ip.protocol, flags), tables)?;
+    let named =
+        named_task::<F, _>(&mut key, &flow, (request, within), (ip.protocol, flags), tables)?;
     let target = match named.target {
         Some(target) => target,
+        None if within == Within::Hook => return Ok(Delivery::Search),
         None => {
             let Named { candidates, open_only, .. } = named;
             let is_ipv6 = F::NUMBER == V6::NUMBER;
             let found = tables.find_owner(&mut key, &flow, candidates, open_only, is_ipv6);
             let backend = tables.backend(found.first()).ok_or(Reason::FlowUnknown)?;
-            if backend.node != request.own {
+            if backend.node != config.node {
                 let next = next_hop(backend, found.rest(), open_only, request, tables)?;
                 return Ok(Delivery::NextHop(next));
             }
-            previous_owner::<F, _>(backend.mac, &key, &flow, open_only, request, tables)?
+            previous_owner::<F, _>(
+                mac_words(&backend.mac),
+                &key,
+                &flow,
+                open_only,
+                request,
+                tables,
+            )?
         }
     };
     if target.is_previous_owner {
@@ -172,7 +182,7 @@ pub(crate) fn dnat_to_task<F: Family, P: Skb, T: Tables>(
     if translate(packet, ip, &target, ports) {
         Ok(Delivery::Task(interface))
     } else {
-        Err(request.drops.refused)
+        Err(request.refused())
     }
 }
 
@@ -194,7 +204,7 @@ pub(crate) fn send_on<P: Skb>(
 /// A task of this node that takes a request, and what is known of the flow there.
 struct Target<'t, F: Family> {
     endpoint: &'t Endpoint,
-    mac: Mac,
+    mac: MacWords,
     address: F::Bits,
     entry: Entry<'t>,
     /// The ring does not name the task any more, and it knows the flow.
@@ -203,7 +213,7 @@ struct Target<'t, F: Family> {
 
 /// What the task says that a request names.
 struct Named<'t, F: Family> {
-    /// `None` where another one may know the flow.
+    /// `None` where another one may know the flow, or a hook would have to search its port.
     target: Option<Target<'t, F>>,
     /// Those to ask then.
     candidates: Candidates,
@@ -219,27 +229,38 @@ struct Named<'t, F: Family> {
 fn named_task<'t, F: Family, T: Tables>(
     key: &mut FlowKey,
     flow: &Flow,
-    request: &Request,
+    (request, within): (&Request, Within),
     (protocol, flags): (Protocol, u8),
     tables: &'t T,
 ) -> Result<Named<'t, F>, Reason> {
-    let mut open_only = request.previous_owners.open_only;
-    let Some(endpoint) = endpoint_on(request.vni, request.mac, tables) else {
+    let mut open_only = request.open_only;
+    let Some(endpoint) = endpoint_on(request.vni, request.mac(), tables) else {
         let candidates = candidates_of(request, &NO_ENDPOINT);
         if request.is_first_hop || candidates.is_empty() {
-            return Err(request.drops.no_endpoint);
+            return Err(request.no_endpoint());
         }
         return Ok(Named { target: None, candidates, open_only });
     };
-    if let Some(reason) = request.drops.other_service
+    // Other hooks have taken the task from the service's ring themselves.
+    if within == Within::Hook
+        && request.caller == Caller::Mesh
         && is_of_another(endpoint, request.service, tables)
     {
-        return Err(reason);
+        return Err(Reason::MeshOtherService);
     }
     // Once: the entry may become another task's while we look at it.
-    let address = F::address_of(endpoint).ok_or(request.drops.no_endpoint)?;
+    let address = F::address_of(endpoint).ok_or_else(|| request.no_endpoint())?;
     key.task = F::wide(address);
-    let entry = find_entry(key, flow, protocol, flags, tables);
+    // The hook has looked under the client's own port, and the search begins there too.
+    let searches = within == Within::Stage && protocol == Protocol::Tcp;
+    let own = if searches { None } else { own_entry(key, flow, protocol, flags, tables) };
+    let entry = match own {
+        Some(entry) => entry,
+        None if within == Within::Hook => {
+            return Ok(Named { target: None, candidates: Candidates::EMPTY, open_only });
+        }
+        None => search_entry(key, flow, flags, tables),
+    };
     let takes = match entry.known {
         Some(known) if has_ended(known) => {
             let takes = match request.is_first_hop {
@@ -256,7 +277,7 @@ fn named_task<'t, F: Family, T: Tables>(
         candidates = candidates_of(request, endpoint);
     }
     let is_previous_owner = takes && !request.is_first_hop;
-    let target = Target { endpoint, mac: request.mac, address, entry, is_previous_owner };
+    let target = Target { endpoint, mac: request.mac(), address, entry, is_previous_owner };
     let target = (takes || candidates.is_empty()).then_some(target);
     Ok(Named { target, candidates, open_only })
 }
@@ -265,7 +286,7 @@ fn named_task<'t, F: Family, T: Tables>(
 /// `key`.
 #[inline(always)]
 fn previous_owner<'t, F: Family, T: Tables>(
-    mac: Mac,
+    mac: MacWords,
     key: &FlowKey,
     flow: &Flow,
     open_only: bool,
@@ -313,7 +334,7 @@ fn translate<F: Family, P: Skb>(
     target: &Target<'_, F>,
     ports: u32,
 ) -> bool {
-    let macs = [mac_words(&target.mac), mac_words(&target.endpoint.gateway)];
+    let macs = [target.mac, mac_words(&target.endpoint.gateway)];
     rewrite(packet, ip, Side::Client, target.address, ports) && put_macs(packet, macs)
 }
 
@@ -333,7 +354,7 @@ const NO_ENDPOINT: Endpoint = Endpoint {
 /// one without a number could not be found again, so nobody else is asked.
 #[inline(always)]
 fn candidates_of(request: &Request, endpoint: &Endpoint) -> Candidates {
-    let [one, two] = request.previous_owners.backends;
+    let [one, two] = request.previous_owners;
     if !request.is_first_hop {
         return Candidates::of([one, two, 0]);
     }
@@ -455,26 +476,37 @@ impl<'t> Entry<'t> {
     }
 }
 
-/// Finds the entry of a flow: under its client's own port, else under an alternate port.
-///
-/// * `key` - comes with the client's own port and leaves with the one that the task sees.
+/// The entry of a flow under its client's own port; `None` where it may be under another.
 #[inline(always)] // as a call, key and flow would have to be copied
-fn find_entry<'t, T: Tables>(
-    key: &mut FlowKey,
+fn own_entry<'t, T: Tables>(
+    key: &FlowKey,
     flow: &Flow,
     protocol: Protocol,
     flags: u8,
     tables: &'t T,
-) -> Entry<'t> {
-    if !begins(flags) {
-        match tables.flow(key) {
-            Some(known) if is_same(known, flow) => return Entry::known(known),
-            // No datagram is ever put under an alternate port.
-            Some(_) if protocol == Protocol::Udp => return Entry::over(Reason::FlowMoved),
-            None if protocol == Protocol::Udp => return Entry::free(Reason::FlowNew),
-            _ => {}
-        }
+) -> Option<Entry<'t>> {
+    if begins(flags) {
+        return None;
     }
+    match tables.flow(key) {
+        Some(known) if is_same(known, flow) => Some(Entry::known(known)),
+        // No datagram is ever put under an alternate port.
+        Some(_) if protocol == Protocol::Udp => Some(Entry::over(Reason::FlowMoved)),
+        None if protocol == Protocol::Udp => Some(Entry::free(Reason::FlowNew)),
+        _ => None,
+    }
+}
+
+/// Finds the entry of a connection: under its client's own port, else under an alternate port.
+///
+/// * `key` - comes with the client's own port and leaves with the one that the task sees.
+#[inline(always)] // as above
+fn search_entry<'t, T: Tables>(
+    key: &mut FlowKey,
+    flow: &Flow,
+    flags: u8,
+    tables: &'t T,
+) -> Entry<'t> {
     let found = tables.find_client_port(key, flow, begins(flags));
     key.client_port = found.port();
     Entry::of(if found.is_unused() { None } else { tables.flow(key) }, flow)

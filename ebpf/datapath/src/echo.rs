@@ -16,7 +16,7 @@ use crate::{
 
 /// Gives a task's echo request its new source, as [`snat_from_task`](crate::snat::snat_from_task)
 /// does with the rest.
-#[inline(never)] // as there
+#[inline(always)] // one caller
 pub(crate) fn snat_request<F: Family, P: Skb, T: Tables>(
     packet: &mut P,
     tables: &T,

@@ -12,20 +12,22 @@
 //! client like the others.
 
 use crate::{
-    Action, Reason, Skb, Tables, Tunnel, Verdict,
-    abi::{Config, Counter, SNAT_PORT_MIN},
+    Reason, Skb, Tables, Verdict,
+    abi::{Caller, Config, Counter, SNAT_PORT_MIN, Stage},
     bytes::mac_words,
+    delivery::leave_host,
     echo,
     flow::{Side, begins},
     headers::{UPLINK, read},
     ingress::{Miss, Origin, choose, opens},
-    ingress_tc::{TO_ANSWER, conclude, serve},
+    ingress_tc::serve,
     ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, Ip, ParseError, V4, V6, tcp_flags},
     nat::rewrite,
     packet::{Packet, ethertype, macs},
     protocol::frontend_index,
     reply::ANSWER,
     snat,
+    stage::{conclude, leave_to},
 };
 
 /// What is the host's own affair.
@@ -82,12 +84,12 @@ fn decide<F: Family, P: Skb, T: Tables>(
         Err(Miss::Foreign | Miss::NotAllowed) => return PASSED,
         Err(Miss::NoBackend) => return (Verdict::PASS, Reason::TcNoBackend),
         Err(Miss::Unreachable) => return (Verdict::PASS, Reason::TcUnreachable),
-        Err(Miss::Health) => return TO_ANSWER,
+        Err(Miss::Health) => return leave_to(Stage::Answer),
     };
     if !name_client(packet, &mut ip, config, tables) {
         return PASSED;
     }
-    let served = serve(packet, &ip, &choice, tables, add);
+    let served = serve(packet, &ip, &choice, Caller::Host, tables, add);
     leave_host(packet, served, config)
 }
 
@@ -132,21 +134,4 @@ fn name_client<F: Family, P: Skb, T: Tables>(
     let is_named = rewrite(packet, ip, Side::Task, own, ip.ports());
     ip.source = own;
     is_named
-}
-
-/// Lets a packet go to a task without the route that it has within this host: older kernels would
-/// take that along, and what nobody listens for would be refused from here. A tunnel's key takes
-/// its place.
-#[inline(always)]
-fn leave_host<P: Skb>(
-    packet: &mut P,
-    (verdict, reason): (Verdict, Reason),
-    config: &Config,
-) -> (Verdict, Reason) {
-    let none = Tunnel { vni: 0, remote: config.address };
-    match verdict.action {
-        Action::Peer if packet.set_tunnel(&none, &config.address) => (verdict, reason),
-        Action::Peer | Action::Drop => (Verdict::DROP, Reason::TcRefused),
-        _ => (verdict, reason),
-    }
 }

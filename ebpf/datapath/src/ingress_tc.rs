@@ -6,9 +6,9 @@
 
 use crate::{
     Action, Reason, Skb, Tables, Verdict,
-    abi::{Counter, VNI_INGRESS},
+    abi::{Caller, Counter, Request, Stage, VNI_INGRESS},
     bytes::mac_words,
-    dnat::{Delivery, Drops, Request, dnat_to_task, send_on},
+    delivery::deliver,
     echo,
     headers::{UPLINK, read},
     ingress::{Choice, Miss, Origin, choose, is_for_frontend, opens},
@@ -16,6 +16,7 @@ use crate::{
     packet::{ethertype, put_macs},
     previous_owners::PreviousOwners,
     probe, snat,
+    stage::{Within, conclude, leave_to},
     tunnel::{decapsulate, encapsulate},
 };
 
@@ -34,23 +35,6 @@ pub fn ingress_tc<P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
         _ => (Verdict::PASS, Reason::TcForeign),
     };
     conclude((verdict, reason), tables, add)
-}
-
-/// What a hook decides for a packet that is [`answer_tc`](crate::answer_tc)'s. The reason holds if
-/// that stage is missing.
-pub(crate) const TO_ANSWER: (Verdict, Reason) = (Verdict::ANSWER, Reason::NoStage);
-
-/// Counts a hook's reason, unless a stage will count its own.
-#[inline(always)]
-pub(crate) fn conclude<T: Tables>(
-    (verdict, reason): (Verdict, Reason),
-    tables: &T,
-    add: Counter,
-) -> Verdict {
-    if verdict.action != Action::Answer {
-        tables.count(reason, add);
-    }
-    verdict
 }
 
 #[inline(always)]
@@ -79,13 +63,13 @@ fn decide<F: Family, P: Skb, T: Tables>(
     match choose(&ip, Origin::Network, || opens(packet, &ip), tables) {
         // No wire leads to the loopback's address, which serves the host's own clients.
         Ok(_) if F::is_host_local(ip.destination) => (Verdict::PASS, Reason::TcForeign),
-        Ok(choice) => serve(packet, &ip, &choice, tables, add),
-        Err(Miss::Foreign) if probe::may_be(packet, &ip, tables) => TO_ANSWER,
+        Ok(choice) => serve(packet, &ip, &choice, Caller::Uplink, tables, add),
+        Err(Miss::Foreign) if probe::may_be(packet, &ip, tables) => leave_to(Stage::Answer),
         Err(Miss::Foreign) => answered(snat::answer_to_task(packet, &ip, tables)),
         Err(Miss::NotAllowed) => (Verdict::DROP, Reason::TcNotAllowed),
         Err(Miss::NoBackend) => (Verdict::PASS, Reason::TcNoBackend),
         Err(Miss::Unreachable) => (Verdict::PASS, Reason::TcUnreachable),
-        Err(Miss::Health) => TO_ANSWER,
+        Err(Miss::Health) => leave_to(Stage::Answer),
     }
 }
 
@@ -95,6 +79,7 @@ pub(crate) fn serve<F: Family, P: Skb, T: Tables>(
     packet: &mut P,
     ip: &Ip<F>,
     choice: &Choice<'_>,
+    caller: Caller,
     tables: &T,
     add: Counter,
 ) -> (Verdict, Reason) {
@@ -107,35 +92,21 @@ pub(crate) fn serve<F: Family, P: Skb, T: Tables>(
     let Choice { service, target_port, hash, slot, backend } = *choice;
 
     if backend.node == config.node {
+        let (mac_start, mac_end) = mac_words(&backend.mac);
         let request = Request {
-            mac: backend.mac,
-            previous_owners: PreviousOwners::of(slot.previous_owners()),
-            is_first_hop: true,
-            vni: 0,
+            mac_start,
+            mac_end,
             service,
+            previous_owners: slot.previous_owners(),
+            vni: 0,
             target_port,
             ingress: config.node,
-            own: config.node,
-            vxlan_port: config.vxlan_port,
-            drops: Drops {
-                no_endpoint: Reason::TcNoEndpoint,
-                // The ring names the service's own tasks.
-                other_service: None,
-                refused: Reason::TcRefused,
-            },
+            caller,
+            is_first_hop: true,
+            open_only: false,
+            pad: 0,
         };
-        let (verdict, reason) = match dnat_to_task(packet, ip, &request, tables, add) {
-            Ok(Delivery::Task(interface)) => (Verdict::peer(interface), Reason::TcDelivered),
-            Ok(Delivery::NextHop(next)) => {
-                if !send_on(packet, next, &request, &config.address) {
-                    return (Verdict::DROP, Reason::TcRefused);
-                }
-                (Verdict::redirect(config.vxlan), Reason::TcSecond)
-            }
-            Err(reason) => return (Verdict::DROP, reason),
-        };
-        tables.count_service(service, add);
-        return (verdict, reason);
+        return deliver(packet, ip, (&request, Within::Hook), config, tables, add);
     }
 
     let node = match tables.node(backend.node) {

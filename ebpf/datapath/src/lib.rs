@@ -15,7 +15,8 @@
 //! 7. [`names_tc`] at a task's own loopback: its questions for names, and their answers.
 //!
 //! A hook hands rare packets over to a [stage](abi::Stage), which then decides and counts in its
-//! place: [`answer_tc`] has what the node answers itself.
+//! place: [`answer_tc`] has what the node answers itself, [`begin_tc`] requests that need a search,
+//! and [`outside_tc`] tasks' new flows to outside networks.
 //!
 //! What they share: [`ingress`] chooses a backend, [`dnat`] takes a request to its task and
 //! [`reply`] its answer back, [`snat`] is the tasks' way to outside networks, and [`tunnel`] the
@@ -32,9 +33,11 @@
 
 pub mod abi;
 mod answer_tc;
+mod begin_tc;
 mod bytes;
 pub mod checksum;
 mod client_port;
+mod delivery;
 mod detour;
 mod direct;
 mod dnat;
@@ -51,6 +54,7 @@ pub mod ip;
 mod mesh_tc;
 mod names_tc;
 mod nat;
+mod outside_tc;
 mod overlay_tc;
 mod owner_search;
 pub mod packet;
@@ -66,6 +70,7 @@ mod sender;
 mod skb;
 mod snat;
 mod snat_port;
+mod stage;
 mod tables;
 mod task_tc;
 pub mod trace;
@@ -74,6 +79,8 @@ pub mod tunnel;
 mod user;
 
 pub use answer_tc::answer_tc;
+pub use begin_tc::begin_tc;
+pub use bytes::MacWords;
 pub use client_port::ClientPort;
 pub use flow::Side;
 pub use host_tc::host_tc;
@@ -81,6 +88,7 @@ pub use ingress_tc::ingress_tc;
 pub use ingress_xdp::ingress_xdp;
 pub use mesh_tc::mesh_tc;
 pub use names_tc::names_tc;
+pub use outside_tc::outside_tc;
 pub use overlay_tc::overlay_tc;
 pub use owner_search::find_owner;
 pub use packet::{Action, Frame, Packet, Tunnel, Verdict, Way};

@@ -8,19 +8,20 @@
 use crate::{
     Reason, Skb, Tables, Verdict,
     abi::{
-        Config, Counter, EndpointKey, VNI_DAISY_CHAIN, VNI_INGRESS, VNI_OVERLAY_MAX,
+        Caller, Config, Counter, Request, VNI_DAISY_CHAIN, VNI_INGRESS, VNI_OVERLAY_MAX,
         VNI_OVERLAY_MIN, VNI_RETURN,
     },
     bytes::mac_words,
+    delivery::deliver,
     direct,
-    dnat::{Delivery, Drops, Request, dnat_to_task, send_on},
     headers::read,
     ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, V4, V6},
-    packet::{ethertype, macs, put_macs},
+    packet::{ethertype, macs, macs_in_words, put_macs},
     previous_owners::PreviousOwners,
     protocol::frontend_index,
     reply::to_client,
     sender,
+    stage::{Within, conclude},
 };
 
 /// Decides on a packet out of a tunnel.
@@ -32,12 +33,7 @@ pub fn mesh_tc<P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
         ETHERTYPE_IPV6 => decide::<V6, _, _>(packet, tables, add),
         _ => Err(Reason::MeshMalformed),
     };
-    let (verdict, reason) = match decided {
-        Ok(sent) => sent,
-        Err(reason) => (Verdict::DROP, reason),
-    };
-    tables.count(reason, add);
-    verdict
+    conclude(decided.unwrap_or_else(|reason| (Verdict::DROP, reason)), tables, add)
 }
 
 /// Where a request out of a tunnel comes from.
@@ -103,8 +99,8 @@ fn to_own_address<F: Family, P: Skb, T: Tables>(
     tables: &T,
 ) -> Result<Option<(Verdict, Reason)>, Reason> {
     let [_, destination] = F::addresses(packet).ok_or(Reason::MeshMalformed)?;
-    let [mac, _] = macs(packet).ok_or(Reason::MeshMalformed)?;
-    let Some(endpoint) = tables.endpoint(&EndpointKey { mac, pad: [0; 2] }) else {
+    let [mac, _] = macs_in_words(packet).ok_or(Reason::MeshMalformed)?;
+    let Some(endpoint) = tables.endpoint(mac) else {
         return Ok(None);
     };
     if endpoint.vni != vni || F::address_of(endpoint) != Some(destination) {
@@ -114,7 +110,7 @@ fn to_own_address<F: Family, P: Skb, T: Tables>(
     if direct::may_begin::<F, _>(packet) && !direct::begin::<F, _, _>(packet, vni, tables) {
         return Err(Reason::FlowLost);
     }
-    if !put_macs(packet, [mac_words(&mac), gateway]) {
+    if !put_macs(packet, [mac, gateway]) {
         return Err(Reason::MeshRefused);
     }
     // The frame was addressed to the task, not to the VXLAN device.
@@ -137,7 +133,8 @@ fn request_to_task<F: Family, P: Skb, T: Tables>(
     if error.is_some() {
         return Err(Reason::MeshMalformed);
     }
-    let [mac, source] = macs(packet).ok_or(Reason::MeshMalformed)?;
+    let [(mac_start, mac_end), _] = macs_in_words(packet).ok_or(Reason::MeshMalformed)?;
+    let [_, source] = macs(packet).ok_or(Reason::MeshMalformed)?;
     let previous_owners = PreviousOwners::from_mac(&source);
     let (service, target_port, is_daisy_chained) = if vni == 0 {
         // Without its frontend the task's port is not known: the flow ends with the publication. A
@@ -159,34 +156,19 @@ fn request_to_task<F: Family, P: Skb, T: Tables>(
         }
     };
     let request = Request {
-        mac,
-        previous_owners,
-        is_first_hop: !is_daisy_chained,
-        vni,
+        mac_start,
+        mac_end,
         service,
+        previous_owners: previous_owners.backends,
+        vni,
         target_port,
         ingress,
-        own: config.node,
-        vxlan_port: config.vxlan_port,
-        drops: Drops {
-            no_endpoint: Reason::MeshNoEndpoint,
-            other_service: Some(Reason::MeshOtherService),
-            refused: Reason::MeshRefused,
-        },
+        caller: Caller::Mesh,
+        is_first_hop: !is_daisy_chained,
+        open_only: previous_owners.open_only,
+        pad: 0,
     };
-    match dnat_to_task(packet, &ip, &request, tables, add)? {
-        Delivery::Task(interface) => {
-            // The frame was addressed to the task, not to the VXLAN device.
-            packet.claim();
-            Ok((Verdict::peer(interface), Reason::MeshDelivered))
-        }
-        Delivery::NextHop(next) => {
-            if !send_on(packet, next, &request, &config.address) {
-                return Err(Reason::MeshRefused);
-            }
-            Ok((Verdict::redirect(config.vxlan), Reason::MeshSecond))
-        }
-    }
+    Ok(deliver(packet, &ip, (&request, Within::Hook), config, tables, add))
 }
 
 /// A reply: to its client, from the address that the client asked.

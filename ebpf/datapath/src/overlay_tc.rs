@@ -12,10 +12,10 @@
 
 use crate::{
     Reason, Skb, Tables, Verdict,
-    abi::{Config, Counter, Endpoint, EndpointKey, Flow, NO_PREVIOUS_OWNERS, UNCONFIRMED},
+    abi::{Caller, Config, Counter, Endpoint, Flow, NO_PREVIOUS_OWNERS, Request, UNCONFIRMED},
     bytes::{MacWords, mac_words},
+    delivery::deliver,
     direct,
-    dnat::{Delivery, Drops, Request, dnat_to_task, send_on},
     flow::begins,
     hash,
     headers::read,
@@ -24,6 +24,7 @@ use crate::{
     previous_owners::PreviousOwners,
     protocol::Protocol,
     reply::{key_of, restore_frontend},
+    stage::{Within, conclude},
     task_tc::{not_ip, sender},
     tunnel::encapsulate,
 };
@@ -37,12 +38,7 @@ pub fn overlay_tc<P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
         ETHERTYPE_IPV6 => decide::<V6, _, _>(packet, tables, add),
         other => Err(not_ip(other)),
     };
-    let (verdict, reason) = match decided {
-        Ok(sent) => sent,
-        Err(reason) => (Verdict::DROP, reason),
-    };
-    tables.count(reason, add);
-    verdict
+    conclude(decided.unwrap_or_else(|reason| (Verdict::DROP, reason)), tables, add)
 }
 
 #[inline(always)]
@@ -81,10 +77,9 @@ fn decide<F: Family, P: Skb, T: Tables>(
     let backend = tables.backend(peer.backend).ok_or(Reason::TaskNoPeer)?;
     let task = mac_words(&backend.mac);
     if backend.node == config.node {
-        let key = EndpointKey { mac: backend.mac, pad: [0; 2] };
         // Tables change while they are read: the number may mean a task of another network by now.
         let here = tables
-            .endpoint(&key)
+            .endpoint(task)
             .filter(|here| here.vni == vni && F::address_of(here) == Some(destination));
         let here = here.ok_or(Reason::TaskNoEndpoint)?;
         if direct::may_begin::<F, _>(packet) && !direct::begin::<F, _, _>(packet, vni, tables) {
@@ -180,32 +175,21 @@ fn ask<F: Family, P: Skb, T: Tables>(
         let macs = [mac_words(&backend.mac), previous_owners.words()];
         return tunnel(packet, &ip, macs, backend.node, vni, tables, config);
     }
+    let (mac_start, mac_end) = mac_words(&backend.mac);
     let request = Request {
-        mac: backend.mac,
-        previous_owners,
-        is_first_hop: true,
-        vni,
+        mac_start,
+        mac_end,
         service: ring,
+        previous_owners: previous_owners.backends,
+        vni,
         target_port: ip.destination_port,
         ingress: 0,
-        own: config.node,
-        vxlan_port: config.vxlan_port,
-        drops: Drops {
-            no_endpoint: Reason::TaskNoEndpoint,
-            // The ring names the service's own tasks.
-            other_service: None,
-            refused: Reason::TaskRefused,
-        },
+        caller: Caller::Overlay,
+        is_first_hop: true,
+        open_only: false,
+        pad: 0,
     };
-    match dnat_to_task(packet, &ip, &request, tables, add)? {
-        Delivery::Task(interface) => Ok((Verdict::peer(interface), Reason::TaskDelivered)),
-        Delivery::NextHop(next) => {
-            if !send_on(packet, next, &request, &config.address) {
-                return Err(Reason::TaskRefused);
-            }
-            Ok((Verdict::redirect(config.vxlan), Reason::TaskForwarded))
-        }
-    }
+    Ok(deliver(packet, &ip, (&request, Within::Hook), config, tables, add))
 }
 
 /// Whether a packet from one of a service's tasks to the service's address is that task's own: it

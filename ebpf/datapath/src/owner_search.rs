@@ -17,7 +17,8 @@
 
 use crate::{
     Tables,
-    abi::{Endpoint, EndpointKey, Flow, FlowKey, Mac, PREVIOUS_OWNERS},
+    abi::{Endpoint, Flow, FlowKey, PREVIOUS_OWNERS},
+    bytes::{MacWords, mac_words},
     ip::{Family as _, V4, V6},
     tables::Candidates,
 };
@@ -54,7 +55,7 @@ pub fn find_owner<T: Tables>(
             continue;
         }
         // The key has the network above the protocol.
-        let endpoint = endpoint_on(key.protocol >> 8, backend.mac, tables);
+        let endpoint = endpoint_on(key.protocol >> 8, mac_words(&backend.mac), tables);
         let task = endpoint.and_then(|endpoint| match is_ipv6 {
             true => V6::address_of(endpoint).map(V6::wide),
             false => V4::address_of(endpoint).map(V4::wide),
@@ -72,6 +73,6 @@ pub fn find_owner<T: Tables>(
 
 /// A local task of this MAC, if it is on the network: a MAC alone would open every network.
 #[inline(always)]
-pub(crate) fn endpoint_on<T: Tables>(vni: u32, mac: Mac, tables: &T) -> Option<&Endpoint> {
-    tables.endpoint(&EndpointKey { mac, pad: [0; 2] }).filter(|endpoint| endpoint.vni == vni)
+pub(crate) fn endpoint_on<T: Tables>(vni: u32, mac: MacWords, tables: &T) -> Option<&Endpoint> {
+    tables.endpoint(mac).filter(|endpoint| endpoint.vni == vni)
 }

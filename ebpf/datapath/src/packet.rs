@@ -4,8 +4,8 @@
 //! before the packet changes. What the bytes mean is [`ip`](crate::ip)'s to say.
 
 use crate::{
-    abi::{Address, Mac},
-    bytes::{MacWords, put_mac, take},
+    abi::{Address, Mac, Stage},
+    bytes::{MacWords, put_mac, take, take_mac},
 };
 
 /// Ethernet's type of ARP.
@@ -19,7 +19,8 @@ pub const ETHERTYPE_ARP: u16 = 0x0806;
 pub struct Verdict {
     /// What to do.
     pub action: Action,
-    /// Index of the interface that it goes to; 0 where the action names none.
+    /// Index of the interface that it goes to, or the stage's number; 0 where the action names
+    /// neither.
     pub interface: u32,
 }
 
@@ -43,8 +44,8 @@ pub enum Action {
     Transmit,
     /// It came out of a tunnel: let [`mesh_tc`](crate::mesh_tc) decide.
     Inside,
-    /// Let the stage [`answer_tc`](crate::answer_tc) decide.
-    Answer,
+    /// Let a [`Stage`] decide.
+    Stage,
     /// Free it: it was for the programs themselves, so it is not lost.
     Consume,
 }
@@ -60,7 +61,7 @@ impl Action {
         Self::Drop,
         Self::Transmit,
         Self::Inside,
-        Self::Answer,
+        Self::Stage,
         Self::Consume,
     ];
 }
@@ -76,8 +77,6 @@ impl Verdict {
     pub const HOST: Self = Self::of(Action::Host, 0);
     /// See [`Action::Inside`].
     pub const INSIDE: Self = Self::of(Action::Inside, 0);
-    /// See [`Action::Answer`].
-    pub const ANSWER: Self = Self::of(Action::Answer, 0);
     /// See [`Action::Consume`].
     pub const CONSUME: Self = Self::of(Action::Consume, 0);
 
@@ -97,6 +96,12 @@ impl Verdict {
     #[inline(always)]
     pub const fn neighbour(interface: u32) -> Self {
         Self::of(Action::Neighbour, interface)
+    }
+
+    /// See [`Action::Stage`].
+    #[inline(always)]
+    pub const fn stage(stage: Stage) -> Self {
+        Self::of(Action::Stage, stage as u32)
     }
 
     #[inline(always)]
@@ -177,6 +182,12 @@ pub(crate) fn ethertype<P: Packet>(packet: &P) -> u16 {
 #[inline(always)]
 pub(crate) fn macs<P: Packet>(packet: &P) -> Option<[Mac; 2]> {
     packet.head::<12>().map(|head| [take(head, 0), take(head, 6)])
+}
+
+/// The same in words.
+#[inline(always)]
+pub(crate) fn macs_in_words<P: Packet>(packet: &P) -> Option<[MacWords; 2]> {
+    packet.head::<12>().map(|head| [take_mac(head, 0), take_mac(head, 6)])
 }
 
 /// Writes destination and source MAC; false where the packet is too short.

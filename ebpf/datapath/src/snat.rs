@@ -11,7 +11,7 @@
 
 use crate::{
     Reason, Skb, SnatEvent, Tables, Verdict,
-    abi::{Address, Config, Endpoint, EndpointKey, SNAT_PORT_MIN, SnatEntry, SnatKey},
+    abi::{Config, Endpoint, SNAT_PORT_MIN, SnatEntry, SnatKey, Stage},
     bytes::mac_words,
     flow::{Side, begins, ending},
     ip::{Coverage, Family, Ip, tcp_flags},
@@ -20,6 +20,7 @@ use crate::{
     protocol::{Protocol, RST, TCP, both_ports},
     reply::{LOOPBACK, uplink_to},
     snat_port::{PortProbe, entry_of, has_ended},
+    stage::{Within, leave_to},
 };
 
 /// First port that Linux gives a client by itself.
@@ -33,6 +34,8 @@ pub(crate) enum Exit {
     Uplink,
     /// It is for an address of the node itself.
     Host,
+    /// It is left to [`outside_tc`](crate::outside_tc), unchanged.
+    Stage,
     /// It goes nowhere.
     Dropped(Reason),
 }
@@ -52,6 +55,7 @@ impl Exit {
             // As one of the host's own.
             Self::Host if put_macs(packet, [LOOPBACK; 2]) => (Verdict::HOST, Reason::TaskHome),
             Self::Host => (Verdict::DROP, Reason::TaskRefused),
+            Self::Stage => leave_to(Stage::Outside),
             Self::Dropped(reason) => (Verdict::DROP, reason),
         }
     }
@@ -69,20 +73,27 @@ pub(crate) fn uplink<F: Family, P: Skb, T: Tables>(packet: &P, tables: &T) -> u3
     })
 }
 
-/// Gives a task's packet for the outside its new source.
+/// Gives a task's packet for the outside its new source, if its flow is known and up to date.
+#[inline(never)] // in the way of replies it would cost them registers
+pub(crate) fn snat_known<F: Family, P: Skb, T: Tables>(
+    packet: &mut P,
+    ip: &Ip<F>,
+    tables: &T,
+) -> Exit {
+    translate(packet, ip, tables, 0, Within::Hook).unwrap_or_else(Exit::Dropped)
+}
+
+/// Gives any packet of a task for the outside its new source.
 ///
 /// * `uplink` - see [`uplink`].
-#[inline(never)] // in the way of replies it would cost them registers
+#[inline(always)] // one caller
 pub(crate) fn snat_from_task<F: Family, P: Skb, T: Tables>(
     packet: &mut P,
     ip: &Ip<F>,
     tables: &T,
     uplink: u32,
 ) -> Exit {
-    match translate(packet, ip, tables, uplink) {
-        Ok(exit) => exit,
-        Err(reason) => Exit::Dropped(reason),
-    }
+    translate(packet, ip, tables, uplink, Within::Stage).unwrap_or_else(Exit::Dropped)
 }
 
 #[inline(always)]
@@ -91,6 +102,7 @@ fn translate<F: Family, P: Skb, T: Tables>(
     ip: &Ip<F>,
     tables: &T,
     uplink: u32,
+    within: Within,
 ) -> Result<Exit, Reason> {
     let config = config_for::<F, _>(ip.destination, tables)?;
     let is_datagram = ip.protocol == Protocol::Udp;
@@ -117,23 +129,34 @@ fn translate<F: Family, P: Skb, T: Tables>(
         task_end: ending(flags),
         ..SnatEntry::default()
     };
-    track::<F, _>(&mut key, &mut entry, (may_begin, begins(flags)), uplink, tables)?;
-    if !write_source(packet, ip, &entry.address, key.port) {
+    match within {
+        Within::Stage => {
+            track::<F, _>(&mut key, &mut entry, (may_begin, begins(flags)), uplink, tables)?;
+        }
+        Within::Hook if !begins(flags) && goes_on_as_it_is(&mut key, &mut entry, tables) => {}
+        Within::Hook => return Ok(Exit::Stage),
+    }
+    let source = F::narrow(&entry.address);
+    let ports = both_ports(u16::from_be(key.port), ip.destination_port);
+    if !rewrite(packet, ip, Side::Task, source, ports) {
         return Err(Reason::TaskRefused);
     }
-    Ok(Exit::of::<F>(F::narrow(&entry.address), ip.destination))
+    Ok(Exit::of::<F>(source, ip.destination))
 }
 
-/// * `port` - network order.
-#[inline(never)] // beside the search for a port, it would be too much for the stack
-fn write_source<F: Family, P: Skb>(
-    packet: &mut P,
-    ip: &Ip<F>,
-    address: &Address,
-    port: u16,
-) -> bool {
-    let ports = both_ports(u16::from_be(port), ip.destination_port);
-    rewrite(packet, ip, Side::Task, F::narrow(address), ports)
+/// [`track`] for most packets: their flow has the first of its ports, and its address was checked
+/// within this second. False, with nothing remembered, for all others.
+#[inline(always)]
+fn goes_on_as_it_is<T: Tables>(key: &mut SnatKey, entry: &mut SnatEntry, tables: &T) -> bool {
+    key.port = PortProbe::of(key, entry).next().to_be();
+    let Some(known) = entry_of(key, entry, tables).filter(|known| known.seen == entry.seen) else {
+        return false;
+    };
+    entry.address = known.address;
+    if entry.task_end > known.task_end {
+        tables.note_snat(key, SnatEvent::TaskEnd(entry.task_end));
+    }
+    true
 }
 
 /// The node's configuration, where a task's packet to this address may leave.
@@ -276,5 +299,5 @@ pub(crate) fn answered_task<'t, F: Family, T: Tables>(
     }
     let entry = tables.snat_entry(key).filter(|entry| entry.address == F::wide(destination))?;
     let (mac, _) = entry.task();
-    Some((entry, tables.endpoint(&EndpointKey { mac, pad: [0; 2] })?))
+    Some((entry, tables.endpoint(mac_words(&mac))?))
 }

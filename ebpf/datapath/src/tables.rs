@@ -1,10 +1,10 @@
 //! The tables that a packet is looked up in: maps in the kernel, collections in the test bed.
 
 use crate::{
-    ClientPort, Reason,
+    ClientPort, MacWords, Reason,
     abi::{
-        Address, BACKEND_BITS, Backend, Client, Config, Counter, Endpoint, EndpointKey, Flow,
-        FlowKey, FragmentKey, Frontend, Node, PREVIOUS_OWNERS, Peer, PeerKey, SERVES, Slot,
+        Address, BACKEND_BITS, Backend, Client, Config, Counter, Endpoint, Flow, FlowKey,
+        FragmentKey, Frontend, Node, PREVIOUS_OWNERS, Peer, PeerKey, Request, SERVES, Slot,
         SnatEntry, SnatKey, Uplink,
     },
     flow::Side,
@@ -119,7 +119,7 @@ pub trait Tables {
     fn milliseconds(&self) -> u32;
 
     /// The local task of this MAC.
-    fn endpoint(&self, key: &EndpointKey) -> Option<&Endpoint>;
+    fn endpoint(&self, mac: MacWords) -> Option<&Endpoint>;
 
     /// What an address of an overlay network stands for.
     fn peer(&self, key: &PeerKey) -> Option<Peer>;
@@ -172,6 +172,12 @@ pub trait Tables {
 
     /// Notes what happened to a remembered flow to the outside, and leaves the rest as it is.
     fn note_snat(&self, key: &SnatKey, event: SnatEvent);
+
+    /// Leaves this for the stage that is called next.
+    fn hand_over(&self, request: &Request);
+
+    /// What the hook has left.
+    fn handover(&self) -> Option<&Request>;
 
     /// Adds to a reason's counter.
     fn count(&self, reason: Reason, add: Counter);

@@ -13,15 +13,15 @@
 use crate::{
     Reason, Skb, Tables, Verdict,
     abi::{
-        ASKED_AGAIN, Config, Counter, DIRECT_BY_UPLINK, DIRECT_RETURN, Endpoint, EndpointKey, Node,
-        OUTSIDE, VNI_RETURN,
+        ASKED_AGAIN, Config, Counter, DIRECT_BY_UPLINK, DIRECT_RETURN, Endpoint, Node, OUTSIDE,
+        VNI_RETURN,
     },
-    echo,
     headers::read,
     ip::{Coverage, ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, ParseError, V4, V6},
-    packet::{ETHERTYPE_ARP, ethertype, macs},
+    packet::{ETHERTYPE_ARP, ethertype, macs_in_words},
     reply::{key_of, restore_frontend, to_client, uplink_to},
     snat::{self, Exit},
+    stage::conclude,
     tunnel::encapsulate,
 };
 
@@ -35,13 +35,12 @@ pub fn task_tc<P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
         ETHERTYPE_IPV6 => decide::<V6, _, _>(packet, tables, &mut uplink),
         other => Err(not_ip(other)),
     };
-    let (verdict, reason) = match decided {
+    let decided = match decided {
         Ok(Sent::Reply(verdict, reason)) => (verdict, reason),
         Ok(Sent::Outside(exit)) => exit.send(packet, uplink),
         Err(reason) => (Verdict::DROP, reason),
     };
-    tables.count(reason, add);
-    verdict
+    conclude(decided, tables, add)
 }
 
 /// Where a task's packet goes.
@@ -70,8 +69,8 @@ pub(crate) fn sender<'t, F: Family, P: Skb, T: Tables>(
     if packet.vlan().is_some() {
         return Err(Reason::TaskSpoofed);
     }
-    let [_, mac] = macs(packet).ok_or(Reason::TaskNotIp)?;
-    let endpoint = tables.endpoint(&EndpointKey { mac, pad: [0; 2] }).ok_or(Reason::TaskSpoofed)?;
+    let [_, mac] = macs_in_words(packet).ok_or(Reason::TaskNotIp)?;
+    let endpoint = tables.endpoint(mac).ok_or(Reason::TaskSpoofed)?;
     if endpoint.ifindex != packet.interface() || F::address_of(endpoint) != Some(ends[0]) {
         return Err(Reason::TaskSpoofed);
     }
@@ -102,10 +101,7 @@ fn decide<F: Family, P: Skb, T: Tables>(
     let has_way_out = || endpoint.flags & OUTSIDE != 0;
     match error {
         None => {}
-        Some(ParseError::Foreign) if has_way_out() => {
-            *uplink = snat::uplink::<F, _, _>(packet, tables);
-            return Ok(Sent::Outside(echo::snat_request::<F, _, _>(packet, tables, *uplink)));
-        }
+        Some(ParseError::Foreign) if has_way_out() => return Ok(Sent::Outside(Exit::Stage)),
         Some(_) => return Err(Reason::TaskMalformed),
     }
     // An error about another's flow.
@@ -123,7 +119,7 @@ fn decide<F: Family, P: Skb, T: Tables>(
             return Err(Reason::TaskNoFlow);
         }
         *uplink = snat::uplink::<F, _, _>(packet, tables);
-        return Ok(Sent::Outside(snat::snat_from_task(packet, &ip, tables, *uplink)));
+        return Ok(Sent::Outside(snat::snat_known(packet, &ip, tables)));
     };
     let config = tables.config().ok_or(Reason::NotReady)?;
     if config.node == 0 || config.uplink == 0 {

@@ -1,5 +1,7 @@
 //! The datapath's programs, one per hook and stage: each binds a decision of `shoal-datapath` to
 //! the kernel's packet and the maps, and acts on the verdict. No decision is made here.
+//!
+//! A stage finds the headers readable, and ends the trace that its hook began.
 #![no_std]
 #![no_main]
 
@@ -37,14 +39,13 @@ pub fn ingress_xdp(ctx: XdpContext) -> u32 {
 
 /// TC ingress at the uplink.
 #[classifier]
-#[inline(always)] // a function's frame more would be too much for Linux 6.1
+#[inline(always)] // a function's frame more would take from the stack
 pub fn ingress_tc(ctx: TcContext) -> i32 {
     let mut skb = skb::Skb::new(ctx);
     trace::begin(Hook::IngressTc, &skb);
     let verdict = shoal_datapath::ingress_tc(&mut skb, &Maps);
-    if matches!(verdict.action, Action::Answer) {
-        stages::go_on(&skb, Stage::Answer);
-    }
+    stages::offer(&skb, verdict, Stage::Begin);
+    stages::offer(&skb, verdict, Stage::Answer);
     let answer = skb.act(verdict);
     trace::end(&skb);
     // The test bed looks at what was decapsulated.
@@ -56,11 +57,12 @@ pub fn ingress_tc(ctx: TcContext) -> i32 {
 
 /// TC ingress at the VXLAN device, and what `ingress_tc` took out of a tunnel itself.
 #[classifier]
-#[inline(always)] // a function's frame more would be too much for Linux 6.1
+#[inline(always)] // a function's frame more would take from the stack
 pub fn mesh_tc(ctx: TcContext) -> i32 {
     let mut skb = skb::Skb::new(ctx);
     trace::begin(Hook::MeshTc, &skb);
     let verdict = shoal_datapath::mesh_tc(&mut skb, &Maps);
+    stages::offer(&skb, verdict, Stage::Begin);
     let answer = skb.act(verdict);
     trace::end(&skb);
     answer
@@ -68,11 +70,12 @@ pub fn mesh_tc(ctx: TcContext) -> i32 {
 
 /// TC ingress at the host's side of a task's veth on the ingress network.
 #[classifier]
-#[inline(always)] // a function's frame more would be too much for Linux 6.1
+#[inline(always)] // a function's frame more would take from the stack
 pub fn task_tc(ctx: TcContext) -> i32 {
     let mut skb = skb::Skb::new(ctx);
     trace::begin(Hook::TaskTc, &skb);
     let verdict = shoal_datapath::task_tc(&mut skb, &Maps);
+    stages::offer(&skb, verdict, Stage::Outside);
     let answer = skb.act(verdict);
     trace::end(&skb);
     answer
@@ -80,11 +83,12 @@ pub fn task_tc(ctx: TcContext) -> i32 {
 
 /// TC ingress at the host's side of a task's veth on an overlay network.
 #[classifier]
-#[inline(always)] // a function's frame more would be too much for Linux 6.1
+#[inline(always)] // a function's frame more would take from the stack
 pub fn overlay_tc(ctx: TcContext) -> i32 {
     let mut skb = skb::Skb::new(ctx);
     trace::begin(Hook::OverlayTc, &skb);
     let verdict = shoal_datapath::overlay_tc(&mut skb, &Maps);
+    stages::offer(&skb, verdict, Stage::Begin);
     let answer = skb.act(verdict);
     trace::end(&skb);
     answer
@@ -92,14 +96,13 @@ pub fn overlay_tc(ctx: TcContext) -> i32 {
 
 /// TC ingress at the host's loopback.
 #[classifier]
-#[inline(always)] // a function's frame more would be too much for Linux 6.1
+#[inline(always)] // a function's frame more would take from the stack
 pub fn host_tc(ctx: TcContext) -> i32 {
     let mut skb = skb::Skb::new(ctx);
     trace::begin(Hook::HostTc, &skb);
     let verdict = shoal_datapath::host_tc(&mut skb, &Maps);
-    if matches!(verdict.action, Action::Answer) {
-        stages::go_on(&skb, Stage::Answer);
-    }
+    stages::offer(&skb, verdict, Stage::Begin);
+    stages::offer(&skb, verdict, Stage::Answer);
     let answer = skb.act(verdict);
     trace::end(&skb);
     answer
@@ -113,12 +116,34 @@ pub fn names_tc(ctx: TcContext) -> i32 {
     skb.act(verdict)
 }
 
-/// The stage for what the node answers itself. It ends the trace that its hook began.
+/// The stage for what the node answers itself.
 #[classifier]
 #[inline(always)] // a function's frame more would take from the stack
 pub fn answer_tc(ctx: TcContext) -> i32 {
     let mut skb = skb::Skb { ctx };
     let verdict = shoal_datapath::answer_tc(&mut skb, &Maps);
+    let answer = skb.act(verdict);
+    trace::end(&skb);
+    answer
+}
+
+/// The stage for requests that need a search.
+#[classifier]
+#[inline(always)] // a function's frame more would take from the stack
+pub fn begin_tc(ctx: TcContext) -> i32 {
+    let mut skb = skb::Skb { ctx };
+    let verdict = shoal_datapath::begin_tc(&mut skb, &Maps);
+    let answer = skb.act(verdict);
+    trace::end(&skb);
+    answer
+}
+
+/// The stage for tasks' new flows to outside networks.
+#[classifier]
+#[inline(always)] // a function's frame more would take from the stack
+pub fn outside_tc(ctx: TcContext) -> i32 {
+    let mut skb = skb::Skb { ctx };
+    let verdict = shoal_datapath::outside_tc(&mut skb, &Maps);
     let answer = skb.act(verdict);
     trace::end(&skb);
     answer

@@ -17,13 +17,14 @@ use aya_ebpf::{
     macros::btf_map,
 };
 use shoal_datapath::{
-    Candidates, ClientPort, Reason, Side, SnatEvent, Tables,
+    Candidates, ClientPort, MacWords, Reason, Side, SnatEvent, Tables,
     abi::{
         ADDRESSES_MAX, ALLOWED_MAX, Address, BACKENDS_MAX, BIG_RING_SIZE, Backend, COUNTERS_MAX,
         Client, Config, Counter, DETOURS_MAX, ENDPOINTS_MAX, Endpoint, EndpointKey, FLOWS_MAX,
         FRAGMENTS_MAX, FRONTENDS_MAX, Flow, FlowKey, FragmentKey, Frontend, NODES_MAX, Node,
-        PEERS_MAX, Peer, PeerKey, RING_SIZE, Ring, SERVICES_MAX, SNAT_MAX, SNAT_UNANSWERED_MAX,
-        Slot, SnatEntry, SnatKey, UNCONFIRMED, UNCONFIRMED_MAX, UPLINKS_MAX, Uplink, node_hint,
+        PEERS_MAX, Peer, PeerKey, RING_SIZE, Request, Ring, SERVICES_MAX, SNAT_MAX,
+        SNAT_UNANSWERED_MAX, Slot, SnatEntry, SnatKey, UNCONFIRMED, UNCONFIRMED_MAX, UPLINKS_MAX,
+        Uplink, node_hint,
     },
     hash::{big_slot, slot},
 };
@@ -75,6 +76,9 @@ static SNAT_UNANSWERED: LruHashMap<SnatKey, SnatEntry, { SNAT_UNANSWERED_MAX as 
     LruHashMap::new();
 #[btf_map]
 static CONFIG: Array<Config, 1> = Array::new();
+/// No program of ours interrupts another, and a tail call stays on its CPU.
+#[btf_map]
+static HANDOVER: PerCpuArray<Request, 1> = PerCpuArray::new();
 #[btf_map]
 static PROBES: Array<u64, { NODES_MAX as usize }> = Array::new();
 #[btf_map]
@@ -240,10 +244,10 @@ impl Tables for Maps {
     }
 
     #[inline(always)]
-    fn endpoint(&self, key: &EndpointKey) -> Option<&Endpoint> {
+    fn endpoint(&self, (start, end): MacWords) -> Option<&Endpoint> {
         // In one word: of parts of a MAC the compiler writes some askew, which no program may.
-        let ([a, b, c, d, e, f], [g, h]) = (key.mac, key.pad);
-        let word = u64::from_ne_bytes([a, b, c, d, e, f, g, h]);
+        let word = u64::from(start) | u64::from(end) << 32;
+        const { assert!(cfg!(target_endian = "little")) };
         // SAFETY: a word is as long as a key; the memory stays, see the header for what it may say.
         unsafe { ENDPOINTS.get(&*(&raw const word).cast()) }
     }
@@ -366,6 +370,19 @@ impl Tables for Maps {
                 }
             }
         }
+    }
+
+    #[inline(always)]
+    fn hand_over(&self, request: &Request) {
+        if let Some(entry) = HANDOVER.get_ptr_mut(0) {
+            // SAFETY: this CPU's value, which nobody else uses meanwhile.
+            unsafe { *entry = *request };
+        }
+    }
+
+    #[inline(always)]
+    fn handover(&self) -> Option<&Request> {
+        HANDOVER.get(0)
     }
 
     #[inline(always)]

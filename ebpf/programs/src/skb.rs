@@ -145,7 +145,7 @@ impl Skb {
                 self.note_way(action, 0);
                 TC_ACT_SHOT as i32
             }
-            Action::Drop | Action::Transmit | Action::Answer => {
+            Action::Drop | Action::Transmit | Action::Stage => {
                 notes::verdict(Action::Drop, 0);
                 TC_ACT_SHOT as i32
             }

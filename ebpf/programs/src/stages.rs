@@ -2,7 +2,7 @@
 
 use aya_ebpf::{btf_maps::ProgramArray, macros::btf_map};
 use shoal_datapath::{
-    Packet as _, Reason, Tables as _,
+    Packet as _, Reason, Tables as _, Verdict,
     abi::{Counter, Stage},
 };
 
@@ -10,6 +10,14 @@ use crate::{maps::Maps, skb::Skb};
 
 #[btf_map]
 static STAGES: ProgramArray<{ Stage::ALL.len() }> = ProgramArray::new();
+
+/// Lets a stage go on if the verdict names it.
+#[inline(always)]
+pub fn offer(skb: &Skb, verdict: Verdict, stage: Stage) {
+    if verdict == Verdict::stage(stage) {
+        go_on(skb, stage);
+    }
+}
 
 /// Lets a stage go on with the packet. Comes back, and counts that, only where it is missing.
 ///

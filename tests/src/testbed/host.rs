@@ -1,18 +1,18 @@
 //! Runs a case on the library: a packet in a vector, tables in collections.
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use shoal_datapath::abi::{
-    Address, Backend, Client, Config, Counter, Endpoint, EndpointKey, Flow, FlowKey, FragmentKey,
-    Frontend, Mac, Node, OVERHEAD, Peer, PeerKey, Slot, SnatEntry, SnatKey, Uplink,
+    Address, Backend, Client, Config, Counter, Endpoint, Flow, FlowKey, FragmentKey, Frontend, Mac,
+    Node, OVERHEAD, Peer, PeerKey, Request, Slot, SnatEntry, SnatKey, Stage, Uplink,
 };
 use shoal_datapath::ip::{Family, mapped, unmapped};
 use shoal_datapath::protocol::Protocol;
 use shoal_datapath::{
-    Action, Candidates, ClientPort, Frame, Packet, Reason, Side, Skb, SnatEvent, Tables, Tunnel,
-    Way, allocate_port, find_client_port, find_owner, hash,
+    Action, Candidates, ClientPort, Frame, MacWords, Packet, Reason, Side, Skb, SnatEvent, Tables,
+    Tunnel, Verdict, Way, allocate_port, find_client_port, find_owner, hash,
 };
 
 use super::world::{INTERFACE, NOW, World};
@@ -22,18 +22,12 @@ use super::{Case, Context, Hook, Outcome};
 pub fn run(case: &Case) -> Outcome {
     let tables = Memory::new(&case.world);
     let mut packet = Buffer::new(case);
-    let verdict = match case.hook {
-        Hook::IngressXdp => shoal_datapath::ingress_xdp(&mut packet, &tables),
-        Hook::IngressTc => shoal_datapath::ingress_tc(&mut packet, &tables),
-        Hook::MeshTc => shoal_datapath::mesh_tc(&mut packet, &tables),
-        Hook::TaskTc => shoal_datapath::task_tc(&mut packet, &tables),
-        Hook::OverlayTc => shoal_datapath::overlay_tc(&mut packet, &tables),
-        Hook::HostTc => shoal_datapath::host_tc(&mut packet, &tables),
-        Hook::NamesTc => shoal_datapath::names_tc(&mut packet),
-    };
-    let verdict = match verdict.action {
-        Action::Answer => shoal_datapath::answer_tc(&mut packet, &tables),
-        _ => verdict,
+    let verdict = run_hook(case.hook, &mut packet, &tables);
+    let verdict = match stage_in(verdict) {
+        Some(Stage::Answer) => shoal_datapath::answer_tc(&mut packet, &tables),
+        Some(Stage::Begin) => shoal_datapath::begin_tc(&mut packet, &tables),
+        Some(Stage::Outside) => shoal_datapath::outside_tc(&mut packet, &tables),
+        Some(Stage::Mesh) | None => verdict,
     };
     // Only the kernel's stack behind the VXLAN device would refuse the task's frame.
     assert_eq!(
@@ -57,6 +51,27 @@ pub fn run(case: &Case) -> Outcome {
         detours: tables.detours.into_inner().into_iter().filter(|(_, until)| *until != 0).collect(),
         snat: tables.snat.into_inner().into_iter().map(|(key, flow)| (key, *flow)).collect(),
         probes: tables.probes.into_inner(),
+    }
+}
+
+/// The stage that a case's hook leaves its packet to.
+pub fn stage(case: &Case) -> Option<Stage> {
+    stage_in(run_hook(case.hook, &mut Buffer::new(case), &Memory::new(&case.world)))
+}
+
+fn stage_in(verdict: Verdict) -> Option<Stage> {
+    Stage::ALL.into_iter().find(|stage| verdict == Verdict::stage(*stage))
+}
+
+fn run_hook(hook: Hook, packet: &mut Buffer, tables: &Memory<'_>) -> Verdict {
+    match hook {
+        Hook::IngressXdp => shoal_datapath::ingress_xdp(packet, tables),
+        Hook::IngressTc => shoal_datapath::ingress_tc(packet, tables),
+        Hook::MeshTc => shoal_datapath::mesh_tc(packet, tables),
+        Hook::TaskTc => shoal_datapath::task_tc(packet, tables),
+        Hook::OverlayTc => shoal_datapath::overlay_tc(packet, tables),
+        Hook::HostTc => shoal_datapath::host_tc(packet, tables),
+        Hook::NamesTc => shoal_datapath::names_tc(packet),
     }
 }
 
@@ -263,6 +278,7 @@ struct Memory<'w> {
     fragments: RefCell<BTreeMap<FragmentKey, u32>>,
     detours: RefCell<BTreeMap<u32, u32>>,
     snat: RefCell<BTreeMap<SnatKey, &'static SnatEntry>>,
+    handover: OnceCell<Request>,
     probes: RefCell<BTreeMap<u16, u64>>,
     reasons: RefCell<BTreeMap<Reason, Counter>>,
     services: RefCell<BTreeMap<u16, Counter>>,
@@ -278,6 +294,7 @@ impl<'w> Memory<'w> {
             detours: RefCell::new(world.detours.clone()),
             flows: RefCell::new(flows.collect()),
             snat: RefCell::new(snat.collect()),
+            handover: OnceCell::new(),
             probes: RefCell::default(),
             reasons: RefCell::default(),
             services: RefCell::default(),
@@ -350,8 +367,9 @@ impl Tables for Memory<'_> {
         NOW * 1_000
     }
 
-    fn endpoint(&self, key: &EndpointKey) -> Option<&Endpoint> {
-        self.world.endpoints.get(&key.mac)
+    fn endpoint(&self, (start, end): MacWords) -> Option<&Endpoint> {
+        let ([a, b, c, d], [e, f]) = (start.to_ne_bytes(), end.to_ne_bytes());
+        self.world.endpoints.get(&[a, b, c, d, e, f])
     }
 
     fn peer(&self, key: &PeerKey) -> Option<Peer> {
@@ -427,6 +445,14 @@ impl Tables for Memory<'_> {
     fn remember_ports(&self, key: &FragmentKey, ports: u32) -> bool {
         self.fragments.borrow_mut().insert(*key, ports);
         true
+    }
+
+    fn hand_over(&self, request: &Request) {
+        self.handover.set(*request).expect("a packet is handed over once");
+    }
+
+    fn handover(&self) -> Option<&Request> {
+        self.handover.get()
     }
 
     fn count(&self, reason: Reason, add: Counter) {

@@ -426,10 +426,12 @@ impl Loaded {
 }
 
 /// The stages that a hook calls in tests. Only those are loaded: an emulated verifier is slow.
-const fn stages_of(hook: Hook) -> &'static [Stage] {
+pub const fn stages_of(hook: Hook) -> &'static [Stage] {
     match hook {
-        Hook::IngressTc | Hook::HostTc => &[Stage::Answer],
-        _ => &[],
+        Hook::IngressTc | Hook::HostTc => &[Stage::Answer, Stage::Begin],
+        Hook::MeshTc | Hook::OverlayTc => &[Stage::Begin],
+        Hook::TaskTc => &[Stage::Outside],
+        Hook::IngressXdp | Hook::NamesTc => &[],
     }
 }
 

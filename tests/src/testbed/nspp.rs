@@ -16,13 +16,13 @@ use aya::{Ebpf, EbpfLoader};
 use shoal_datapath::PreviousOwners;
 use shoal_datapath::abi::{Flow, NO_PREVIOUS_OWNERS, VNI_INGRESS, VNI_RETURN};
 use shoal_datapath::ip::mapped;
-use shoal_datapath::protocol::Protocol;
+use shoal_datapath::protocol::{Protocol, SYN};
 
 use super::kernel::{self, Loaded, TC_UNSPEC, object};
 use super::packet::{Packet, frame};
 use super::world::{
-    CLIENT, GATEWAY_MAC, HERE, PREVIOUS_BACKEND, REMOTE_MAC, ROUTER_MAC, SECOND_BACKEND, TASK,
-    TASK_MAC, THERE, UPLINK_MAC, World, flow,
+    CLIENT, GATEWAY_MAC, HERE, LEAVER, LEAVER_MAC, PREVIOUS_BACKEND, REMOTE_MAC, ROUTER_MAC,
+    SECOND_BACKEND, TASK, TASK_MAC, THERE, UPLINK_MAC, World, flow,
 };
 use super::{Context, Hook};
 
@@ -101,6 +101,9 @@ fn subjects() -> Vec<Subject> {
     let wanted = frame(TASK_MAC, others.to_mac()).ipv4(CLIENT, THERE);
     let outward = frame(GATEWAY_MAC, REMOTE_MAC).ipv4(HERE, CLIENT);
     let reply = frame(GATEWAY_MAC, TASK_MAC).ipv4(TASK, CLIENT).tcp(90, 40_000).payload(&[7; 64]);
+    let syn = inner.clone().tcp_with(SYN, 40_000, 9090).payload(&[7; 64]);
+    let leaving =
+        frame(GATEWAY_MAC, LEAVER_MAC).ipv4(LEAVER, CLIENT).tcp(40_000, 443).payload(&[7; 64]);
     let through = |vni| Context { tunnel: Some((vni, THERE)), vouched: 2, ..Context::default() };
     let plain = |name, hook, packet, answer| Subject {
         name,
@@ -144,6 +147,10 @@ fn subjects() -> Vec<Subject> {
             )
         },
         Subject {
+            context: through(VNI_INGRESS),
+            ..plain("mesh_tc: repeated SYN", Hook::MeshTc, syn, TC_REDIRECT)
+        },
+        Subject {
             context: through(VNI_RETURN),
             is_reply: true,
             ..plain(
@@ -162,6 +169,11 @@ fn subjects() -> Vec<Subject> {
             is_reply: true,
             ingress_node: 1,
             ..plain("task_tc: reply straight out", Hook::TaskTc, reply, TC_REDIRECT)
+        },
+        // As in a reply, it is the destination that varies.
+        Subject {
+            is_reply: true,
+            ..plain("task_tc: to the outside", Hook::TaskTc, leaving, TC_REDIRECT)
         },
     ]
 }

@@ -41,8 +41,14 @@ fn managers_300_ms_apart_join_write_and_replace_their_leader() {
     cluster.must(write(&cluster, "n2", "large", 400_000));
     assert_eq!(cluster.must(cluster.leader("n3")), "n1", "latency alone deposes nobody");
 
+    let ended = told(&cluster, "n2", "session over");
     cluster.must(lab.kill("n1"));
     let killed = Instant::now();
+    // The news takes half a round trip. A write that is sent before has no known outcome.
+    cluster.wait("n2 to see its connections to n1 end", 10, || {
+        ensure!(told(&cluster, "n2", "session over") > ended, "it has not");
+        Ok(())
+    });
     // One call: it waits for the election.
     cluster.must(write(&cluster, "n2", "since", 1));
     println!("a write was taken {:?} after the leader's death", killed.elapsed());

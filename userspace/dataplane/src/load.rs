@@ -122,10 +122,8 @@ impl Dataplane {
         let (own, sources) = (take(&mut ebpf, maps::ADDRESSES)?, take(&mut ebpf, maps::UPLINKS)?);
         let known = (settings, Addresses::new(own, sources, &options));
         let links = Arc::new(Mutex::new(Links::new(ebpf, pins.clone(), &options)));
-        if changing_over {
-            // A task that starts before the first plan gets the new programs already.
-            links.lock().put_stages()?;
-        }
+        // In an upgrade, a task that starts before the first plan gets the new programs already.
+        links.lock().put_stages()?;
         let uplinks = Uplinks::new(options.clone(), Arc::clone(&links), known, data_path);
         let uplinks = Arc::new(uplinks);
         uplinks.follow(&net).await?;

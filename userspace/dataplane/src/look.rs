@@ -10,16 +10,16 @@ use std::net::{IpAddr, SocketAddr};
 use aya::maps::lpm_trie::{Key, LpmTrie};
 use aya::maps::{Array, ArrayOfMaps, HashMap, MapData, MapError, PerCpuArray};
 use shoal_datapath::abi::{
-    Address, BACKENDS_MAX, BIG_RING_SIZE, Backend, Client, Config, Counter, Endpoint, EndpointKey,
+    Address, BACKENDS_MAX, BIG_RING_SIZE, Backend, Client, Config, Counter, Endpoint,
     FRONTENDS_MAX, Flow, FlowKey, FragmentKey, Frontend, LEFT_TO_HOST, NODES_MAX, Node, Peer,
-    PeerKey, RING_SIZE, Ring, SERVES, Slot, SnatEntry, SnatKey, Uplink, maps,
+    PeerKey, RING_SIZE, Request, Ring, SERVES, Slot, SnatEntry, SnatKey, Uplink, maps,
 };
 use shoal_datapath::hash::{ALTERNATE_PORTS, alternate_port, slot};
 use shoal_datapath::ingress::{Choice, Miss, Origin, choose};
 use shoal_datapath::ip::{Coverage, Family, Ip, V4, V6};
 pub use shoal_datapath::protocol::Protocol;
 use shoal_datapath::protocol::frontend_index;
-use shoal_datapath::{Candidates, ClientPort, Reason, Side, SnatEvent, Tables};
+use shoal_datapath::{Candidates, ClientPort, MacWords, Reason, Side, SnatEvent, Tables};
 use shoal_routing::keys::address_bytes;
 
 use crate::error::Error;
@@ -378,7 +378,7 @@ impl Tables for Live {
         0
     }
 
-    fn endpoint(&self, _: &EndpointKey) -> Option<&Endpoint> {
+    fn endpoint(&self, _: MacWords) -> Option<&Endpoint> {
         None
     }
 
@@ -429,6 +429,12 @@ impl Tables for Live {
     }
 
     fn note_snat(&self, _: &SnatKey, _: SnatEvent) {}
+
+    fn hand_over(&self, _: &Request) {}
+
+    fn handover(&self) -> Option<&Request> {
+        None
+    }
 
     fn count(&self, _: Reason, _: Counter) {}
 

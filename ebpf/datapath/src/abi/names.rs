@@ -52,8 +52,10 @@ pub mod maps {
     pub const PROBES: &str = "PROBES";
     /// Programs by [`Stage`](crate::abi::Stage).
     pub const STAGES: &str = "STAGES";
+    /// What a hook tells a stage, per CPU.
+    pub const HANDOVER: &str = "HANDOVER";
     /// All of them.
-    pub const ALL: [&str; 23] = [
+    pub const ALL: [&str; 24] = [
         FRONTENDS,
         ADDRESSES,
         UPLINKS,
@@ -77,6 +79,7 @@ pub mod maps {
         SERVICES,
         PROBES,
         STAGES,
+        HANDOVER,
     ];
 }
 
@@ -98,4 +101,8 @@ pub mod programs {
     pub const NAMES_TC: &str = "names_tc";
     /// The stage for what the node answers itself.
     pub const ANSWER_TC: &str = "answer_tc";
+    /// The stage for requests that need a search.
+    pub const BEGIN_TC: &str = "begin_tc";
+    /// The stage for tasks' new flows to the outside.
+    pub const OUTSIDE_TC: &str = "outside_tc";
 }

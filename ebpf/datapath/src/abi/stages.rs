@@ -1,6 +1,6 @@
 //! The programs that a hook ends in by a tail call.
 
-use super::names::programs;
+use super::{names::programs, sizes::PREVIOUS_OWNERS};
 
 /// Index into `STAGES`. Each stage has its own 512 bytes of stack.
 ///
@@ -13,11 +13,16 @@ pub enum Stage {
     Mesh,
     /// Gets unchanged what may be a probe, and TCP segments for the health endpoint.
     Answer,
+    /// Gets a request that needs a search for its task or its port, with a [`Request`].
+    Begin,
+    /// Gets unchanged what a task may send to outside networks, unless its flow is known and up to
+    /// date.
+    Outside,
 }
 
 impl Stage {
     /// All of them, by number.
-    pub const ALL: [Self; 2] = [Self::Mesh, Self::Answer];
+    pub const ALL: [Self; 4] = [Self::Mesh, Self::Answer, Self::Begin, Self::Outside];
 
     /// Name of its program.
     #[must_use]
@@ -25,6 +30,63 @@ impl Stage {
         match self {
             Self::Mesh => programs::MESH_TC,
             Self::Answer => programs::ANSWER_TC,
+            Self::Begin => programs::BEGIN_TC,
+            Self::Outside => programs::OUTSIDE_TC,
         }
+    }
+}
+
+/// Where a request came through and where it goes, besides what its headers say.
+///
+/// `HANDOVER[0]` holds it per CPU for [`Stage::Begin`]. Only programs write it, and all zero is a
+/// value.
+#[repr(C)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Request {
+    /// The first four bytes of the MAC of the task that it is for, as they lie in memory.
+    pub mac_start: u32,
+    /// The other two.
+    pub mac_end: u16,
+    /// The ring that its address and port stand for.
+    pub service: u16,
+    /// Backends that may know its flow, in the order in which they are asked; 0 ends them.
+    pub previous_owners: [u32; PREVIOUS_OWNERS],
+    /// The network that it came on; 0 for the ingress network.
+    pub vni: u32,
+    /// Port that the task listens on.
+    pub target_port: u16,
+    /// The ingress node's number; 0 on an overlay network.
+    pub ingress: u16,
+    /// The hook that it came by.
+    pub caller: Caller,
+    /// Whether it has been at no task's node before, so that its task is the ring's choice.
+    pub is_first_hop: bool,
+    /// Whether only a flow that has not ended may take it.
+    pub open_only: bool,
+    /// Zero.
+    pub pad: u8,
+}
+
+/// A hook that takes requests to tasks.
+#[repr(u8)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Caller {
+    /// `ingress_tc`.
+    Uplink,
+    /// `host_tc`.
+    Host,
+    /// `mesh_tc`.
+    Mesh,
+    /// `overlay_tc`.
+    Overlay,
+}
+
+impl Caller {
+    /// Whether its packets come from clients, so that they count for their service once they are
+    /// sent. Other requests were counted where their task was chosen.
+    #[inline(always)]
+    #[must_use]
+    pub const fn is_ingress(self) -> bool {
+        matches!(self, Self::Uplink | Self::Host)
     }
 }

@@ -288,9 +288,13 @@ impl Family for V6 {
     /// The underlay is IPv4.
     #[inline(always)]
     fn node_address(config: &Config) -> u128 {
-        let [a, b, c, d, e, f, g, h, i, j, k, l] = WITHIN;
-        let [m, n, o, p] = unmapped(&config.address);
-        u128::from_ne_bytes([a, b, c, d, e, f, g, h, i, j, k, l, m, n, o, p])
+        const START: u128 = {
+            let [a, b, c, d, e, f, g, h, i, j, k, l] = WITHIN;
+            u128::from_le_bytes([a, b, c, d, e, f, g, h, i, j, k, l, 0, 0, 0, 0])
+        };
+        // As one number: single bytes would each take eight of the stack.
+        let end = u32::from_le_bytes(take(&config.address, 12));
+        u128::from_le(START | u128::from(end) << 96)
     }
 
     #[inline(always)]

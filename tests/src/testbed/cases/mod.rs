@@ -8,6 +8,7 @@ mod health;
 mod host;
 mod ingress_tc;
 mod ingress_xdp;
+mod known;
 mod malformed;
 mod mesh_tc;
 mod names;
@@ -42,6 +43,7 @@ pub fn all() -> Vec<Case> {
         snat::cases(),
         host::cases(),
         tunnel::cases(),
+        known::cases(),
         probes::cases(),
         health::cases(),
         unreachable::cases(),

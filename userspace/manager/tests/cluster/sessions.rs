@@ -168,6 +168,9 @@ async fn a_node_has_no_part_in_the_session_of_another() {
 async fn a_node_is_ready_while_its_heartbeats_come_and_down_when_they_stop() {
     let cluster = Cluster::start(1).await;
     let host = &cluster.hosts[0];
+    // If most nodes were silent, the manager would take itself for cut off.
+    let others = [cluster.worker(6).await, cluster.worker(7).await];
+    let _beating = others.each_ref().map(|other| crate::agent::Agent::run(other, &cluster));
     let _own = Agent::open(host).await;
     let worker = &cluster.worker(8).await;
     let agent = Agent::of(worker, host).await;

@@ -1,0 +1,35 @@
+//! How a hook leaves a packet to a [`Stage`].
+
+use crate::{
+    Action, Reason, Tables, Verdict,
+    abi::{Counter, Stage},
+};
+
+/// Where code runs that hooks and stages share. A constant in each program, so that a hook has
+/// neither the code nor the stack frames of what it leaves to a stage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Within {
+    /// It searches nothing.
+    Hook,
+    /// It decides on every packet.
+    Stage,
+}
+
+/// What a hook decides for a stage's packet. The reason holds if that stage is missing.
+#[inline(always)]
+pub(crate) const fn leave_to(stage: Stage) -> (Verdict, Reason) {
+    (Verdict::stage(stage), Reason::NoStage)
+}
+
+/// Counts a hook's reason, unless a stage will count its own.
+#[inline(always)]
+pub(crate) fn conclude<T: Tables>(
+    (verdict, reason): (Verdict, Reason),
+    tables: &T,
+    add: Counter,
+) -> Verdict {
+    if verdict.action != Action::Stage {
+        tables.count(reason, add);
+    }
+    verdict
+}
