@@ -1,17 +1,18 @@
-//! The stage for what a node answers itself: other nodes' [probes](crate::probe), and checks of its
-//! [health](crate::health).
+//! The stage for what a node answers itself: other nodes' [probes](crate::probe), checks of its
+//! [health](crate::health), and connections that it [refuses](crate::refusal).
 //!
 //! A node forwards while its daemon is down, so it must not look dead then. `ingress_tc` and
 //! `host_tc` hand such packets over unchanged.
 
 use crate::{
     Reason, Skb, Tables, Verdict,
-    abi::Counter,
+    abi::{Counter, Frontend},
     health,
     ip::{ETHERTYPE_IPV4, Family, V4, V6},
     packet::ethertype,
     probe,
-    protocol::Protocol,
+    protocol::{Protocol, frontend_index},
+    refusal,
 };
 
 /// Decides on a packet that a hook has handed over.
@@ -33,7 +34,13 @@ fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T) -> (Verdict,
         return (Verdict::PASS, Reason::NoConfig);
     };
     match F::parse(packet) {
-        Ok(ip) if ip.protocol == Protocol::Tcp => health::answer(packet, &ip, config),
+        Ok(ip) if ip.protocol == Protocol::Tcp => {
+            let frontend = tables.frontend(frontend_index(ip.protocol, ip.destination_port));
+            match frontend.is_some_and(Frontend::is_health) {
+                true => health::answer(packet, &ip, config),
+                false => refusal::reset(packet, &ip, config),
+            }
+        }
         Ok(ip) if probe::may_be(packet, &ip, tables) => {
             probe::answer(packet, ip.length, config, tables)
         }

@@ -15,7 +15,7 @@ use crate::{
     ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, Ip, ParseError, V4, V6},
     packet::{ethertype, put_macs},
     previous_owners::PreviousOwners,
-    probe, snat,
+    probe, refusal, snat,
     stage::{Within, conclude, leave_to},
     tunnel::{decapsulate, encapsulate},
 };
@@ -67,6 +67,9 @@ fn decide<F: Family, P: Skb, T: Tables>(
         Err(Miss::Foreign) if probe::may_be(packet, &ip, tables) => leave_to(Stage::Answer),
         Err(Miss::Foreign) => answered(snat::answer_to_task(packet, &ip, tables)),
         Err(Miss::NotAllowed) => (Verdict::DROP, Reason::TcNotAllowed),
+        Err(Miss::NoBackend | Miss::Unreachable) if refusal::is_syn(packet, &ip) => {
+            leave_to(Stage::Answer)
+        }
         Err(Miss::NoBackend) => (Verdict::PASS, Reason::TcNoBackend),
         Err(Miss::Unreachable) => (Verdict::PASS, Reason::TcUnreachable),
         Err(Miss::Health) => leave_to(Stage::Answer),

@@ -63,6 +63,7 @@ pub mod previous_owners;
 pub mod probe;
 pub mod protocol;
 mod reason;
+mod refusal;
 mod reply;
 mod reply_xdp;
 mod segment;

@@ -88,7 +88,8 @@ reasons! {
     TcForwarded = 12, "tc_forwarded", Sent;
     /// TC at the uplink gave it to a local task.
     TcDelivered = 13, "tc_delivered", Sent;
-    /// TC at the uplink passed it: the service has no backend, the stack refuses.
+    /// TC at the uplink passed it: the service has no backend, the stack refuses. Clients' SYNs
+    /// count as `tc_reset`.
     TcNoBackend = 14, "tc_no_backend", Passed;
     /// TC at the uplink passed it: IP options.
     TcOptions = 15, "tc_options", Passed;
@@ -226,8 +227,8 @@ reasons! {
 
     /// XDP left it to TC: a new connection or a datagram for a service with no reachable task.
     XdpUnreachable = 75, "xdp_unreachable", Passed;
-    /// TC passed it: a new connection or a datagram for a service with no reachable task; the stack
-    /// refuses.
+    /// TC passed it: a datagram, or the host's own SYN, for a service with no reachable task; the
+    /// stack refuses.
     TcUnreachable = 76, "tc_unreachable", Passed;
     /// XDP left it to TC: it is for the health endpoint.
     XdpHealth = 77, "xdp_health", Passed;
@@ -246,6 +247,9 @@ reasons! {
     TcProbeMisnamed = 83, "tc_probe_misnamed", Dropped;
     /// A program dropped it: the stage that decides on such packets is not loaded.
     NoStage = 84, "no_stage", Dropped;
+    /// TC at the uplink responded with a reset: a SYN for a service with no backend, or with no
+    /// reachable task.
+    TcReset = 85, "tc_reset", Sent;
 }
 
 impl Reason {

@@ -49,6 +49,9 @@ const RESCHEDULE_AFTER: Setting<Option<u64>> = Setting {
     set: ServiceSpec::set_reschedule_after_ns,
 };
 
+/// The names that follow `shoal.`.
+pub const NAMES: [&str; 3] = [AFFINITY.name, ALLOW_FROM.name, RESCHEDULE_AFTER.name];
+
 /// Sets the options of a new or changed spec from its labels.
 ///
 /// * `stored` - the spec that it replaces.

@@ -17,7 +17,9 @@ use std::time::Duration;
 
 use shoal_api::duration::{NEVER_NS, RESCHEDULE_AFTER};
 use shoal_api::time::Timestamp;
-use shoal_api::{Node, NodeAvailability, NodeState, RestartCondition, Service, Task, TaskState};
+use shoal_api::{
+    Node, NodeAvailability, NodeState, RestartCondition, Service, ServiceSpec, Task, TaskState,
+};
 
 use crate::draft::{Draft, Touched};
 use crate::id::Id;
@@ -155,7 +157,7 @@ fn patience(node: &Node, service: &Service, task: &Task) -> Option<Duration> {
     if is_down && is_given_up || task.state() < TaskState::Assigned && (is_down || !task.per_node) {
         return Some(Duration::ZERO);
     }
-    let set = match service.spec.as_ref().and_then(|spec| spec.reschedule_after_ns()) {
+    let set = match service.spec.as_ref().and_then(ServiceSpec::reschedule_after_ns) {
         Some(NEVER_NS) => return None,
         set => set.map(Duration::from_nanos),
     };

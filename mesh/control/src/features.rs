@@ -2,17 +2,22 @@
 
 use shoal_api::features::Feature;
 use shoal_api::write::Write;
-use shoal_api::{ServiceSpec, labels};
+use shoal_api::{Node, ServiceSpec, labels};
 
 use crate::refusal::Refusal;
 use crate::store::Store;
 
-/// Checks that all nodes know the options that a write begins to use. The leader does this, and so
-/// does a manager that forwards the write: an older leader would drop the options silently.
+/// Checks that nodes know the options that a write begins to use. The leader does this for all
+/// nodes. A manager that forwards the write does it for the managers: an older leader would drop
+/// the options silently.
 ///
 /// # Errors
 /// The option, and a node that does not know it.
-pub fn check_features(store: &Store, write: &Write) -> Result<(), Refusal> {
+pub fn check_features(
+    store: &Store,
+    write: &Write,
+    counts: impl Fn(&Node) -> bool,
+) -> Result<(), Refusal> {
     let feature = match write {
         Write::CreateService(request) => of_service(None, request.spec.as_ref()),
         Write::UpdateService(request) if request.rebalance => Some(Feature::REBALANCE),
@@ -29,7 +34,7 @@ pub fn check_features(store: &Store, write: &Write) -> Result<(), Refusal> {
         _ => None,
     };
     let Some(Feature { name, level }) = feature else { return Ok(()) };
-    match store.nodes().find(|node| node.feature_level() < level) {
+    match store.nodes().find(|node| counts(node) && node.feature_level() < level) {
         Some(node) => Err(Refusal::OldNode { feature: name, node: node.hostname().to_owned() }),
         None => Ok(()),
     }
@@ -41,5 +46,5 @@ fn of_service(old: Option<&ServiceSpec>, new: Option<&ServiceSpec>) -> Option<Fe
     // A wrong label is refused when the write is staged.
     labels::apply(&mut new, old).ok()?;
     let by_label = Feature { name: "a label shoal.NAME", level: 1 };
-    Feature::of_service(old, &new).or((new != *given).then_some(by_label))
+    Feature::of_service(old, &new).or_else(|| (new != *given).then_some(by_label))
 }

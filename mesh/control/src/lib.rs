@@ -21,7 +21,7 @@
 //! | `manager/allocator` | `allocator`, `pool`, `ports` |
 //! | `manager/resourceapi` | `attached` |
 //! | `manager/scheduler` | `scheduler` |
-//! | `manager/dispatcher` | `dispatcher`, `sessions`, `node_liveness`, `node_judge`, `assignments` |
+//! | `manager/dispatcher` | `dispatcher`, `sessions`, `node_judge`, `assignments` |
 //! | `ca/reconciler.go` | `root_rotation`, `certificate_policy` |
 
 mod allocator;

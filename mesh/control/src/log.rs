@@ -77,7 +77,7 @@ fn of_node(old: Option<&Node>, new: Option<&Node>) -> Option<LogLine> {
 }
 
 fn of_task(draft: &Draft<'_>, task: &Task) -> Option<LogLine> {
-    let node = draft.node(&task.node_id);
+    let node = draft.node(&task.node_id).or_else(|| draft.committed().node(&task.node_id));
     let why = if task.state() < TaskState::Assigned {
         return None;
     } else if task.state().is_terminal() {
@@ -92,6 +92,8 @@ fn of_task(draft: &Draft<'_>, task: &Task) -> Option<LogLine> {
         task.misplaced.clone()
     } else if node.is_some_and(|node| node.availability() == NodeAvailability::Drain) {
         "its node is drained".to_owned()
+    } else if draft.node(&task.node_id).is_none() {
+        "its node was removed".to_owned()
     } else if task.surplus {
         "its service is rebalanced".to_owned()
     } else {

@@ -98,14 +98,19 @@ impl NodeJudge {
     /// Takes a node's report. Returns the numbers of the hosts that respond again.
     ///
     /// * `witness` - that node's own number: it cannot speak for itself.
+    /// * `suspects_leader` - the report calls this leader's own host unreachable.
     pub(crate) fn heard(
         &mut self,
         witness: u32,
         report: &Reachability,
+        suspects_leader: bool,
         (now, period): (Timestamp, Duration),
     ) -> Vec<u32> {
         let counts = |number: &&u32| **number != witness && **number <= MOST_NODES;
-        for number in report.unreachable.iter().filter(counts) {
+        // Such a witness was or is cut off itself, and those who would contradict it may not have
+        // found a new leader yet.
+        let is_credible = now >= self.settled_at || !suspects_leader;
+        for number in report.unreachable.iter().filter(counts).filter(|_| is_credible) {
             self.evidence.entry(*number).or_default().unreachable = now;
         }
         let mut back = Vec::new();

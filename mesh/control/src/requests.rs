@@ -24,7 +24,7 @@ pub(crate) fn write(
     reachable: &Reachable,
 ) -> Result<WriteAnswer, Refusal> {
     let write = write.write.ok_or(Refusal::Empty)?;
-    check_features(draft, &write)?;
+    check_features(draft, &write, |_| true)?;
     match write {
         write::Write::UpdateService(it) if it.rebalance => rebalance::begin(draft, &it),
         write::Write::CreateService(request) => services::create(draft, ids, request),

@@ -23,8 +23,10 @@ pub enum Reach {
 /// A backend that its own node knows to be of no use for new connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
-    /// Its task has closed a published port, or leaves connections in the accept queue.
+    /// Its task leaves connections in the accept queue.
     NotAccepting,
+    /// Its task has closed a published port.
+    Closed,
     /// It still serves, and is about to stop.
     Draining,
     /// Its task has ended.
@@ -60,8 +62,8 @@ pub struct Outlook {
 }
 
 impl Outlook {
-    /// Leaves only the most promising members of a ring active; a ring is never emptied. Returns how
-    /// these are reached, if not as they should be.
+    /// Leaves only the most promising members of a ring active; a ring is never emptied. Returns
+    /// how these are reached, if not as they should be.
     ///
     /// * `node_of` - the node of a backend.
     pub(crate) fn choose(
@@ -73,7 +75,8 @@ impl Outlook {
             return None;
         }
         let condition = |member: &Member| self.backends.get(&member.number).copied();
-        let active = members.iter().filter(|member| member.state == BackendState::Active);
+        let is_closed = |member: &Member| condition(member) == Some(Condition::Closed);
+        let active = members.iter().filter(|it| it.state == BackendState::Active && !is_closed(it));
         let ailing = active.clone().filter(|it| condition(it) == Some(Condition::NotAccepting));
         // Where most tasks do not accept, the service is overloaded: fewer would be worse.
         let ejects = ailing.count() * 2 <= active.count();
@@ -84,9 +87,9 @@ impl Outlook {
                 Some(Condition::Ended) => reach = Some(Reach::Lost),
                 Some(Condition::Draining) => is_leaving = true,
                 Some(Condition::NotAccepting) => is_leaving |= ejects,
-                None => {}
+                Some(Condition::Closed) | None => {}
             }
-            (reach.filter(|reach| *reach >= Reach::Silent), is_leaving, reach)
+            (reach.filter(|reach| *reach >= Reach::Silent), is_closed(member), is_leaving, reach)
         };
         let runs = |member: &Member| member.state != BackendState::Starting;
         let best = members.iter().filter(|it| runs(it)).map(rank).min()?;
@@ -107,7 +110,7 @@ impl Outlook {
 #[cfg(test)]
 mod tests {
     use BackendState::{Active, Draining};
-    use Condition::{Ended, NotAccepting};
+    use Condition::{Closed, Ended, NotAccepting};
     use Reach::{Lost, Recovering, Silent};
 
     use super::*;
@@ -147,6 +150,14 @@ mod tests {
         let ailing = [(1, NotAccepting), (2, NotAccepting)];
         assert_eq!(chosen(&[Active; 4], &[], &ailing), (vec![3, 4], None));
         assert_eq!(chosen(&[Active; 3], &[], &ailing), (vec![1, 2, 3], None));
+    }
+
+    #[test]
+    fn tasks_that_closed_their_port_are_ejected_unless_all_have() {
+        let closed = [(1, Closed), (2, Closed)];
+        assert_eq!(chosen(&[Active; 3], &[], &closed), (vec![3], None));
+        assert_eq!(chosen(&[Active; 2], &[], &closed), (vec![1, 2], None));
+        assert_eq!(chosen(&[Active; 3], &[], &[(1, Closed), (2, NotAccepting)]), (vec![3], None));
     }
 
     #[test]

@@ -36,6 +36,8 @@ const WATCHED: usize = 4;
 /// Other nodes that are probed in each period: usually, and just after a suspicion, since this node
 /// may have lost them all.
 const IN_TURN: (usize, usize) = (4, 64);
+/// Suspects that are probed in each period, so that one that returns is found at once.
+const SUSPECTS_IN_TURN: usize = 64;
 /// Longest round trip that is allowed for.
 const LAG_MAX: Duration = Duration::from_secs(1);
 
@@ -65,6 +67,8 @@ struct Peer {
     reinstated: Option<(Duration, Duration)>,
     /// Another node has missed its responses.
     is_noticed: bool,
+    /// This host has refused a probe since the last response.
+    is_blocked: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -82,12 +86,14 @@ pub struct Detector {
     base: u64,
     own: u16,
     peers: BTreeMap<u16, Peer>,
-    /// Peers that were probed and have not responded, or are recovering, or were noticed. Only these
-    /// cost anything between their turns.
+    /// Peers that were probed and have not responded, or are recovering, or were noticed. Only
+    /// these cost anything between their turns.
     pending: BTreeSet<u16>,
     suspects: BTreeSet<u16>,
     /// The last peer that had its turn.
     turn: u16,
+    /// The same among the suspects.
+    suspects_turn: u16,
     next_period: Duration,
     suspected_at: Option<Duration>,
     has_heard: bool,
@@ -104,6 +110,7 @@ impl Detector {
             pending: BTreeSet::new(),
             suspects: BTreeSet::new(),
             turn: 0,
+            suspects_turn: 0,
             next_period: Duration::ZERO,
             suspected_at: None,
             has_heard: false,
@@ -133,9 +140,13 @@ impl Detector {
     }
 
     /// A probe was not sent, for a reason that says nothing about the path.
-    pub fn unsent(&mut self, number: u16) {
+    ///
+    /// * `is_blocked` - the host's firewall refused it. The managers are told that the peer is not
+    ///   reached: if no node can probe it, they must go by heartbeats alone.
+    pub fn unsent(&mut self, number: u16, is_blocked: bool) {
         if let Some(peer) = self.peers.get_mut(&number) {
-            peer.unanswered = None;
+            (peer.unanswered, peer.is_noticed) = (None, false);
+            peer.is_blocked |= is_blocked;
         }
     }
 
@@ -216,7 +227,7 @@ impl Detector {
     pub fn report(&self, now: Duration) -> Reachability {
         let mut report = Reachability::default();
         for (number, peer) in &self.peers {
-            if peer.reach(now) >= Some(Reach::Silent) {
+            if peer.is_blocked || peer.reach(now) >= Some(Reach::Silent) {
                 report.unreachable.push((*number).into());
             } else if peer.responded_at.is_some_and(|at| now <= at + RECENT) {
                 report.reached.push((*number).into());
@@ -225,7 +236,7 @@ impl Detector {
         report
     }
 
-    /// The watched nodes, and the others whose turn it is.
+    /// The watched nodes, and the suspects and others whose turn it is.
     fn turns(&mut self, now: Duration) -> BTreeSet<u16> {
         let after = |number: u16| {
             let behind = self.peers.range(number.saturating_add(1)..);
@@ -238,6 +249,11 @@ impl Detector {
             others.take(if is_alarmed { IN_TURN.1 } else { IN_TURN.0 }).collect();
         self.turn = others.last().copied().unwrap_or(self.turn);
         turns.extend(others);
+        let behind = self.suspects.range(self.suspects_turn.saturating_add(1)..);
+        let suspects = behind.chain(self.suspects.range(..=self.suspects_turn));
+        let suspects: Vec<u16> = suspects.copied().take(SUSPECTS_IN_TURN).collect();
+        self.suspects_turn = suspects.last().copied().unwrap_or(self.suspects_turn);
+        turns.extend(suspects);
         turns
     }
 }
@@ -266,6 +282,7 @@ impl Peer {
         }
         let is_first = std::mem::replace(&mut self.round, round) == 0;
         (self.responded_at, self.unanswered, self.is_noticed) = (Some(now), None, false);
+        self.is_blocked = false;
         let Some(suspected) = &mut self.suspected else { return };
         if !suspected.responds {
             (suspected.since, suspected.responds) = (now, true);

@@ -216,7 +216,10 @@ fn the_doctor_names_a_node_that_is_down_and_one_whose_uplink_carries_less() {
     };
     cluster.must(doctor(0, "holds what the managers say"));
     cluster.must(cluster.lab.kill("n2"));
-    cluster.wait("n2 to be missed", 15, || doctor(1, "is down"));
+    cluster.wait("n2 to be missed", 15, || doctor(1, "is unknown: no heartbeat, but the host"));
+    cluster.must(cluster.lab.cut("n2"));
+    cluster.wait("its host to be missed", 25, || doctor(1, "is down"));
+    cluster.must(cluster.lab.heal("n2"));
     cluster.must(cluster.lab.run("n2", &["ip", "link", "set", "eth0", "mtu", "1400"]));
     cluster.must(cluster.lab.start("n2"));
     cluster.wait("its uplink to be found", 15, || doctor(1, "carries packets of 1400 bytes"));

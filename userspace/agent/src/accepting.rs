@@ -1,7 +1,8 @@
 //! Whether a running task still accepts connections on its published TCP ports.
 //!
-//! Once a second, the kernel is asked for each port's listening socket (`sock_diag(7)`). That is one
-//! hash look-up, however many connections the task has, and the task sees nothing of it.
+//! Once a second, the kernel is asked for each port's listening socket (`sock_diag(7)`). That is
+//! one hash look-up, however many connections the task has, and the task sees nothing of it. While
+//! connections wait, it is asked ten times as often: a busy server's queue shrinks now and then.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -14,11 +15,16 @@ use nix::sys::socket::{
     AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, send, socket,
 };
 use shoal_api::{Protocol, Task};
+use shoal_routing::Condition;
 
 /// Looks in a row at an accept queue that does not shrink, before the task counts as stuck.
-const STUCK_LOOKS: u32 = 3;
+const STUCK_LOOKS: u32 = 20;
+/// Between two looks while connections wait.
+const CLOSELY: Duration = Duration::from_millis(100);
 /// Ports of a task that are watched.
 const PORTS_MAX: usize = 8;
+
+const COMPLAINT: &str = "the task does not accept connections on port ";
 
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 /// Bytes of `nlmsghdr` and `inet_diag_req_v2`.
@@ -44,6 +50,14 @@ struct Port {
     looks: u32,
 }
 
+/// A port on which a task does not accept.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Refusal {
+    pub(crate) port: u16,
+    /// Nothing listens there. Otherwise the accept queue is stuck.
+    pub(crate) is_closed: bool,
+}
+
 /// Watches one task.
 #[derive(Debug)]
 pub(crate) struct Accepting {
@@ -59,7 +73,12 @@ impl Accepting {
         address(task).is_some() && ports(task).next().is_some()
     }
 
-    pub(crate) fn open(task: &Task, netns: &OwnedFd) -> io::Result<Self> {
+    /// * `refusing` - what an earlier daemon found.
+    pub(crate) fn open(
+        task: &Task,
+        netns: &OwnedFd,
+        refusing: Option<Refusal>,
+    ) -> io::Result<Self> {
         // A thread of its own: it ends in the other namespace.
         let open = || {
             setns(netns.as_fd(), CloneFlags::CLONE_NEWNET)?;
@@ -71,20 +90,24 @@ impl Accepting {
             let opened = thread.join().map_err(|_| io::Error::other("a thread ended early"))?;
             opened.map_err(io::Error::from)
         })?;
-        let ports = ports(task).map(|number| Port { number, ..Port::default() }).collect();
+        let known = refusing.map(|it| it.port);
+        let port = |number| Port { number, was_open: known == Some(number), ..Port::default() };
+        let ports = ports(task).map(port).collect();
         let address = address(task).unwrap_or(Ipv4Addr::UNSPECIFIED);
         let mut accepting = Self { socket, address, ports };
         accepting.look();
         Ok(accepting)
     }
 
-    /// Waits until the port on which the task does not accept is another than `known`.
-    pub(crate) async fn changed(&mut self, known: Option<u16>) -> Option<u16> {
+    /// Waits until the task refuses otherwise than `known`.
+    pub(crate) async fn changed(&mut self, known: Option<Refusal>) -> Option<Refusal> {
         loop {
             // On the full second, so that all tasks wake the daemon once.
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
             let left = 1_000_000_000 - u64::from(now.subsec_nanos());
-            tokio::time::sleep(Duration::from_nanos(left)).await;
+            let is_in_doubt = known.is_none() && self.ports.iter().any(|it| it.lengths.1 != 0);
+            let left = Duration::from_nanos(left);
+            tokio::time::sleep(if is_in_doubt { CLOSELY } else { left }).await;
             let refusing = self.look();
             if refusing != known {
                 return refusing;
@@ -92,13 +115,14 @@ impl Accepting {
         }
     }
 
-    fn look(&mut self) -> Option<u16> {
+    fn look(&mut self) -> Option<Refusal> {
         let mut refusing = None;
         for port in &mut self.ports {
             // An error says nothing about the task.
             let Ok(queue) = listener(&self.socket, self.address, port.number) else { continue };
             if !port.accepts(queue) {
-                refusing = refusing.or(Some(port.number));
+                let refusal = Refusal { port: port.number, is_closed: queue.is_none() };
+                refusing.get_or_insert(refusal);
             }
         }
         refusing
@@ -108,7 +132,10 @@ impl Accepting {
 impl Port {
     /// Takes the result of a look.
     fn accepts(&mut self, queue: Option<Queue>) -> bool {
-        let Some(Queue { waiting, backlog }) = queue else { return !self.was_open };
+        let Some(Queue { waiting, backlog }) = queue else {
+            self.lengths = (0, 0);
+            return !self.was_open;
+        };
         self.was_open = true;
         if waiting == 0 || waiting < self.lengths.1 || self.lengths.1 == 0 {
             (self.lengths.0, self.looks) = (waiting, 0);
@@ -116,6 +143,23 @@ impl Port {
         (self.lengths.1, self.looks) = (waiting, self.looks.saturating_add(1));
         // A busy server may have the same few connections waiting at each look.
         self.looks < STUCK_LOOKS || waiting <= self.lengths.0 && waiting <= backlog
+    }
+}
+
+impl Refusal {
+    /// What the task's status says meanwhile.
+    pub(crate) fn complaint(self) -> String {
+        format!("{COMPLAINT}{}/tcp", self.port)
+    }
+
+    /// Reads a [complaint](Self::complaint). The next look tells whether the port is closed.
+    pub(crate) fn of_complaint(text: &str) -> Option<Self> {
+        let port = text.strip_prefix(COMPLAINT)?.strip_suffix("/tcp")?.parse().ok()?;
+        Some(Self { port, is_closed: false })
+    }
+
+    pub(crate) fn condition(self) -> Condition {
+        if self.is_closed { Condition::Closed } else { Condition::NotAccepting }
     }
 }
 
@@ -202,10 +246,11 @@ mod tests {
         assert!(accepts(&[None, None]), "it was never open");
         assert!(!accepts(&[Some(0), None]));
         assert!(accepts(&[Some(0), None, Some(0)]));
-        assert!(accepts(&[Some(0), Some(1), Some(2)]));
-        assert!(!accepts(&[Some(0), Some(1), Some(2), Some(2)]));
-        assert!(accepts(&[Some(1); 9]) && accepts(&[Some(1), Some(5), Some(4), Some(6)]));
-        assert!(!accepts(&[Some(9); 3]), "it is full");
-        assert!(accepts(&[Some(9), Some(9), Some(9), Some(0)]));
+        let rising = |looks: usize| [vec![Some(0), Some(1)], vec![Some(2); looks - 1]].concat();
+        assert!(accepts(&rising(19)) && !accepts(&rising(20)));
+        assert!(accepts(&[Some(1); 99]), "the same few wait");
+        assert!(accepts(&[1, 1, 2, 5, 7, 6, 8].map(Some).repeat(9)), "it is busy");
+        assert!(!accepts(&[Some(9); 20]), "it is full");
+        assert!(accepts(&[vec![Some(9); 30], vec![Some(0)]].concat()));
     }
 }

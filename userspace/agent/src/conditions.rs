@@ -1,7 +1,7 @@
 //! Which of this node's tasks are of no use for new connections, as their own loops know.
 //!
-//! The node's rings follow this at once, and [other nodes](crate::peers) ask for it. Neither needs a
-//! manager.
+//! The node's rings follow this at once, and [other nodes](crate::peers) ask for it. Neither needs
+//! a manager.
 
 use std::collections::BTreeMap;
 

@@ -29,6 +29,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use self::owner::{Outputs, Owner};
 pub(crate) use self::routes::Routes;
 use crate::conditions::ByTask;
+use crate::layout::ROUTES;
 use crate::traces::{self, Sighting};
 
 /// Commands that may wait; more senders than that wait themselves.
@@ -94,7 +95,7 @@ impl Setup {
     pub(crate) fn new(node_id: &str, state_dir: &Path) -> Self {
         Self {
             node_id: node_id.to_owned(),
-            file: state_dir.join(crate::ROUTES),
+            file: state_dir.join(ROUTES),
             conditions: watch::channel(ByTask::new()).1,
             outlook: watch::channel(Outlook::default()).1,
             resync_every: RESYNC,

@@ -9,13 +9,14 @@ use shoal_images::{Images, remove_tree};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use crate::StartError;
 use crate::disk::TaskFiles;
 use crate::executor::docker::{self, Docker, attached};
 use crate::executor::mixed::{Mixed, Runtime};
 use crate::executor::native::{self, Native};
 use crate::executor::{Controller, Executor, ExecutorError, Standing};
+use crate::layout::{MANAGERS, ROUTES, STARTING, TASKS};
 use crate::worker::KILL;
-use crate::{MANAGERS, ROUTES, StartError, TASKS};
 
 /// Removes the tasks of a node whose agent does not run, and what the agent keeps on disk, as
 /// [`Agent::remove_all`](crate::Agent::remove_all) does: each task is asked to stop and has its
@@ -85,7 +86,8 @@ pub(crate) fn remove_files(state_dir: &Path) {
     let attached = remove_tree(&state_dir.join(attached::DIR));
     let managers = fs::remove_file(state_dir.join(MANAGERS));
     let routes = fs::remove_file(state_dir.join(ROUTES));
-    for removed in [tasks, attached, managers, routes] {
+    let starting = fs::remove_file(state_dir.join(STARTING));
+    for removed in [tasks, attached, managers, routes, starting] {
         match removed {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 tracing::warn!(dir = %state_dir.display(), %error, "files of the agent are left");

@@ -9,6 +9,7 @@
 mod accepting;
 mod backoff;
 mod conditions;
+mod config;
 mod data_path;
 mod dial;
 mod disk;
@@ -17,6 +18,7 @@ pub mod files;
 mod goal;
 mod host_dns;
 mod kernel;
+mod layout;
 mod leaving;
 mod listening;
 pub mod logs;
@@ -46,16 +48,15 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use shoal_api::template::NodeFacts;
-use shoal_api::{NodeDescription, SessionRequest, Standing};
-use shoal_images::Images;
+use shoal_api::{SessionRequest, Standing};
 use shoal_loops::lasting;
 use shoal_routing::Lower;
 pub use shoal_routing::directory::{Directory, Task as TaskPlace};
-use shoal_transport::Credentials;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
 use crate::conditions::Conditions;
+pub use crate::config::Config;
 use crate::data_path::DataPath;
 pub use crate::data_path::Ways;
 use crate::disk::TaskFiles;
@@ -67,6 +68,7 @@ pub use crate::executor::mixed::Runtime;
 use crate::executor::native::{self, Native};
 use crate::kernel::Setup;
 pub use crate::kernel::{Counters, Health, Kernel, KernelError};
+use crate::layout::{MANAGERS, STARTING, TASKS};
 pub use crate::leaving::remove_tasks;
 pub use crate::lookup::{LookupError, RunningTask, own_tasks, running_task};
 use crate::managers::Managers;
@@ -87,57 +89,11 @@ use crate::task::Sinks;
 pub use crate::traces::Sighting;
 use crate::worker::Worker;
 
-/// Folder in the daemon's with one folder per task.
-const TASKS: &str = "tasks";
-/// File in the daemon's folder.
-const MANAGERS: &str = "managers.json";
-/// Another one.
-const ROUTES: &str = "routes.pb";
-
 /// How long a daemon that stops waits for the leader to hear of it.
 const FAREWELL: Duration = Duration::from_millis(500);
 /// How long a host that shuts down serves on: until the other nodes avoid its tasks, and with a
 /// health port, until load balancers with the usual settings have noticed.
 const SHUTDOWN: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
-
-/// What an agent needs to know.
-#[derive(Clone, Debug)]
-pub struct Config {
-    /// This node's id.
-    pub node_id: String,
-    /// The daemon's folder; the agent uses `tasks/`, `managers.json` and `routes.pb` in it.
-    pub state_dir: PathBuf,
-    /// `HOST:PORT` of managers to begin with, and to come back to: names are looked up at each try.
-    /// Without any, those of the last start.
-    pub managers: Vec<String>,
-    /// This node's certificate, and whom it trusts. Whoever renews it replaces the content.
-    pub credentials: Credentials,
-    /// `HOST:PORT` at which this node is, or as a manager would be, reached.
-    pub addr: String,
-    /// Random for each start of a daemon.
-    pub instance: String,
-    /// What the managers are told about this node; its host name is told to the tasks too.
-    pub description: NodeDescription,
-    /// Address that carries the overlay's packets, without a port.
-    pub data_path_addr: String,
-    /// UDP port of these packets, the same on every node.
-    pub data_path_port: u16,
-    /// Folder in a cgroup version 2 tree, made if needed; `None` runs tasks without cgroups.
-    pub cgroup_root: Option<PathBuf>,
-    /// What tasks run from.
-    pub images: Images,
-    /// Binary whose `shim` subcommand is [`shoal_shim::main`]; in the daemon it is
-    /// [`shoal_shim::own_program`].
-    pub shim_exe: PathBuf,
-    /// How new tasks run. Those that are there go on as they began.
-    pub runtime: Runtime,
-    /// Where the Docker Engine is asked.
-    pub docker_socket: PathBuf,
-    /// Docker gets an image from its registry only where it has none of that name.
-    pub prefer_local_images: bool,
-    /// Answers users who speak to this node through the managers.
-    pub answer: Answer,
-}
 
 /// Why the agent did not start.
 #[derive(Debug, thiserror::Error)]
@@ -178,6 +134,8 @@ impl Agent {
         disk::make_private(&config.state_dir).map_err(error)?;
         // As the kernel names it: it is looked for inside the tasks' images.
         config.state_dir = config.state_dir.canonicalize().map_err(error)?;
+        // Most starts have none.
+        let _ = std::fs::remove_file(config.state_dir.join(STARTING));
         let tasks_dir = config.state_dir.join(TASKS);
         let mut docker = Docker::new(docker::Options {
             socket: config.docker_socket.clone(),

@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 use shoal_api::{Task, TaskState, TaskStatus};
 
-use crate::TASKS;
 use crate::disk::TaskFiles;
 use crate::executor::docker::Docker;
+use crate::layout::TASKS;
 
 /// Why there is no such task to go to.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -95,7 +95,9 @@ impl Peers {
     /// Host names of the nodes that do not respond.
     #[must_use]
     pub fn unreachable(&self) -> Vec<String> {
-        self.findings.unreachable.lock().values().cloned().collect()
+        let mut names: Vec<_> = self.findings.unreachable.lock().values().cloned().collect();
+        names.sort();
+        names
     }
 
     /// From now on this node fails health checks, and the others avoid its tasks.

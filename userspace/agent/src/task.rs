@@ -16,7 +16,7 @@ use shoal_routing::Condition;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use crate::accepting::Accepting;
+use crate::accepting::{Accepting, Refusal};
 use crate::backoff::Backoff;
 use crate::conditions::Conditions;
 use crate::disk::TaskFiles;
@@ -239,9 +239,13 @@ impl TaskLoop {
                 None => std::future::pending().await,
             }
         });
-        let mut accepting = self.accepting().await;
-        let mut refusing = None;
-        let mut is_awaited = !self.status.err.is_empty();
+        // An earlier daemon may have found that.
+        let mut refusing = Refusal::of_complaint(&self.status.err);
+        if refusing.is_some() {
+            self.refuses(refusing);
+        }
+        let mut accepting = self.accepting(refusing).await;
+        let mut is_awaited = refusing.is_none() && !self.status.err.is_empty();
         loop {
             let accepts = async {
                 match &mut accepting {
@@ -251,9 +255,9 @@ impl TaskLoop {
             };
             tokio::select! {
                 exit = wait(&mut *self.controller, &self.task.id) => return End::exited(exit),
-                port = accepts => {
-                    refusing = port;
-                    self.refuses(port);
+                refusal = accepts => {
+                    refusing = refusal;
+                    self.refuses(refusal);
                 }
                 () = reached(&mut goal, Goal::Stop) => return self.stop().await,
                 unhealthy = &mut unhealthy => return self.stop_unhealthy(unhealthy).await,
@@ -284,22 +288,21 @@ impl TaskLoop {
     }
 
     /// Begins to watch whether the task accepts connections, if it has published ports.
-    async fn accepting(&mut self) -> Option<Accepting> {
+    async fn accepting(&mut self, refusing: Option<Refusal>) -> Option<Accepting> {
         if !Accepting::is_needed(&self.task) {
             return None;
         }
         let netns = self.controller.netns().await.ok()?;
-        let opened = Accepting::open(&self.task, &netns);
+        let opened = Accepting::open(&self.task, &netns, refusing);
         opened.inspect_err(|error| tracing::debug!(%error, "a task's ports are not watched")).ok()
     }
 
     /// The task has stopped accepting connections on a port, or accepts them again.
-    fn refuses(&mut self, port: Option<u16>) {
-        self.sinks.conditions.set(&self.task.id, port.map(|_| Condition::NotAccepting));
+    fn refuses(&mut self, refusal: Option<Refusal>) {
+        self.sinks.conditions.set(&self.task.id, refusal.map(Refusal::condition));
         let name = self.task.name();
-        let err =
-            port.map(|port| format!("the task does not accept connections on port {port}/tcp"));
-        match port {
+        let err = refusal.map(Refusal::complaint);
+        match refusal.map(|it| it.port) {
             Some(port) => tracing::warn!("task {name} does not accept connections on port {port}"),
             None => tracing::info!("task {name} accepts connections again"),
         }

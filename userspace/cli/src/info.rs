@@ -135,7 +135,11 @@ mod tests {
             meta: Some(Meta { version: 7, ..Meta::default() }),
             spec: Some(ClusterSpec {
                 name: "default".into(),
-                raft: Some(RaftSpec { snapshot_interval: Some(500), ..RaftSpec::default() }),
+                raft: Some(RaftSpec {
+                    snapshot_interval: Some(500),
+                    heartbeat_ns: Some(200_000_000),
+                    ..RaftSpec::default()
+                }),
                 ca: Some(CaSpec {
                     external_cas: vec![ExternalCa {
                         url: "https://ca/sign".into(),

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use clap::Subcommand;
-use shoal_api::{Node, Service, Task, TaskState};
+use shoal_api::{Node, NodeState, Service, Task, TaskState};
 
 use crate::client::Client;
 use crate::filter::{Filter, Filters};
@@ -136,6 +136,7 @@ pub fn show(
     let names = Names::new(nodes, services, list.no_resolve);
     tasks.retain(|task| is_wanted(task, &filters, &names));
     name_what_is_missing(&mut tasks, nodes, &names);
+    name_silent_nodes(&mut tasks, &names);
     Ok(render(tasks, &names, list, now_ns()))
 }
 
@@ -149,6 +150,20 @@ fn name_what_is_missing(tasks: &mut [Task], nodes: &[Node], names: &Names<'_>) {
         let explained =
             known.entry(key).or_insert_with(|| unfit::explain(&status.err, service, nodes));
         status.err.clone_from(explained);
+    }
+}
+
+/// Says of tasks that wait for a silent node that their state is only the last one known.
+fn name_silent_nodes(tasks: &mut [Task], names: &Names<'_>) {
+    for task in tasks.iter_mut().filter(|task| task.desired_state() <= TaskState::Running) {
+        let node = names.nodes.get(task.node_id.as_str()).filter(|it| it.silent_since().is_some());
+        let status = task.status.as_mut().filter(|status| status.err.is_empty());
+        if let Some((node, status)) = node.zip(status) {
+            status.err = match node.state() {
+                NodeState::Down => "waits for its node: Down".into(),
+                _ => "waits for its node: Unknown".into(),
+            };
+        }
     }
 }
 

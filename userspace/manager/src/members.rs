@@ -242,7 +242,9 @@ fn next(wanted: &BTreeMap<u64, String>, members: &Members, raft_id: u64) -> Opti
     if let Some((id, _)) = members.learners.iter().find(ready) {
         return Some(Step::Promote(*id));
     }
-    if let Some(id) = members.learners.keys().find(|id| !wanted.contains_key(id)) {
+    // A leader is a learner after it has finished an inherited change that takes its vote.
+    if let Some(id) = members.learners.keys().find(|id| !wanted.contains_key(id) && **id != raft_id)
+    {
         return Some(Step::Forget(*id));
     }
     // Itself last, when the others have taken over the votes.
@@ -284,6 +286,14 @@ mod tests {
             manager: Some(shoal_api::ManagerStatus { raft_id, addr: format!("host{raft_id}:1") }),
             ..Default::default()
         }
+    }
+
+    #[test]
+    fn a_leader_that_has_lost_its_vote_hands_over_and_does_not_remove_itself() {
+        let demoted = members(&[1, 2], &[(3, Some(1_000))]);
+        assert_eq!(next(&wanted(&[1, 2]), &demoted, 3), Some(Step::HandOver(1)));
+        assert_eq!(next(&wanted(&[1, 2, 3]), &demoted, 3), Some(Step::Promote(3)));
+        assert_eq!(next(&wanted(&[1, 2]), &demoted, 1), Some(Step::Forget(3)));
     }
 
     #[test]

@@ -57,6 +57,8 @@ pub(crate) struct Dispatcher {
     reports: Reports,
     assignment_sets: AssignmentSets,
     due_policies: DuePolicies,
+    /// When this manager became the leader.
+    began: Timestamp,
     now: Timestamp,
 }
 
@@ -179,6 +181,7 @@ impl Dispatcher {
             reports: Reports::default(),
             assignment_sets: AssignmentSets::default(),
             due_policies: DuePolicies::default(),
+            began: now,
             now,
         }
     }

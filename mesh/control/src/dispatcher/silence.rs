@@ -1,6 +1,7 @@
 //! What the dispatcher does about silent nodes: it collects the evidence, asks the
 //! [judge](crate::node_judge), and stores the verdict as the node's state.
 
+use shoal_api::duration::HEARTBEATS_MISSED;
 use shoal_api::time::Timestamp;
 use shoal_api::{Node, NodeState, NodeStatus, Reachability};
 
@@ -27,9 +28,11 @@ impl Dispatcher {
         let witness = self.own_session(session_id, caller).and_then(|id| draft.node(&id));
         let Some(witness) = witness.map(|node| node.number) else { return };
         let now = draft.now();
-        for number in self.judge.heard(witness, report, (now, period(draft))) {
-            let node = draft.holder(&Claim::NodeNumber(number)).and_then(|id| draft.node(id));
-            let is_back = |node: &&std::sync::Arc<Node>| {
+        let mut suspects = report.unreachable.iter().filter_map(|number| numbered(draft, *number));
+        let suspects_leader = suspects.any(|node| self.is_own(node));
+        for number in self.judge.heard(witness, report, suspects_leader, (now, period(draft))) {
+            let node = numbered(draft, number);
+            let is_back = |node: &&Node| {
                 node.state() == NodeState::Down
                     && node.silent_since().is_some()
                     && node.answers_probes()
@@ -103,7 +106,9 @@ impl Dispatcher {
 
     fn count_silent(&mut self, store: &Store, context: &mut StepContext<'_>) {
         let (silent, all) = self.liveness.silent_of_all(self.now - fresh(period(store)));
-        if silent * 2 <= all {
+        // Agents need as long to give up on a dead leader.
+        let is_new = self.now < self.began + period(store).saturating_mul(HEARTBEATS_MISSED);
+        if silent * 2 <= all || is_new {
             return;
         }
         self.judge.most_are_silent(self.now);
@@ -125,8 +130,7 @@ impl Dispatcher {
     ) -> Option<(String, Refusal)> {
         self.liveness.set(id, Liveness::Silent { seen, next: next_look(draft) });
         let node = draft.node(&id)?;
-        let raft_id = node.manager.as_ref().map(|manager| manager.raft_id);
-        let is_own = raft_id.is_some() && raft_id == self.leader;
+        let is_own = self.is_own(node);
         match self.judge.verdict(&Case { node, seen, period: period(draft), is_own }, self.now) {
             Verdict::Wait => None,
             Verdict::Unknown(why) => {
@@ -145,9 +149,17 @@ impl Dispatcher {
         }
     }
 
+    fn is_own(&self, node: &Node) -> bool {
+        node.manager.as_ref().is_some_and(|manager| Some(manager.raft_id) == self.leader)
+    }
+
     fn own_session(&self, session_id: &str, caller: &str) -> Option<Id> {
         self.sessions.node(session_id).filter(|node| &**node == caller)
     }
+}
+
+fn numbered(store: &Store, number: u32) -> Option<&Node> {
+    store.node(store.holder(&Claim::NodeNumber(number))?).map(|node| &**node)
 }
 
 /// When silent nodes are judged again: twice in a period, and all at once, so that they are counted
@@ -159,7 +171,8 @@ fn next_look(draft: &Draft<'_>) -> Timestamp {
 
 fn set_state(draft: &mut Draft<'_>, id: &Id, state: NodeState, message: &str) {
     let Some(node) = draft.node(id) else { return };
-    let since = node.silent_since().filter(|_| node.state() == state).unwrap_or(draft.now());
+    let since =
+        node.silent_since().filter(|_| node.state() == state).unwrap_or_else(|| draft.now());
     let status = NodeStatus {
         state: state.into(),
         message: message.into(),

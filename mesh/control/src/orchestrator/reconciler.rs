@@ -34,14 +34,17 @@ pub(crate) struct Reconciler<K> {
     nodes: Map<Id, NodeView>,
 }
 
-/// The fate of a node's tasks, and the node's state, which says whether they count as stopped.
-type NodeView = (Fate, NodeState);
+/// The fate of a node's tasks; its state, which says whether they count as stopped; and whether it
+/// is silent, and so may return.
+type NodeView = (Fate, NodeState, bool);
 
 /// The view of a node on which all is well.
-const WELL: NodeView = (Fate::Stays, NodeState::Ready);
+const WELL: NodeView = (Fate::Stays, NodeState::Ready, false);
 
 fn view_of(store: &Store, id: &str) -> NodeView {
-    (Fate::of_node(store, id), store.node(id).map_or(NodeState::Down, |node| node.state()))
+    let node = store.node(id);
+    let is_silent = node.is_some_and(|node| node.silent_since().is_some());
+    (Fate::of_node(store, id), node.map_or(NodeState::Down, |node| node.state()), is_silent)
 }
 
 impl<K: SlotKey> Reconciler<K> {

@@ -10,8 +10,8 @@
 //!   ([`ServicePass::make_room`]).
 //! * If the head has ended, it is replaced as the restart policy says ([`super::restart`]). If it
 //!   may not be replaced, the slot is finished, and still counts as filled.
-//! * If the head was evicted or its node is gone, it is replaced at once. An evicted task is told to
-//!   stop only when its replacement has a node: its own may return first.
+//! * If the head was evicted or its node is gone, it is replaced at once. An evicted task is told
+//!   to stop only when its replacement has a node: its own may return first.
 //! * If the head's node is drained or does not fit any more, the head is replaced, too. With
 //!   `start-first` it serves until its replacement runs. But a drain must end: if the replacement
 //!   finds no node, fails, or does not run within a minute, the old task stops anyway. With

@@ -40,7 +40,8 @@ pub(crate) struct Holder {
     pub(crate) progress: Progress,
     /// Spec version to which `progress` belongs.
     pub(crate) updating_to: u64,
-    /// The present update passes the slot over. `version` is the service's then, not the task's.
+    /// The present update passes the slot over, or the next one will. `version` is the service's
+    /// for a slot that is passed over, not the task's.
     pub(crate) passed_over: bool,
     /// The slot has no other stored task.
     pub(crate) alone: bool,
@@ -72,7 +73,7 @@ pub(crate) struct ServiceSlots<K> {
     by_version: BTreeMap<(u64, SlotState), BTreeSet<K>>,
     starting: BTreeSet<(u64, K)>,
     ran: BTreeSet<(u64, u64, K)>,
-    /// Slots that the present update passes over.
+    /// Slots that the present update passes over, or the next one will.
     passed_over: BTreeSet<K>,
     /// Slots with two wanted tasks: the older one serves until the newer one is known to work.
     doubled: BTreeSet<K>,
@@ -392,7 +393,7 @@ impl<K: SlotKey> ServiceSlots<K> {
     }
 
     /// Forgets which versions are up to date when the service has a new spec version. Slots that
-    /// the last update passed over are looked at again. So are slots with two wanted tasks, since
+    /// updates pass over are looked at again. So are slots with two wanted tasks, since
     /// the older one may be up to date now.
     pub(crate) fn judge_anew(&mut self, service: &Service) {
         if self.judged_for != service.spec_version {

@@ -10,7 +10,7 @@ use super::restart;
 use super::service_pass::ServicePass;
 use super::service_slots::{Holder, MISFIT, Progress, version_of};
 use super::slot_key::{SlotKey, SlotState};
-use super::task::{Fit, goal, is_stopped, is_wanted};
+use super::task::{Fate, Fit, goal, is_stopped, is_wanted};
 use crate::draft::Draft;
 use crate::id::Id;
 
@@ -64,12 +64,23 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
         };
         // On a paused node a new task could not start, so updates pass it over. The same holds for
         // a node that the service does not want, where the last task has ended for good.
-        let is_held = || {
-            let node = self.draft.node(&head.node_id);
-            !K::MOVES && node.is_some_and(|node| Fit::of(&service, node) != Fit::Takes)
+        // And a task with a volume or `reschedule_after` waits for its silent node as it would
+        // without an update.
+        let waits = || {
+            head.spec.as_ref().is_some_and(|spec| spec.has_local_volume())
+                || service.spec.as_ref().is_some_and(|spec| spec.reschedule_after_ns().is_some())
         };
+        let is_held = self.draft.node(&head.node_id).is_some_and(|node| match K::MOVES {
+            true => {
+                node.silent_since().is_some()
+                    && is_wanted(head)
+                    && Fate::of(self.draft, head) == Fate::Stays
+                    && waits()
+            }
+            false => Fit::of(&service, node) != Fit::Takes,
+        });
         let passed_over =
-            !service.mode().is_job() && !current && (marked.is_some_and(spent) || is_held());
+            !service.mode().is_job() && !current && (marked.is_some_and(spent) || is_held);
         let version = if service.mode().is_job() {
             version_of(head)
         } else if passed_over {
@@ -86,7 +97,7 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
             node: if state == SlotState::Finished { Id::default() } else { Id::of(&head.node_id) },
             progress,
             updating_to: service.spec_version,
-            passed_over,
+            passed_over: passed_over || is_held,
             alone: tasks.len() == 1,
             by_update: marked.is_some_and(|task| task.id == head.id),
         })

@@ -12,6 +12,7 @@
 //! 4. A task of a global service has its node already. The scheduler only checks whether it fits.
 //!    The same holds for a task that takes over the room of the one that it replaces
 //!    ([`Rooms`]).
+//! 5. A task with a node-local volume goes where its slot's last task ran, if it fits there.
 //!
 //! A task that fits nowhere stays `PENDING` and says why. It is tried again when a node or its
 //! tasks change, and only on those nodes. If the batch has not enough room, the groups take turns.
@@ -260,31 +261,59 @@ impl Scheduler {
 
     /// Confirms one task on its node. Returns whether it fits.
     fn confirm(&mut self, draft: &mut Draft<'_>, node: Id, id: Id, key: GroupKey) -> bool {
-        let Some(row) = self.nodes.row_of(&node) else { return false };
-        let Some(group) = self.groups.get(&key) else { return false };
+        let message = "scheduler confirmed task can run on preassigned node";
+        let Err(fails) = self.assign_to(draft, node, id, key, message) else { return true };
+        if let Some(filter) = fails {
+            let mut counts = [0; FILTERS.len()];
+            counts[filter as usize] = 1;
+            tell(draft, &id, &filters::explain(&counts));
+        }
+        false
+    }
+
+    /// Assigns a task to one node, where it may take over the room of its slot's older tasks.
+    ///
+    /// # Errors
+    /// The filter that excludes the node, if there is such a node.
+    fn assign_to(
+        &mut self,
+        draft: &mut Draft<'_>,
+        node: Id,
+        id: Id,
+        key: GroupKey,
+        message: &str,
+    ) -> Result<(), Option<Filter>> {
+        let (row, group) = self.nodes.row_of(&node).zip(self.groups.get(&key)).ok_or(None)?;
         let tasks = self.nodes.tasks_of(&key.0.0).and_then(|tasks| tasks.get(&row));
         let of_service = tasks.copied().unwrap_or(0);
-        let mut fails = group.needs.fails(self.nodes.info(row), of_service);
         let mut left = None;
-        if fails.is_some()
-            && let Some(task) = draft.task(&id)
-        {
-            left = Left::to_waiting(draft, task, node).filter(|it| it.fits(&group.needs, task));
+        if let Some(filter) = group.needs.fails(self.nodes.info(row), of_service) {
+            let fits = |task: &Arc<Task>| {
+                Left::to_waiting(draft, task, node).filter(|it| it.fits(&group.needs, task))
+            };
+            left = Some(draft.task(&id).and_then(fits).ok_or(filter)?);
         }
-        if fails.is_none() || left.is_some() {
-            let message = "scheduler confirmed task can run on preassigned node";
-            let left = left.as_ref().map(Left::info);
-            if assign(&mut self.nodes, draft, &group.needs, id, row, left, message) {
-                return true;
+        let left = left.as_ref().map(Left::info);
+        let is_assigned = assign(&mut self.nodes, draft, &group.needs, id, row, left, message);
+        is_assigned.then_some(()).ok_or(Some(Filter::HostPort))
+    }
+
+    /// Gives a group's new tasks the nodes that have their volumes.
+    fn follow_volumes(&mut self, draft: &mut Draft<'_>, key: GroupKey) {
+        let Some(group) = self.groups.get(&key) else { return };
+        let spec = group.fresh.first().and_then(|(_, id)| draft.task(id)?.spec.as_ref());
+        if !spec.is_some_and(|spec| spec.has_local_volume()) {
+            return;
+        }
+        for (slot, id) in group.fresh.clone() {
+            let ran = draft.tasks_of_slot(&key.0.0, slot).filter(|task| task.running_at_ns != 0);
+            let last = ran.max_by_key(|task| task.running_at_ns);
+            let Some(node) = last.map(|task| Id::of(&task.node_id)) else { continue };
+            let message = "scheduler assigned task to the node that has its volume";
+            if draft.has_room_for(&id) && self.assign_to(draft, node, id, key, message).is_ok() {
+                self.dequeue(id);
             }
-            fails = Some(Filter::HostPort);
         }
-        let mut counts = [0; FILTERS.len()];
-        if let Some(filter) = fails {
-            counts[filter as usize] = 1;
-        }
-        tell(draft, &id, &filters::explain(&counts));
-        false
     }
 
     /// Places what fits of every group. If the batch is full, another group begins in the next
@@ -318,6 +347,7 @@ impl Scheduler {
 
     /// Places what fits of one group. Returns whether the batch was full before that was done.
     fn serve(&mut self, draft: &mut Draft<'_>, key: &GroupKey) -> bool {
+        self.follow_volumes(draft, *key);
         let Some(group) = self.groups.get_mut(key) else { return false };
         let nodes = &mut self.nodes;
         let mut plan = group.plan.take().unwrap_or_else(|| Plan::of(nodes, &key.0, &group.needs));

@@ -236,6 +236,43 @@ fn a_new_leader_waits_for_agents_but_not_for_a_host_that_is_gone() {
 }
 
 #[test]
+fn agents_that_still_look_for_the_new_leader_do_not_delay_the_old_ones_verdict() {
+    let mut bed = Bed::upgraded(3);
+    let last_seen = BTreeMap::from([("n3".to_owned(), bed.now - Duration::from_secs(2))]);
+    bed.control = Control::new(&bed.store, IdSource::seeded(8), bed.now, &last_seen);
+    bed.live_through(2_000, &["n1", "n2"], &["n3"]);
+    ["n1", "n2"].iter().for_each(|node| bed.upgrade(node));
+    bed.live_through(750, &[], &["n3"]);
+    assert_eq!(bed.state("n3"), NodeState::Down);
+}
+
+#[test]
+fn a_new_leader_does_not_believe_a_witness_that_does_not_reach_the_leader() {
+    for (reached, unreachable, state) in [
+        (&["n1", "n2"][..], &["n4"][..], NodeState::Down),
+        (&["n2"], &["n1", "n4"], NodeState::Ready),
+    ] {
+        let mut bed = Bed::upgraded(4);
+        bed.control = Control::new(&bed.store, IdSource::seeded(8), bed.now, &BTreeMap::new());
+        let live = ["n1", "n2", "n3"];
+        for node in live {
+            bed.upgrade(node);
+        }
+        bed.step(vec![Input::Leader { raft_id: bed.node("n1").manager.unwrap().raft_id }]);
+        let numbers = |nodes: &[&str]| nodes.iter().map(|node| bed.node(node).number).collect();
+        let report = Reachability { reached: numbers(reached), unreachable: numbers(unreachable) };
+        for _ in 0..20 {
+            bed.now = bed.now + TICK;
+            let (session_id, caller, report) = (session("n3"), "n3".to_owned(), report.clone());
+            let mut inputs = vec![Input::Reachability { session_id, caller, report }];
+            inputs.extend(live.map(|node| beat(node, bed.store.index())));
+            bed.step(inputs);
+        }
+        assert_eq!(bed.state("n4"), state);
+    }
+}
+
+#[test]
 fn an_announced_restart_keeps_the_node_ready_unless_its_host_goes() {
     let mut bed = Bed::upgraded(5);
     for node in ["n4", "n5"] {
@@ -278,4 +315,40 @@ fn a_node_is_no_witness_for_itself_or_in_another_nodes_session() {
         bed.live_through(250, &[], &["n3"]);
     }
     assert_eq!(bed.state("n3"), NodeState::Down);
+}
+
+#[test]
+fn an_update_leaves_a_task_with_a_volume_or_a_set_wait_to_its_silent_node() {
+    let mut once = spec("db", 1, &[]);
+    once.set_reschedule_after_ns(Some(NEVER_NS));
+    for (db, is_dead) in [(with_volume("db", 1), false), (with_volume("db", 1), true), (once, true)]
+    {
+        let mut bed = Bed::upgraded(3);
+        let has_volume = db.task.as_ref().unwrap().has_local_volume();
+        let tasks = bed.deploy(db);
+        let home = bed.live("db")[0].node_id.clone();
+        let away = [home.as_str()];
+        let dead: &[&str] = if is_dead { &away } else { &[] };
+        bed.live_through(5_000, &away, dead);
+        bed.update("db", |spec| spec.task.as_mut().unwrap().force_update += 1).unwrap();
+        bed.live_through(120_000, &away, dead);
+        assert_eq!(bed.wanted("db"), tasks);
+        bed.upgrade(&home);
+        assert_ne!(bed.wanted("db"), tasks);
+        assert!(!has_volume || bed.tasks_on("db", &home) == 1);
+    }
+}
+
+#[test]
+fn the_replacement_of_a_task_with_a_volume_stays_on_its_node_unless_that_is_drained() {
+    let mut bed = Bed::upgraded(3);
+    let tasks = bed.deploy(with_volume("db", 1));
+    let home = bed.live("db")[0].node_id.clone();
+    // Any other node has fewer tasks now.
+    bed.deploy(pinned("web", &home));
+    bed.update("db", |spec| spec.task.as_mut().unwrap().force_update += 1).unwrap();
+    assert_ne!(bed.wanted("db"), tasks);
+    assert_eq!(bed.tasks_on("db", &home), 1);
+    bed.update_node(&home, |spec| spec.set_availability(NodeAvailability::Drain));
+    assert_eq!((bed.tasks_on("db", &home), bed.live("db").len()), (0, 1));
 }

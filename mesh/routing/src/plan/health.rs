@@ -29,8 +29,8 @@ impl State {
         self.unhealthy = self
             .outlook
             .unhealthy
-            .or(is_drained.then_some(Unhealthy::Drained))
-            .or(is_isolated.then_some(Unhealthy::Isolated));
+            .or_else(|| is_drained.then_some(Unhealthy::Drained))
+            .or_else(|| is_isolated.then_some(Unhealthy::Isolated));
         if let Some(port) = self.health_port().filter(|_| self.unhealthy.is_none()) {
             plan.frontends.entry(frontend_key(Protocol::Tcp, port)).or_insert(Frontend::HEALTH);
         }

@@ -186,3 +186,30 @@ fn where_no_probe_ever_comes_back_only_the_managers_hear_of_it() {
     assert_eq!(detector.suspects(now), BTreeMap::new());
     assert_eq!(detector.report(now).unreachable, [2, 3]);
 }
+
+#[test]
+fn a_node_that_returns_is_found_at_once_in_a_large_cluster() {
+    let mut cluster = Cluster::new(100, MS);
+    cluster.isolate(2);
+    cluster.pass(MS * 500);
+    cluster.cut.clear();
+    let back = |it: &Cluster| it.nodes().all(|own| it.reach(own, 2) < Some(Reach::Silent));
+    assert!(cluster.until(back) <= 200);
+}
+
+#[test]
+fn probes_that_the_host_refuses_are_not_repeated_at_once_and_only_the_managers_hear_of_it() {
+    let mut detector = Detector::new(7);
+    detector.set_peers(1, &BTreeSet::from([2]), |_| 1);
+    let mut now = Duration::ZERO;
+    while now < MS * 2_000 {
+        detector.notice(2);
+        detector.tick(now, |_| 1).probes.into_iter().for_each(|node| detector.unsent(node, true));
+        assert_eq!(detector.deadline(), now + PERIOD);
+        now = detector.deadline();
+    }
+    assert_eq!(detector.suspects(now), BTreeMap::new());
+    assert_eq!(detector.report(now).unreachable, [2]);
+    detector.tick(now, |_| 2);
+    assert_eq!(detector.report(now).reached, [2]);
+}

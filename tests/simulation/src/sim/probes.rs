@@ -43,9 +43,11 @@ impl Probes {
     ) -> Reachability {
         let mut report = Reachability::default();
         for node in nodes.filter(|node| node.answers_probes && host_of(&node.node_id) != host) {
-            if is_within(self.pair(host, host_of(&node.node_id)).passed, SUSPECTED) {
+            // A host that has just booted has probed nobody.
+            let pair = self.pair(host, host_of(&node.node_id));
+            if is_within(pair.passed, SUSPECTED) {
                 report.reached.push(node.number);
-            } else {
+            } else if is_within(pair.failed, SUSPECTED) {
                 report.unreachable.push(node.number);
             }
         }

@@ -1,7 +1,7 @@
 //! Frontends that refuse new flows, because the node reaches none of their tasks.
 
 use shoal_datapath::abi::{NO_PREVIOUS_OWNERS, REFUSES_NEW, VNI_INGRESS};
-use shoal_datapath::protocol::{Protocol, SYN};
+use shoal_datapath::protocol::{ACK, Protocol, RST, SYN};
 use shoal_datapath::{Reason, Verdict, hash};
 
 use super::super::{Case, Hook, packet::Packet, packet::frame, world::*};
@@ -60,13 +60,26 @@ pub fn cases() -> Vec<Case> {
             .remembers(flow(Protocol::Tcp, 90, THERE, 9090, 2))
             .becomes(&frame(TASK_MAC, GATEWAY_MAC).ipv4(CLIENT, TASK).tcp_with(SYN, 40_000, 90)),
     ];
+    let reset = |port| {
+        from_client().ipv4(HERE, CLIENT).id(0).tcp_with(RST | ACK, port, 40_000).numbers(0, 0)
+    };
+    let last = |port| syn(port).numbers(u32::MAX, 0);
+    cases.extend([
+        refusing(Hook::IngressTc, "a SYN for an unreachable service gets a reset", &last(8080))
+            .is(Verdict::neighbour(UPLINK), Reason::TcReset)
+            .becomes(&reset(8080)),
+        Case::new(Hook::IngressTc, "so does one for a service without backends", &last(7070))
+            .is(Verdict::neighbour(UPLINK), Reason::TcReset)
+            .becomes(&reset(7070)),
+        refusing(Hook::IngressTc, "the stack refuses a datagram", &datagram(5353))
+            .is(Verdict::PASS, Reason::TcUnreachable),
+    ]);
     for (name, packet) in [
-        ("a SYN for an unreachable service is left to the stack", syn(8080)),
-        ("a datagram for an unreachable service is left to the stack", datagram(5353)),
+        ("a SYN for an unreachable service is passed on", syn(8080)),
+        ("a datagram for an unreachable service is passed on", datagram(5353)),
     ] {
         cases.extend([
             refusing(Hook::IngressXdp, name, &packet).is(Verdict::PASS, Reason::XdpUnreachable),
-            refusing(Hook::IngressTc, name, &packet).is(Verdict::PASS, Reason::TcUnreachable),
             refusing(Hook::HostTc, name, &on_host(packet)).is(Verdict::PASS, Reason::TcUnreachable),
         ]);
     }

@@ -1,6 +1,7 @@
 //! A larger cluster: its leader's death, busy processors, and what probing costs.
 //!
-//! `SHOAL_FULL_LOAD` makes it 30 nodes with 300 tasks, and keeps the processors busy for ten minutes.
+//! `SHOAL_FULL_LOAD` makes it 30 nodes with 300 tasks, and keeps the processors busy for ten
+//! minutes.
 
 use std::fs;
 use std::process::Command;
@@ -8,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use shoal_tests::cluster::Cluster;
+use shoal_tests::lab::tasks::Task;
 use shoal_tests::needs_root;
 
 use super::{state, tasks_stay};
@@ -21,6 +23,22 @@ fn probing_ns(cluster: &Cluster, host: &str) -> u32 {
     let thread = threads.find(|it| fs::read_to_string(it.join("comm")).is_ok_and(is_it)).unwrap();
     let times = fs::read_to_string(thread.join("schedstat")).unwrap();
     times.split(' ').next().unwrap().parse().unwrap()
+}
+
+fn probing_is_cheap(cluster: &Cluster, tasks: &[Task], host: &str) {
+    let (begun, before) = (Instant::now(), probing_ns(cluster, host));
+    tasks_stay(cluster, tasks, Duration::from_secs(4));
+    let share = f64::from(probing_ns(cluster, host) - before) / begun.elapsed().as_secs_f64() / 1e7;
+    println!("probing takes {share:.2} % of a core");
+    // The promise is for optimized daemons, which `SHOAL_BINARY` can name.
+    let is_optimized = !cluster.lab.binary().ends_with("debug/shoal");
+    assert!(share < if is_optimized { 0.5 } else { 1.25 }, "{share:.2} % of a core");
+}
+
+#[test]
+fn probing_costs_one_of_three_nodes_under_half_a_percent_of_a_core() {
+    needs_root!();
+    probing_is_cheap(&Cluster::up_with("pc", 1, 2), &[], "n3");
 }
 
 #[test]
@@ -37,12 +55,7 @@ fn a_leaders_death_replaces_only_its_own_tasks_and_busy_processors_none() {
     let tasks = lab.tasks();
     assert_eq!(tasks.len(), nodes * each);
 
-    let (begun, before) = (Instant::now(), probing_ns(&cluster, "n5"));
-    tasks_stay(&cluster, &tasks, Duration::from_secs(4));
-    let share =
-        f64::from(probing_ns(&cluster, "n5") - before) / begun.elapsed().as_secs_f64() / 1e7;
-    println!("probing takes {share:.2} % of a core at {nodes} nodes");
-    assert!(share < 0.5, "{share:.2} % of a core");
+    probing_is_cheap(&cluster, &tasks, "n5");
 
     let spin = || {
         let mut spinning = Command::new("timeout");

@@ -31,6 +31,8 @@ fn a_silent_daemon_keeps_its_tasks_and_their_traffic() {
     await_state(&cluster, "n3", "Unknown");
     await_log(&cluster, "n1", "node n3 is Unknown: no heartbeat, but the host responds to probes");
     tasks_stay(&cluster, &tasks, A_WHILE);
+    let listed = cluster.shoal(&["service", "ps", "pinned"]);
+    assert!(listed.contains("waits for its node: Unknown"), "{listed}");
     super::start(&cluster, "n3");
     await_state(&cluster, "n3", "Ready");
 

@@ -61,7 +61,7 @@ fn traffic_leaves_a_dead_host_within_half_a_second_with_and_without_quorum() {
     traffic_leaves(&cluster, "n3", "n2");
     let info = cluster.must(cluster.lab.shoal("n2", &["info"]));
     assert!(
-        info.contains(" No Manager Since: 20") && info.contains("Unreachable Nodes: n3"),
+        info.contains(" No Manager Since: 20") && info.contains("Unreachable Nodes: n3, n4\n"),
         "{info}"
     );
 }

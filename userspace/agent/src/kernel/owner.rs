@@ -22,6 +22,9 @@ const RETRY_FIRST: Duration = Duration::from_millis(100);
 /// Longest delay: an operator who repaired the cause sees the effect soon.
 const RETRY_MOST: Duration = Duration::from_secs(5);
 
+/// How long a new daemon needs to suspect a dead host.
+const FIRST_PROBES: Duration = Duration::from_millis(400);
+
 /// Troubles that the managers are told of: the first ones say enough.
 const TROUBLES_MAX: usize = 10;
 
@@ -54,7 +57,7 @@ pub(super) struct Owner<L> {
     /// Whether the plans go on from what the kernel held before.
     recalled: bool,
     backoff: Backoff,
-    /// When a failed plan is tried again.
+    /// When a failed or postponed plan is applied.
     retry_at: Option<Instant>,
     /// When the kernel is compared with the plan next; not before a plan was applied.
     resync_at: Option<Instant>,
@@ -192,7 +195,11 @@ impl<L: Lower> Owner<L> {
         };
         (self.state, self.recalled) = (state, true);
         self.read_routes();
-        self.apply().await;
+        // The kernel's rings may avoid dead hosts: the first plan waits until those are known
+        // again.
+        self.outputs.names.send_replace(self.state.names().clone());
+        self.outputs.routes.send_replace(self.routes.clone().unwrap_or_default());
+        self.retry_at = Some(Instant::now() + FIRST_PROBES);
     }
 
     fn read_routes(&mut self) {

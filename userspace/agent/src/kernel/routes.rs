@@ -72,6 +72,6 @@ impl Routes {
             return is_newer.then_some(Condition::Ended);
         };
         let drains = is_newer && *state == BackendState::Draining;
-        tasks.get(task).copied().or(drains.then_some(Condition::Draining))
+        tasks.get(task).copied().or_else(|| drains.then_some(Condition::Draining))
     }
 }

@@ -54,6 +54,7 @@ impl Message {
                     Some(Condition::NotAccepting) => 1,
                     Some(Condition::Draining) => 2,
                     Some(Condition::Ended) => 3,
+                    Some(Condition::Closed) => 4,
                 });
                 let body: Vec<u8> = [u8::from(*is_ahead)].into_iter().chain(conditions).collect();
                 (true, BACKENDS, *round, body)
@@ -81,6 +82,7 @@ impl Message {
                     1 => Some(Condition::NotAccepting),
                     2 => Some(Condition::Draining),
                     3 => Some(Condition::Ended),
+                    4 => Some(Condition::Closed),
                     _ => None,
                 });
                 Self::Report { round, is_ahead: *is_ahead == 1, conditions: conditions.collect() }
@@ -96,7 +98,12 @@ mod tests {
 
     #[test]
     fn a_message_is_read_as_it_was_written_and_any_part_of_it_without_a_panic() {
-        let conditions = vec![None, Some(Condition::Ended), Some(Condition::NotAccepting)];
+        let conditions = vec![
+            None,
+            Some(Condition::Ended),
+            Some(Condition::Closed),
+            Some(Condition::NotAccepting),
+        ];
         for message in [
             Message::Probe { round: u64::MAX, node: 4_095 },
             Message::Alive { round: 1, node: 1 },

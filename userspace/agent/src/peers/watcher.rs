@@ -12,7 +12,7 @@ use nix::sys::socket::{setsockopt, sockopt};
 use parking_lot::Mutex;
 use shoal_loops::{End, may_fail};
 use shoal_routing::lower::ProbeResponses;
-use shoal_routing::suspicion::Detector;
+use shoal_routing::suspicion::{Detector, RETRY};
 use shoal_routing::{Condition, Outlook, Reach, Unhealthy};
 use socket2::{Domain, Protocol, Socket, Type};
 use tracing::{info, warn};
@@ -63,6 +63,9 @@ pub(super) struct Watcher {
     /// What the others were last told to ask about, and when they are told again.
     announced: (BTreeMap<u32, Condition>, bool),
     announce_at: Option<Duration>,
+    /// Since when the node has had no manager, by a clock that is never set.
+    alone_since: Option<Duration>,
+    told_blocked: bool,
 }
 
 impl Watcher {
@@ -90,6 +93,8 @@ impl Watcher {
             queries: Queries::default(),
             announced: (BTreeMap::new(), false),
             announce_at: None,
+            alone_since: None,
+            told_blocked: false,
         })
     }
 
@@ -121,12 +126,22 @@ impl Watcher {
         let due = self.findings.detector.lock().tick(now, |node| self.latest(node));
         for node in due.probes {
             let sent = self.send(node, &Message::Probe { round: due.round, node });
-            // The host's firewall may refuse what it sends itself, and never sees the tunnel.
-            let is_local = |error: io::Error| {
-                matches!(error.raw_os_error(), Some(libc::EPERM | libc::EAGAIN | libc::ENOBUFS))
-            };
-            if sent.is_err_and(is_local) {
-                self.findings.detector.lock().unsent(node);
+            match sent.err().and_then(|error| error.raw_os_error()) {
+                // The host's firewall may refuse what it sends itself, and never sees the tunnel.
+                Some(libc::EPERM) => {
+                    self.findings.detector.lock().unsent(node, true);
+                    if !std::mem::replace(&mut self.told_blocked, true) {
+                        warn!(
+                            "this host's firewall refuses probes of other nodes, so it cannot tell \
+                             when one dies: allow outgoing packets to port {}/udp",
+                            self.port
+                        );
+                    }
+                }
+                Some(libc::EAGAIN | libc::ENOBUFS) => {
+                    self.findings.detector.lock().unsent(node, false);
+                }
+                _ => {}
             }
         }
         due.notices.into_iter().for_each(|node| self.notify_all(node));
@@ -136,7 +151,9 @@ impl Watcher {
             let _ = self.send(node, &query);
         }
         self.publish(now);
-        if self.routes.peers.is_empty() {
+        if self.routes.own == 0 {
+            now + RETRY
+        } else if self.routes.peers.is_empty() {
             now + ALONE
         } else {
             self.findings.detector.lock().deadline()
@@ -220,8 +237,10 @@ impl Watcher {
     fn publish(&mut self, now: Duration) {
         let nodes = self.findings.detector.lock().suspects(now);
         self.log(&nodes);
-        let alone = self.wiring.alone_since.borrow().and_then(|since| since.elapsed().ok());
-        let is_stale = self.queries.is_behind() && alone.is_some_and(|alone| alone >= STALE_AFTER);
+        let is_alone = self.wiring.alone_since.borrow().is_some();
+        self.alone_since = is_alone.then(|| self.alone_since.unwrap_or(now));
+        let is_stale =
+            self.queries.is_behind() && self.alone_since.is_some_and(|it| now >= it + STALE_AFTER);
         let unhealthy = match self.shuts_down() {
             true => Some(Unhealthy::ShuttingDown),
             false => is_stale.then_some(Unhealthy::Stale),

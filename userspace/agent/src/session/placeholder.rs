@@ -4,37 +4,53 @@
 //! release would replace the node's tasks meanwhile.
 
 use std::convert::Infallible;
+use std::fs::File;
 use std::time::Duration;
 
 use shoal_api::{HeartbeatRequest, SessionRequest};
-use tokio::time::sleep;
+use shoal_transport::Credentials;
+use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 
 use super::call::{Ended, answer, open, refused};
 use super::heartbeat::every;
-use crate::Config;
+use crate::config::Config;
 use crate::dial::connect_any;
+use crate::layout::{MANAGERS, STARTING};
 use crate::managers::Managers;
 
 /// Before each try. A start that reuses its programs is over before the first one.
 const PAUSE: Duration = Duration::from_millis(200);
 
+/// How long a start may take. A node must not look ready for ever while it starts no task.
+const LONGEST: Duration = Duration::from_secs(60);
+
 /// Keeps the node ready until it is dropped. The managers learn nothing new about the node, and its
 /// assignments are ignored.
-pub async fn hold_session(config: Config) -> Infallible {
+///
+/// Does nothing if the last start failed after this call: a daemon in a crash loop is not ready.
+pub fn hold_session(config: &Config) -> impl Future<Output = ()> + use<> {
     let request = SessionRequest {
         node_id: config.node_id.clone(),
         instance: config.instance.clone(),
         ..SessionRequest::default()
     };
-    let file = config.state_dir.join(crate::MANAGERS);
-    let Ok(mut managers) = Managers::open(file, config.managers.clone()) else {
-        return std::future::pending().await;
-    };
+    let marker = config.state_dir.join(STARTING);
+    let managers = Managers::open(config.state_dir.join(MANAGERS), config.managers.clone());
+    let credentials = config.credentials.clone();
+    let is_first = File::create_new(marker).is_ok();
+    async move {
+        if is_first && let Ok(managers) = managers {
+            let _ = timeout(LONGEST, keep(&credentials, managers, request)).await;
+        }
+    }
+}
+
+async fn keep(credentials: &Credentials, mut managers: Managers, request: SessionRequest) {
     loop {
         sleep(PAUSE).await;
         for _ in 0..2 {
-            let connected = connect_any(&config.credentials, managers.next(&[])).await;
+            let connected = connect_any(credentials, managers.next(&[])).await;
             let Some((_, Ok(channel))) = connected else { break };
             let Err(Ended::Redirected(leader)) = hold(channel, request.clone()).await else {
                 break;

@@ -26,6 +26,23 @@ async fn a_follower_sends_the_agent_to_the_leader() {
 }
 
 #[tokio::test]
+async fn a_daemon_that_loads_sends_heartbeats_unless_its_last_start_failed() {
+    let (node, manager) = (Node::new(), Manager::start().await);
+    let config = node.config(&[&manager.addr]);
+    std::fs::create_dir_all(&config.state_dir).unwrap();
+    for start in ["the first", "after one that succeeded"] {
+        manager.state.lock().heartbeats.clear();
+        let holding = tokio::spawn(shoal_agent::hold_session(&config));
+        eventually(start, || manager.state.lock().heartbeats.first().cloned()).await;
+        holding.abort();
+
+        let again = shoal_agent::hold_session(&config);
+        assert!(tokio::time::timeout(Duration::ZERO, again).await.is_ok(), "it holds no session");
+        node.agent(&[&manager.addr]).shutdown().await;
+    }
+}
+
+#[tokio::test]
 async fn the_agent_goes_on_with_a_manager_that_it_learnt_of() {
     let (node, first, second) = (Node::new(), Manager::start().await, Manager::start().await);
     second.state.lock().index = 9;
@@ -84,10 +101,10 @@ async fn a_leader_that_was_cut_off_is_found_again_though_it_was_given_up() {
     follower.state.lock().redirects = 0;
     wire.cut.send_replace(true);
     // Named, tried in vain, and named again: the agent holds it for dead now.
-    eventually("the follower is asked again and again", || {
-        (follower.state.lock().redirects >= 4).then_some(())
-    })
-    .await;
+    for times in 1..=4 {
+        let asked = || (follower.state.lock().redirects >= times).then_some(());
+        eventually("the follower is asked again", asked).await;
+    }
     leader.state.lock().heartbeats.clear();
     wire.cut.send_replace(false);
     leader.held(1).await;

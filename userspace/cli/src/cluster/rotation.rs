@@ -35,7 +35,8 @@ impl Stand {
         let all = certificates == nodes.len() && !roots.rotating;
         let mut down: Vec<String> = nodes
             .iter()
-            .filter(|node| !is_new(node) && node.state() != NodeState::Ready)
+            .filter(|node| node.state() == NodeState::Down || node.silent_since().is_some())
+            .filter(|node| !is_new(node))
             .map(|node| escape::terminal(node.hostname()).into_owned())
             .collect();
         down.sort();

@@ -1,6 +1,7 @@
 //! `shoal info` for people, in the order of `docker info`.
 
 use std::fmt::Write as _;
+use std::time::Duration;
 
 use shoal_api::{Cluster, LocalState, Node};
 
@@ -97,6 +98,14 @@ fn write_cluster(
     writeln!(out, " Raft:")?;
     writeln!(out, "  Snapshot Interval: {}", spec.snapshot_interval)?;
     writeln!(out, "  Number of Old Snapshots to Retain: {}", spec.max_snapshots)?;
+    let raft = cluster.spec.as_ref().and_then(|spec| spec.raft).unwrap_or_default();
+    for (name, set) in
+        [("Heartbeat", raft.heartbeat_ns), ("Election Timeout", raft.election_timeout_ns)]
+    {
+        if let Some(nanos) = set {
+            writeln!(out, "  {name}: {:?}", Duration::from_nanos(nanos))?;
+        }
+    }
     writeln!(out, " Dispatcher:")?;
     writeln!(out, "  Heartbeat Period: {}", duration(spec.heartbeat))?;
     writeln!(out, " CA Configuration:")?;
@@ -147,6 +156,7 @@ Swarm: active
  Raft:
   Snapshot Interval: 500
   Number of Old Snapshots to Retain: 0
+  Heartbeat: 200ms
  Dispatcher:
   Heartbeat Period: 1 second
  CA Configuration:

@@ -6,7 +6,7 @@ use tonic::Code;
 
 use super::converge::{self, Goal};
 use super::flags::{Flags, Wait, container, lists, place, task};
-use super::{envfile, files, names, networks, registry, sharing};
+use super::{envfile, files, names, networks, registry, warnings};
 use crate::client::Client;
 use crate::{login, say};
 
@@ -67,7 +67,7 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     // Said here too, so that a wrong spec is told even where no daemon runs.
     spec.join_ports();
     validate::service_spec(&spec)?;
-    sharing::warn(None, &spec);
+    warnings::warn(None, &spec);
     let networks = task(&mut spec).networks.iter_mut();
     networks::identify(client, networks.map(|network| &mut network.target)).await?;
     let container = container(&mut spec);

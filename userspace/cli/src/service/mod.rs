@@ -20,9 +20,10 @@ mod registry;
 mod rm;
 mod room;
 mod scale;
-pub mod sharing;
+mod sharing;
 pub mod unfit;
 mod update;
+pub mod warnings;
 
 use clap::Subcommand;
 

@@ -5,16 +5,10 @@
 
 use shoal_api::{Mount, MountType, Predefined, ServiceSpec, UpdateOrder};
 
-/// Says so where a change brings it about.
+/// The warning, where a change brings it about.
 ///
 /// * `before` - the spec until then, if there was one.
-pub fn warn(before: Option<&ServiceSpec>, now: &ServiceSpec) {
-    if let Some(warning) = warning(before, now) {
-        eprintln!("{warning}");
-    }
-}
-
-fn warning(before: Option<&ServiceSpec>, now: &ServiceSpec) -> Option<String> {
+pub(super) fn warning(before: Option<&ServiceSpec>, now: &ServiceSpec) -> Option<String> {
     let (places, flags) = (written(now), starting_first(now));
     let (known_places, known_flags) =
         before.map(|spec| (written(spec), starting_first(spec))).unwrap_or_default();

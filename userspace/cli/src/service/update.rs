@@ -5,7 +5,7 @@ use shoal_api::{Platform, Service, ServiceSpec};
 use super::change::{self, Change};
 use super::converge::{self, Goal};
 use super::flags::{Flags, Wait, container, lists, place, task};
-use super::{files, networks, registry, sharing};
+use super::{files, networks, registry, warnings};
 use crate::client::Client;
 use crate::parse::{self, Words};
 use crate::{login, say};
@@ -108,7 +108,7 @@ async fn finish(
     wait: Wait,
 ) -> anyhow::Result<()> {
     if let Some(spec) = &changed.spec {
-        sharing::warn(changed.previous_spec.as_ref(), spec);
+        warnings::warn(changed.previous_spec.as_ref(), spec);
     }
     say(&format!("{word}\n"));
     if wait.detach {

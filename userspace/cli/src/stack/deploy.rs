@@ -78,7 +78,7 @@ pub async fn run(client: &Client, args: Args) -> Result<()> {
         eprintln!("{line}");
     }
     for step in &plan.services {
-        service::sharing::warn(step.present.as_ref().and_then(|it| it.spec.as_ref()), &step.spec);
+        service::warnings::warn(step.present.as_ref().and_then(|it| it.spec.as_ref()), &step.spec);
     }
     if args.dry_run {
         say(&plan.show());

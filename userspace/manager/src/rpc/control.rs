@@ -35,9 +35,10 @@ impl ControlRpc {
         let caller = caller::manager(&self.0, &request).await?;
         let write = kind(request.into_inner());
         // An older leader would drop new options. This manager's store may lag behind an upgrade.
-        if check_features(&self.0.view.store(), &write).is_err() {
+        let check = || check_features(&self.0.view.store(), &write, shoal_api::Node::is_manager);
+        if check().is_err() {
             to_leader::catch_up(&self.0).await?;
-            check_features(&self.0.view.store(), &write).map_err(|it| status::refused(&it))?;
+            check().map_err(|it| status::refused(&it))?;
         }
         let write = Write { write: Some(write) };
         let result = to_leader::write(&self.0, caller, write).await?;

@@ -68,7 +68,10 @@ impl Member {
     pub fn request(&self, addr: &str, token: &str) -> JoinRequest {
         JoinRequest {
             spec: Some(NodeSpec::default()),
-            description: Some(description(&self.hostname)),
+            description: Some(NodeDescription {
+                feature_level: shoal_api::features::LEVEL,
+                ..description(&self.hostname)
+            }),
             addr: addr.into(),
             data_path_addr: data_path(&self.node_id),
             token: token.into(),

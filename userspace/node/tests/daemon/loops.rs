@@ -11,10 +11,11 @@ use shoal_tests::needs_root;
 use crate::hosts::{Hosts, until};
 
 /// All that a manager with a task runs for as long as it lives.
-const LOOPS: [&str; 22] = [
+const LOOPS: [&str; 24] = [
     "announcer",
     "attached-containers",
     "certificates",
+    "chronicle",
     "compaction",
     "data-path",
     "engine-api",
@@ -22,6 +23,7 @@ const LOOPS: [&str; 22] = [
     "keeper",
     "kernel",
     "leader",
+    "links",
     "local-socket",
     "manager",
     "names-by-tcp",

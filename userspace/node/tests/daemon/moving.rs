@@ -105,7 +105,8 @@ fn of_a_node_and_its_copy_the_copy_is_refused() {
     for name in ["node.json", "certificates", "managers.json"] {
         hosts.sh("n3", &format!("cp -a '{}' '{}'", from.join(name).display(), to.display()));
     }
-    hosts.start("n3");
+    // A member whose address is gone does not guess between a primary and a secondary one.
+    hosts.start_with("n3", &[("SHOAL_ADVERTISE_ADDR", "eth0")]);
     let error = until("the copy is told", || {
         let swarm = hosts.swarm("n3");
         (swarm["LocalNodeState"] == "error").then(|| swarm["Error"].to_string())

@@ -85,7 +85,8 @@ pub fn brief(task: &Task) -> String {
     )
 }
 
-/// Whether a task may wait for its silent node: it is bound to the node, or its replacement has none.
+/// Whether a task may wait for its silent node: it is bound to the node, or its replacement has
+/// none.
 fn waits(commit: &Commit<'_>, service: &Service, task: &Task, node: &Node) -> bool {
     let Some(since) = node.silent_since() else { return false };
     if service.mode() == ServiceMode::Global {

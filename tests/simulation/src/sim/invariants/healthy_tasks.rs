@@ -56,7 +56,12 @@ impl HealthyTasks {
         for task in before.tasks().filter(|task| is_wanted(task) && is_live(task)) {
             let is_stopped = store.task(&task.id).is_none_or(|now| !is_wanted(now) && is_live(now));
             if is_stopped && !is_excused(&task.node_id) && !is_asked_for(store, task) {
-                return Err(format!("task {} on {} is stopped", task.name(), task.node_id));
+                let slot = store.tasks_of_slot(&task.service_id, task.slot);
+                let slot: Vec<_> = slot
+                    .map(|it| (&it.node_id, it.state(), it.desired_state(), &it.evicted))
+                    .collect();
+                let (name, node) = (task.name(), &task.node_id);
+                return Err(format!("task {name} on {node} is stopped, leaving {slot:?}"));
             }
         }
         Ok(())

@@ -132,7 +132,7 @@ impl Cluster {
         };
         // On another thread: loading programs blocks this one.
         let mut holding = JoinSet::new();
-        holding.spawn(shoal_agent::hold_session(self.agent_config(&record, &credentials)));
+        holding.spawn(shoal_agent::hold_session(&self.agent_config(&record, &credentials)));
         let dataplane = Dataplane::load(self.options(&record)).await?;
         if let (Some(vault), Some(listener)) = (vault, listener) {
             // It has voted under this Raft id; with an empty log it could vote again and undo what

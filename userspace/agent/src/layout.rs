@@ -1,0 +1,10 @@
+//! Names of what the agent keeps in the daemon's state directory.
+
+/// A directory with one directory per task.
+pub(crate) const TASKS: &str = "tasks";
+/// The managers' addresses.
+pub(crate) const MANAGERS: &str = "managers.json";
+/// The routes that the kernel holds.
+pub(crate) const ROUTES: &str = "routes.pb";
+/// Exists from a placeholder session until the agent starts.
+pub(crate) const STARTING: &str = "starting";
