@@ -160,7 +160,10 @@ fn the_tour_runs_on_machines_whose_cards_keep_their_link() {
         ensure!(nodes.matches("Ready").count() == HOSTS.len(), "{nodes}");
         ask(machines, &Machines::addr("n3"))
     })
-    .unwrap();
+    .unwrap_or_else(|error| {
+        let said = machines.run("n3", "ip -br address; journalctl -b -u shoal -n 40 -o cat");
+        panic!("{error:#}\n{}", said.unwrap_or_else(|error| error.to_string()));
+    });
 
     let manage = |command: &str| {
         let (status, said) = with_a_leader(machines, "n1", command)?;

@@ -73,15 +73,26 @@ pub struct Address {
 impl Address {
     /// Whether another machine might reach it, so that it can be chosen without being named.
     fn is_usable(&self) -> bool {
-        match self.address {
-            IpAddr::V4(v4) => !v4.is_loopback() && !v4.is_link_local() && !v4.is_unspecified(),
-            IpAddr::V6(v6) => !v6.is_loopback() && !v6.is_unicast_link_local(),
-        }
+        is_routable(self.address)
     }
 
     fn show(&self) -> String {
         format!("{} on {}", self.address, self.interface)
     }
+}
+
+fn is_routable(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(v4) => !v4.is_loopback() && !v4.is_link_local() && !v4.is_unspecified(),
+        IpAddr::V6(v6) => !v6.is_loopback() && !v6.is_unicast_link_local(),
+    }
+}
+
+/// Whether a member's new address is probably just the first that its interface got at a boot:
+/// link-local and IPv6 addresses come before DHCP has answered.
+pub fn is_premature(had: IpAddr, new: IpAddr, addresses: &[Address]) -> bool {
+    let is_worse = is_routable(had) && (!is_routable(new) || had.is_ipv4() && new.is_ipv6());
+    is_worse && here(had, addresses).is_err()
 }
 
 /// Addresses of this network namespace.
@@ -174,7 +185,8 @@ pub fn advertise(
         Some(wanted) => match (&wanted.host, hint) {
             // The order of an interface's addresses may have changed.
             (IpOrInterface::Interface(name), Hint::Member(had, _))
-                if addresses.iter().any(|it| it.interface == *name && it.address == had) =>
+                if is_routable(had)
+                    && addresses.iter().any(|it| it.interface == *name && it.address == had) =>
             {
                 had
             }
@@ -365,6 +377,22 @@ mod tests {
         let by_its_only_nic = [docker, ("eth0", "10.9.0.1")];
         check(&by_its_only_nic, &[docker], None);
         check(&by_its_only_nic, &[docker, ("ens3", "10.7.0.1")], Some("10.7.0.1"));
+    }
+
+    #[test]
+    fn a_member_waits_for_its_ipv4_address_and_leaves_a_link_local_one() {
+        let ip = |text: &str| text.parse::<IpAddr>().unwrap();
+        let premature = |new, on: &[_]| is_premature(ip("10.0.0.1"), ip(new), &machine(on));
+        for early in ["fe80::1", "fd88::1", "169.254.0.1"] {
+            assert!(premature(early, &[("eth1", early)]), "{early}");
+        }
+        assert!(!premature("10.0.0.2", &[("eth1", "10.0.0.2")]));
+        let both = [("eth1", "fe80::1"), ("eth1", "10.0.0.1")];
+        assert!(!premature("fe80::1", &both), "the operator asks for it");
+
+        let (wanted, had) = ("eth1".parse().unwrap(), Hint::Member(ip("fe80::1"), None));
+        let now = advertise(Some(&wanted), ANY.parse().unwrap(), had, &machine(&both));
+        assert_eq!(now.unwrap().ip(), ip("10.0.0.1"));
     }
 
     #[test]

@@ -119,6 +119,14 @@ impl Cluster {
         let data_path = parsed::<IpOrInterface>(&record.data_path_wish, "data path address")?;
         let data_path = data_path.as_ref().or(config.data_path_addr.as_ref());
         let data_path_addr = advertise::data_path(data_path, advertised, &addresses)?;
+        if let Hint::Member(had, _) = hint {
+            for (had, new) in [(had, advertised.ip()), (record.data_path_addr, data_path_addr)] {
+                anyhow::ensure!(
+                    !advertise::is_premature(had, new, &addresses),
+                    "{had} is not configured yet, and {new} cannot take its place"
+                );
+            }
+        }
         let advertise_addr = advertised.to_string();
         Ok(Record { listen_addr, advertise_addr, advertise_interface, data_path_addr, ..record })
     }
