@@ -31,7 +31,7 @@ pub struct Config {
     pub data_path_addr: String,
     /// UDP port of these packets, the same on every node.
     pub data_path_port: u16,
-    /// Folder in a cgroup version 2 tree, made if needed; `None` runs tasks without cgroups.
+    /// Directory in a cgroup v2 tree, made if needed; `None` runs tasks without cgroups.
     pub cgroup_root: Option<PathBuf>,
     /// What tasks run from.
     pub images: Images,

@@ -1,4 +1,5 @@
-//! Where the state machine keeps its snapshot: in the manager's folder, sealed, off Raft's threads.
+//! Where the state machine keeps its snapshot: in the manager's directory, sealed, off Raft's
+//! threads.
 
 use std::io;
 use std::path::PathBuf;
@@ -26,7 +27,7 @@ pub trait Shelf: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = io::Result<()>> + Send;
 }
 
-/// A manager's folder.
+/// A manager's directory.
 #[derive(Clone)]
 pub struct Folder {
     /// Where it is.
