@@ -24,8 +24,7 @@ fn hosts(names: &[&str]) -> Vec<String> {
 fn create(cluster: &Cluster, name: &str, flags: &[&str]) {
     let (image, binary) = cluster.must(cluster.lab.image());
     let create = ["service", "create", "--quiet", "--name", name, "--update-monitor", "0s"];
-    cluster
-        .shoal(&[&create[..], flags, &[&image, &binary, "responder", "--linger", "0s"]].concat());
+    cluster.shoal(&[&create[..], flags, &[&image, &binary, "responder"]].concat());
 }
 
 /// A node's state, as a manager sees it.

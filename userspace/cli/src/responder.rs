@@ -12,6 +12,7 @@
 
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::fd::AsFd as _;
 use std::pin::Pin;
 use std::process;
 use std::sync::Arc;
@@ -27,6 +28,7 @@ use hyper::header::{CONNECTION, CONTENT_TYPE, HeaderValue};
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use serde_json::json;
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::signal::unix::{SignalKind, signal};
@@ -89,10 +91,9 @@ pub fn main(args: &Args) -> anyhow::Result<()> {
                 .with_context(|| format!("cannot listen on {address}/udp"))?;
             tokio::spawn(answer_datagrams(socket, identity.clone()));
         }
-        let open = Open::default();
-        tokio::spawn(accept(listener, identity, open.clone()));
+        let stop = async move { terminate.recv().await.unwrap_or_default() };
         tokio::select! {
-            _ = terminate.recv() => open.closed(args.linger).await,
+            _ = tokio::spawn(serve_until(stop, listener, identity, args.linger)) => {}
             // Of a user at a terminal, who wants it to end now.
             _ = interrupt.recv() => {}
         }
@@ -107,11 +108,11 @@ struct Open(Arc<AtomicBool>);
 
 impl Open {
     /// Lets every connection end with its next answer, and waits for that, `linger` at most.
-    async fn closed(&self, linger: Duration) {
+    async fn closed(&self, listener: &TcpListener, linger: Duration) {
         self.0.store(true, Ordering::Relaxed);
         let told = tokio::time::Instant::now();
-        // Two holders are no connections: this one and the one that accepts.
-        while Arc::strong_count(&self.0) > 2 && told.elapsed() < linger {
+        let has_clients = || Arc::strong_count(&self.0) > 1 || has_backlog(listener);
+        while has_clients() && told.elapsed() < linger {
             tokio::time::sleep(LINGER_POLL).await;
         }
     }
@@ -154,7 +155,31 @@ fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-async fn accept(listener: TcpListener, identity: Identity, open: Open) {
+/// Whether connections wait to be accepted. Their clients take them for open, so they count.
+fn has_backlog(listener: &TcpListener) -> bool {
+    poll(&mut [PollFd::new(listener.as_fd(), PollFlags::POLLIN)], PollTimeout::ZERO) == Ok(1)
+}
+
+/// Serves until the connections have ended after `stop`.
+async fn serve_until(
+    stop: impl Future<Output = ()>,
+    listener: TcpListener,
+    identity: Identity,
+    linger: Duration,
+) {
+    let open = Open::default();
+    let stopped = async {
+        stop.await;
+        open.closed(&listener, linger).await;
+    };
+    // In one task, so that a connection is always either in the backlog or counted.
+    tokio::select! {
+        () = accept(&listener, identity, &open) => {}
+        () = stopped => {}
+    }
+}
+
+async fn accept(listener: &TcpListener, identity: Identity, open: &Open) {
     loop {
         match listener.accept().await {
             Ok((stream, client)) => {
@@ -313,7 +338,7 @@ mod tests {
     async fn a_connection_is_kept_until_the_client_says_close() {
         let listener = listen("127.0.0.1:0".parse().unwrap()).unwrap();
         let address = listener.local_addr().unwrap();
-        tokio::spawn(accept(listener, identity(), Open::default()));
+        tokio::spawn(serve_until(std::future::pending(), listener, identity(), Duration::MAX));
         let mut stream = TcpStream::connect(address).await.unwrap();
         let requests = "GET / HTTP/1.1\r\nHost: x\r\n\r\n\
                         GET /bytes/3 HTTP/1.1\r\nHost: x\r\n\r\n\
@@ -333,19 +358,31 @@ mod tests {
     async fn a_stopping_server_answers_each_connection_once_more_and_closes_it() {
         let listener = listen("127.0.0.1:0".parse().unwrap()).unwrap();
         let address = listener.local_addr().unwrap();
-        let open = Open::default();
-        tokio::spawn(accept(listener, identity(), open.clone()));
+        let (tell, told) = tokio::sync::oneshot::channel();
+        let stop = async { told.await.unwrap() };
+        let closed = tokio::spawn(serve_until(stop, listener, identity(), Duration::MAX));
         let mut stream = TcpStream::connect(address).await.unwrap();
         let request = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n";
         stream.write_all(request).await.unwrap();
         let mut buffer = [0; 1_024];
         let length = stream.read(&mut buffer).await.unwrap();
         assert!(!String::from_utf8_lossy(&buffer[..length]).contains("connection: close"));
-        let closed = tokio::spawn(async move { open.closed(Duration::MAX).await });
+        tell.send(()).unwrap();
         stream.write_all(request).await.unwrap();
         let mut text = String::new();
         stream.read_to_string(&mut text).await.unwrap();
         assert!(text.contains("200 OK") && text.contains("connection: close"), "{text}");
         closed.await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_stopping_server_answers_connections_that_it_has_not_accepted_yet() {
+        let listener = listen("127.0.0.1:0".parse().unwrap()).unwrap();
+        let mut stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        stream.write_all(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
+        serve_until(async {}, listener, identity(), Duration::MAX).await;
+        let mut buffer = [0; 1_024];
+        let length = stream.try_read(&mut buffer).unwrap();
+        assert!(buffer[..length].starts_with(b"HTTP/1.1 200 OK"));
     }
 }

@@ -90,13 +90,15 @@ fn haproxy_loses_no_request_through_a_restart_a_drain_and_a_reboot_and_leaves_an
     cluster.shoal(&["update", "--health-port", &HEALTH.to_string()]);
     create(&cluster, "web", &["--replicas", "3", "-p", "8080:80", "--update-order", "start-first"]);
     let balancer = Balancer::start(&cluster);
-    let asker = Asker::start(lab, &hosts(&[CLIENT]), FRONT, Duration::from_millis(20));
+    let asker = Asker::start(lab, &hosts(&[CLIENT]), FRONT, Duration::from_millis(5));
+    let mut phases = vec![("restart", Instant::now())];
 
     cluster.must(lab.stop("n3", Signal::SIGTERM));
     assert!(is_healthy(&cluster, "n3"), "its kernel answers");
     super::start(&cluster, "n3");
     assert!(is_healthy(&cluster, "n3"));
 
+    phases.push(("drain", Instant::now()));
     cluster.shoal(&["node", "update", "--availability", "drain", "n3"]);
     balancer.await_using(&["n1", "n2"]);
     let info = cluster.must(lab.shoal("n3", &["info"]));
@@ -105,14 +107,17 @@ fn haproxy_loses_no_request_through_a_restart_a_drain_and_a_reboot_and_leaves_an
         ensure!(lab.tasks().iter().all(|task| task.host != "n3"), "it is not");
         Ok(())
     });
+    phases.push(("reboot", Instant::now()));
     cluster.must(lab.kill_host("n3"));
     await_state(&cluster, "n3", "Down");
     cluster.must(lab.heal("n3"));
     cluster.must(lab.start("n3"));
     await_state(&cluster, "n3", "Ready");
+    phases.push(("return", Instant::now()));
     cluster.shoal(&["node", "update", "--availability", "active", "n3"]);
     balancer.await_using(&["n1", "n2", "n3"]);
     await_served_by(&cluster, "n3", &["n1", "n2"]);
+    println!("the phases began at {phases:?}");
     none_failed(&cluster.must(asker.stop()));
 
     // It loses the other nodes, and keeps its clients.
