@@ -5,13 +5,18 @@
 //! are the new runtime's.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use futures::StreamExt as _;
 use shoal_api::{LogOptions, Task};
 use shoal_shim::protocol::CONFIG;
 
 use super::docker::Docker;
 use super::native::{Native, spec::is_folder};
 use super::{Controller, Executor, Logs};
+
+/// Between checks whether a task whose output is followed has begun.
+const POLL: Duration = Duration::from_millis(100);
 
 /// How new tasks run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -36,7 +41,7 @@ pub(crate) struct Mixed {
 impl Mixed {
     /// * `runtime` - what runs it if it did not begin yet.
     fn executor_of(&self, task_id: &str, runtime: Runtime) -> &dyn Executor {
-        match runtime_of(&self.tasks_dir.join(task_id), runtime) {
+        match runtime_of(&self.tasks_dir.join(task_id)).unwrap_or(runtime) {
             Runtime::Native => &self.native,
             Runtime::Docker => &self.docker,
         }
@@ -55,7 +60,21 @@ impl Executor for Mixed {
     }
 
     fn logs(&self, task_id: &str, options: &LogOptions) -> Logs {
-        self.executor_of(task_id, self.runtime).logs(task_id, options)
+        if !options.follow {
+            return self.executor_of(task_id, self.runtime).logs(task_id, options);
+        }
+        // A subscription may arrive before its task. Neither stream does anything until polled.
+        let (native, docker) =
+            (self.native.logs(task_id, options), self.docker.logs(task_id, options));
+        let task_dir = self.tasks_dir.join(task_id);
+        let chosen = async move {
+            match begun(&task_dir).await {
+                Some(Runtime::Native) => native,
+                Some(Runtime::Docker) => docker,
+                None => Box::pin(futures::stream::empty()),
+            }
+        };
+        Box::pin(futures::stream::once(chosen).flatten())
     }
 }
 
@@ -64,14 +83,25 @@ fn runtime_for(image: &str, runtime: Runtime) -> Runtime {
     if is_folder(image) { Runtime::Native } else { runtime }
 }
 
-/// What a task began with; `runtime` where it did not begin.
-fn runtime_of(task_dir: &Path, runtime: Runtime) -> Runtime {
+/// What a task began with; `None` where it did not begin.
+fn runtime_of(task_dir: &Path) -> Option<Runtime> {
     if Docker::has_begun(task_dir) {
-        Runtime::Docker
-    } else if task_dir.join(CONFIG).exists() {
-        Runtime::Native
+        Some(Runtime::Docker)
     } else {
-        runtime
+        task_dir.join(CONFIG).exists().then_some(Runtime::Native)
+    }
+}
+
+/// Waits until a task has begun; `None` when it is removed before that.
+async fn begun(task_dir: &Path) -> Option<Runtime> {
+    let mut seen = false;
+    loop {
+        let (runtime, exists) = (runtime_of(task_dir), task_dir.exists());
+        if runtime.is_some() || (seen && !exists) {
+            return runtime;
+        }
+        seen |= exists;
+        tokio::time::sleep(POLL).await;
     }
 }
 
@@ -87,14 +117,30 @@ mod tests {
 
     #[test]
     fn a_task_stays_with_the_runtime_that_it_began_with() {
-        let check = |file: Option<&str>, expected: [Runtime; 2]| {
+        let check = |file: Option<&str>, expected| {
             let dir = tempfile::tempdir().unwrap();
             file.iter().for_each(|name| std::fs::write(dir.path().join(name), "{}").unwrap());
-            let got = [Runtime::Native, Runtime::Docker].map(|it| runtime_of(dir.path(), it));
-            assert_eq!(got, expected, "{file:?}");
+            assert_eq!(runtime_of(dir.path()), expected, "{file:?}");
         };
-        check(None, [Runtime::Native, Runtime::Docker]);
-        check(Some("config.json"), [Runtime::Native; 2]);
-        check(Some("container.json"), [Runtime::Docker; 2]);
+        check(None, None);
+        check(Some("config.json"), Some(Runtime::Native));
+        check(Some("container.json"), Some(Runtime::Docker));
+    }
+
+    #[tokio::test]
+    async fn output_that_is_followed_before_its_task_arrives_waits_for_the_task() {
+        for (file, expected) in [(Some("container.json"), Some(Runtime::Docker)), (None, None)] {
+            let tasks = tempfile::tempdir().unwrap();
+            let dir = tasks.path().join("task");
+            let mut waiting = std::pin::pin!(begun(&dir));
+            assert!(tokio::time::timeout(POLL * 2, &mut waiting).await.is_err());
+            std::fs::create_dir(&dir).unwrap();
+            assert!(tokio::time::timeout(POLL * 2, &mut waiting).await.is_err());
+            match file {
+                Some(name) => std::fs::write(dir.join(name), "{}").unwrap(),
+                None => std::fs::remove_dir(&dir).unwrap(),
+            }
+            assert_eq!(waiting.await, expected);
+        }
     }
 }
