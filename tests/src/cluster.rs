@@ -11,6 +11,8 @@ use anyhow::{Context as _, Result};
 
 use crate::lab::asker::TIMEOUT;
 use crate::lab::http::{self, Answer};
+use crate::lab::tasks::Task;
+use crate::lab::underlay::Underlay;
 use crate::lab::{CLIENT, Lab};
 use crate::{root, unique};
 
@@ -50,6 +52,16 @@ impl Cluster {
         Self { lab: lab.with_binary(binary) }
     }
 
+    /// Makes hosts on another network than the LAN, without starting anything on them.
+    ///
+    /// # Panics
+    /// The kernel refuses, or a tool is missing.
+    pub fn hosts_on(letter: &str, nodes: usize, underlay: Underlay) -> Self {
+        let mut cluster = Self::hosts(letter, nodes);
+        cluster.lab.use_underlay(underlay).expect("the lab has its tools");
+        cluster
+    }
+
     /// Runs `shoal` against the daemon of `n1` and gives what it printed.
     ///
     /// # Panics
@@ -72,10 +84,36 @@ impl Cluster {
         self.shoal(&[create.as_slice(), &monitor, &task, responder].concat());
     }
 
+    /// Creates a service of responders with these flags, and gives its tasks.
+    ///
+    /// # Panics
+    /// It cannot be created.
+    pub fn responders(&self, name: &str, flags: &[&str]) -> Vec<Task> {
+        let (image, binary) = self.must(self.lab.image());
+        self.service(name, flags, &[&image, &binary, "responder", "--udp"])
+    }
+
+    /// The same with tasks that sleep, and have the machine's own tools.
+    ///
+    /// # Panics
+    /// It cannot be created.
+    pub fn shells(&self, name: &str, flags: &[&str]) -> Vec<Task> {
+        self.service(name, flags, &[self.lab.image_of_tools(), "sleep", "1d"])
+    }
+
+    fn service(&self, name: &str, flags: &[&str], task: &[&str]) -> Vec<Task> {
+        let create = ["service", "create", "--quiet", "--name", name, "--update-monitor", "0s"];
+        self.shoal(&[&create[..], flags, task].concat());
+        let mut tasks = self.lab.tasks();
+        tasks.retain(|task| task.name.split('.').next() == Some(name));
+        assert!(!tasks.is_empty(), "{name} has no tasks");
+        tasks
+    }
+
     /// Asks a host's port from the client `times` times, each on a new connection: by IPv4 and by
     /// IPv6 in turn.
     pub fn ask(&self, host: &str, port: u16, times: usize) -> Vec<Result<Answer>> {
-        let addresses = self.lab.addrs(host).into_iter().cycle().take(times);
+        let addresses = self.lab.public_addrs(host).into_iter().cycle().take(times);
         let ask = |address| http::ask(SocketAddr::new(address, port), TIMEOUT);
         self.must(self.lab.inside(CLIENT, || addresses.map(ask).collect::<Vec<_>>()))
     }
@@ -85,7 +123,7 @@ impl Cluster {
     /// # Panics
     /// A request fails, or a task sees another client than the client.
     pub fn answering(&self, host: &str, port: u16, times: usize) -> BTreeSet<String> {
-        let clients = self.lab.addrs(CLIENT).into_iter().cycle();
+        let clients = self.lab.public_addrs(CLIENT).into_iter().cycle();
         let answers =
             self.ask(host, port, times).into_iter().zip(clients).map(|(answer, client)| {
                 let answer = self.must(answer);

@@ -45,6 +45,11 @@ fn names_tc_decides_as_its_cases_say() {
 }
 
 #[test]
+fn l3_tc_decides_as_its_cases_say() {
+    check_hook(Hook::L3Tc);
+}
+
+#[test]
 fn every_case_has_a_name_of_its_own_in_its_hook() {
     let cases = cases::all();
     let mut names: Vec<_> = cases.iter().map(|case| (case.hook as u8, case.name)).collect();
@@ -55,11 +60,12 @@ fn every_case_has_a_name_of_its_own_in_its_hook() {
 
 #[test]
 fn a_reason_says_of_itself_whether_packets_are_dropped_for_it() {
-    // What passes a task's own loopback is not counted.
-    for case in cases::all().iter().filter(|case| case.hook != Hook::NamesTc) {
+    // What passes a task's own loopback, or stays untouched at a VPN, is not counted.
+    for case in cases::all().iter().filter(|case| !matches!(case.hook, Hook::NamesTc | Hook::L3Tc))
+    {
         let decided = case.expected.reasons.keys().find(|reason| !reason.is_on_top());
         let reason = decided.expect("every run counts a reason");
-        let is_dropped = case.expected.verdict == Verdict::DROP;
+        let is_dropped = case.expected.verdict == Verdict::DROP || reason.is_rejection();
         assert_eq!(reason.is_drop(), is_dropped, "{}: {}", case.name, reason.meaning());
     }
 }
@@ -80,5 +86,7 @@ fn known_flows_stay_in_their_hook_and_rare_packets_go_to_a_stage() {
     check("VXLAN from the port of probes passes", None);
     check("a SYN is never sent on", Some(Stage::Begin));
     check("an echo request leaves with another identifier", Some(Stage::Outside));
+    check("a task of the same node is reached at once", None);
+    check("a connection to the task itself is remembered when it begins", Some(Stage::Direct));
     check("a response's round is stored", Some(Stage::Answer));
 }

@@ -80,13 +80,19 @@ fn names_tc_does_in_the_kernel_what_it_does_on_the_host() {
 }
 
 #[test]
+fn l3_tc_does_in_the_kernel_what_it_does_on_the_host() {
+    check_hook(Hook::L3Tc);
+}
+
+#[test]
 fn traced_programs_do_the_same_and_tell_it() {
     if let Some(why) = kernel::why_not() {
         eprintln!("SKIPPED: {why}");
         return;
     }
-    // A task's own loopback is its own affair.
-    let watched = |case: &Case| kernel::takes(case) && case.hook != Hook::NamesTc;
+    // A task's own loopback is its own affair, and `l3_tc` leaves the telling to `ingress_tc`.
+    let is_traced = |hook| !matches!(hook, Hook::NamesTc | Hook::L3Tc);
+    let watched = |case: &Case| kernel::takes(case) && is_traced(case.hook);
     let cases: Vec<_> = cases::all().into_iter().filter(watched).map(kernel::here).collect();
     let mut loaded = kernel::Loaded::traced().expect("the maps can be created");
     check(&cases, |case| {
@@ -113,10 +119,10 @@ fn traced_programs_do_the_same_and_tell_it() {
     // The kernel makes no room for a tunnel's headers in merged packets that it did not merge.
     let said = loaded.said();
     assert!(said.iter().any(|line| line.contains("refuses helper 50 of a program")), "{said:?}");
-    for hook in Hook::ALL.into_iter().filter(|hook| *hook != Hook::NamesTc) {
+    for hook in Hook::ALL.into_iter().filter(|hook| is_traced(*hook)) {
         tell_size(&mut loaded, hook, "traced");
     }
-    tell_stages(&mut loaded, &Stage::ALL[1..], "traced");
+    tell_stages(&mut loaded, &Stage::ALL[1..Stage::Uplink as usize], "traced");
 }
 
 #[test]

@@ -23,16 +23,16 @@ pub use self::{
 
 /// Grows with every change to this module; kept in [`Config::abi`] so that a daemon recognises the
 /// maps of another release.
-pub const ABI_VERSION: u32 = 31;
+pub const ABI_VERSION: u32 = 32;
 
 const _: () = {
     assert!(size_of::<Frontend>() == 12);
-    assert!(size_of::<Uplink>() == 36);
+    assert!(size_of::<Uplink>() == 40);
     assert!(8 * size_of::<Client>() == Client::BITS as usize);
     assert!(size_of::<Slot>() == 8);
     assert!((1 + PREVIOUS_OWNERS) * BACKEND_BITS as usize <= 64);
     assert!(size_of::<Backend>() == 26);
-    assert!(size_of::<Node>() == 40);
+    assert!(size_of::<Node>() == 44);
     assert!(size_of::<Endpoint>() == 48);
     assert!(size_of::<PeerKey>() == 24);
     assert!(size_of::<Peer>() == 8);
@@ -42,7 +42,10 @@ const _: () = {
     assert!(size_of::<FragmentKey>() == 40);
     assert!(size_of::<SnatKey>() == 24);
     assert!(size_of::<SnatEntry>() == 32);
-    assert!(size_of::<Config>() == 36);
+    assert!(size_of::<SnatFlow>() == 32);
+    assert!(size_of::<Rejection>() == 8);
+    assert!(crate::Reason::ALL.len() <= COUNTERS_MAX as usize);
+    assert!(size_of::<Config>() == 52);
     assert!(size_of::<Request>() == 28);
     assert!(size_of::<Counter>() == 16);
 };

@@ -20,15 +20,18 @@ use crate::{
 pub fn answer_tc<P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
     let add = Counter { packets: packet.segments().into(), bytes: packet.length().into() };
     let (verdict, reason) = match ethertype(packet) {
-        ETHERTYPE_IPV4 => decide::<V4, _, _>(packet, tables),
-        _ => decide::<V6, _, _>(packet, tables),
+        ETHERTYPE_IPV4 => decide::<V4, { probe::FRAME_IPV4 }, _, _>(packet, tables),
+        _ => decide::<V6, { probe::FRAME_IPV6 }, _, _>(packet, tables),
     };
     tables.count(reason, add);
     verdict
 }
 
 #[inline(always)]
-fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T) -> (Verdict, Reason) {
+fn decide<F: Family, const PROBE: usize, P: Skb, T: Tables>(
+    packet: &mut P,
+    tables: &T,
+) -> (Verdict, Reason) {
     let Some(config) = tables.config().filter(|config| config.node != 0 && config.uplink != 0)
     else {
         return (Verdict::PASS, Reason::NoConfig);
@@ -42,7 +45,7 @@ fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T) -> (Verdict,
             }
         }
         Ok(ip) if probe::may_be(packet, &ip, tables) => {
-            probe::answer(packet, ip.length, config, tables)
+            probe::answer::<F, PROBE, _, _>(packet, &ip, config, tables)
         }
         // Also fragments and ICMP errors, which hooks take for packets of their flow.
         _ => (Verdict::PASS, Reason::TcForeign),

@@ -1,8 +1,9 @@
 //! The stage for requests that need a search: for the [client's port](crate::port_search), or for a
 //! [previous owner](crate::owner_search).
 //!
-//! Those are SYNs, and TCP segments whose flow the named task does not have under the client's own
-//! port. The hook has made all its checks and chosen the task.
+//! Those are SYNs, TCP segments whose flow the named task does not have under the client's own
+//! port, and datagrams whose port is another flow's. The hook has made all its checks and chosen
+//! the task.
 
 use crate::{
     Action, Reason, Skb, Tables, Verdict,

@@ -1,8 +1,8 @@
 //! What the [search for a client's port](crate::port_search) finds.
 
 use crate::{
-    abi::Flow,
-    flow::{has_ended, is_same},
+    abi::{Flow, FlowKey},
+    flow::{has_ended, is_idle, is_same, is_udp},
 };
 
 /// A port, and what is remembered under it. In one word: the kernel's verifier takes numbers out of
@@ -15,20 +15,21 @@ impl ClientPort {
     const UNUSED: u32 = 1 << 16;
     /// The flow that was looked for is.
     const KNOWN: u32 = 1 << 17;
-    /// Whatever flow is, it has not ended.
+    /// Whatever flow is, it has neither ended nor gone idle.
     const OPEN: u32 = 1 << 18;
 
-    /// * `there` - what is remembered under `port`.
+    /// * `there` - what is remembered under `key`.
     #[inline(always)]
-    pub(crate) fn of(port: u16, there: Option<&Flow>, flow: &Flow) -> Self {
+    pub(crate) fn of(key: &FlowKey, there: Option<&Flow>, flow: &Flow) -> Self {
         let marks = match there {
             None => Self::UNUSED,
             Some(there) => {
                 let known = if is_same(there, flow) { Self::KNOWN } else { 0 };
-                known | if has_ended(there) { 0 } else { Self::OPEN }
+                let is_over = has_ended(there) || is_udp(key) && is_idle(there, flow);
+                known | if is_over { 0 } else { Self::OPEN }
             }
         };
-        Self(marks | u32::from(port))
+        Self(marks | u32::from(key.client_port))
     }
 
     /// Network order.

@@ -18,8 +18,9 @@
 //! * Once a connection has ended, its port is free.
 //! * A segment of a connection that nobody knows gets an alternate port, too, where the task
 //!   refuses it. It is of a task that is gone, and must not break the connection that has the port.
-//! * A datagram takes the port over, because nothing tells when UDP's flows begin or end. Of two
-//!   addresses asked from one port, the latest answers.
+//! * A datagram gets an alternate port, too. Nothing tells when a UDP flow ends, so its port is
+//!   free once its client has been silent for half a minute. Where all are taken, the datagram
+//!   takes its own port over.
 //!
 //! # Floods
 //! Who sends one packet under each of a million addresses must not push out the flows of others. So
@@ -35,7 +36,7 @@ use crate::{
     bytes::{MacWords, mac_words},
     flow::{
         self, Side, awaits_last, begins, ending, flow_protocol, has_ended, is_acknowledged_by,
-        is_same,
+        is_same, is_udp, stamp,
     },
     ip::{Coverage, Family, Ip, V6, tcp_flags},
     nat::rewrite,
@@ -127,7 +128,7 @@ pub(crate) fn dnat_to_task<F: Family, P: Skb, T: Tables>(
         node: request.ingress,
         client_port: ip.source_port.to_be(),
         client_end: ending(flags),
-        task_end: OPEN,
+        task_end: stamp(ip.protocol, || tables.now()),
     };
     // A local of its own: what a map is given stays in memory, all else in registers.
     let mut key = FlowKey {
@@ -252,8 +253,8 @@ fn named_task<'t, F: Family, T: Tables>(
     let address = F::address_of(endpoint).ok_or_else(|| request.no_endpoint())?;
     key.task = F::wide(address);
     // The hook has looked under the client's own port, and the search begins there too.
-    let searches = within == Within::Stage && protocol == Protocol::Tcp;
-    let own = if searches { None } else { own_entry(key, flow, protocol, flags, tables) };
+    let own =
+        if within == Within::Stage { None } else { own_entry(key, flow, protocol, flags, tables) };
     let entry = match own {
         Some(entry) => entry,
         None if within == Within::Hook => {
@@ -405,13 +406,18 @@ fn track<T: Tables>(
                 if flow.client_end > client_end || marked != marks {
                     tables.end(key, Side::Client, flow.client_end | marked);
                 }
+                if is_udp(key) && known.task_end != flow.task_end {
+                    tables.end(key, Side::Task, flow.task_end);
+                }
                 return true;
             }
             if again {
                 flow.client_end |= marks & UNCONFIRMED;
             } else {
                 flow.client_end = flow.client_end.max(client_end) | marks & ASKED_AGAIN;
-                flow.task_end = known.task_end;
+                if !is_udp(key) {
+                    flow.task_end = known.task_end;
+                }
             }
             if is_confirmed && !moved {
                 return tables.remember(key, &flow);
@@ -490,14 +496,12 @@ fn own_entry<'t, T: Tables>(
     }
     match tables.flow(key) {
         Some(known) if is_same(known, flow) => Some(Entry::known(known)),
-        // No datagram is ever put under an alternate port.
-        Some(_) if protocol == Protocol::Udp => Some(Entry::over(Reason::FlowMoved)),
         None if protocol == Protocol::Udp => Some(Entry::free(Reason::FlowNew)),
         _ => None,
     }
 }
 
-/// Finds the entry of a connection: under its client's own port, else under an alternate port.
+/// Finds the entry of a flow: under its client's own port, else under an alternate port.
 ///
 /// * `key` - comes with the client's own port and leaves with the one that the task sees.
 #[inline(always)] // as above
@@ -509,5 +513,10 @@ fn search_entry<'t, T: Tables>(
 ) -> Entry<'t> {
     let found = tables.find_client_port(key, flow, begins(flags));
     key.client_port = found.port();
-    Entry::of(if found.is_unused() { None } else { tables.flow(key) }, flow)
+    let entry = Entry::of(if found.is_unused() { None } else { tables.flow(key) }, flow);
+    match entry.reason {
+        // The other one is idle, or no port is left.
+        Reason::FlowClash if is_udp(key) => Entry::over(Reason::FlowMoved),
+        _ => entry,
+    }
 }

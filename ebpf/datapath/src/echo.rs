@@ -11,7 +11,8 @@ use crate::{
     flow::Side,
     ip::Family,
     packet::{macs, put_macs},
-    snat::{Exit, answered_task, config_for, track},
+    snat::{Exit, config_for, track},
+    snat_port::answered_task,
 };
 
 /// Gives a task's echo request its new source, as [`snat_from_task`](crate::snat::snat_from_task)

@@ -1,9 +1,9 @@
 //! What a remembered flow, a conntrack entry, tells: whose it is, and whether it still lives.
 
 use crate::{
-    abi::{ASKED_AGAIN, CLOSED, FINISHED, Flow, OPEN, UNCONFIRMED},
+    abi::{ASKED_AGAIN, CLOSED, FINISHED, Flow, FlowKey, OPEN, UNCONFIRMED},
     hash,
-    protocol::{ACK, FIN, Protocol, RST, SYN},
+    protocol::{ACK, FIN, Protocol, RST, SYN, UDP},
 };
 
 /// A side of a flow.
@@ -89,6 +89,32 @@ pub(crate) const fn with_number(end: u8, number: u8) -> u8 {
 #[inline(always)]
 pub(crate) fn is_acknowledged_by(flow: &Flow, number: u8) -> bool {
     flow.task_end == with_number(FINISHED, number)
+}
+
+/// Seconds are counted in steps of eight for [`stamp`].
+const STAMP_SHIFT: u32 = 3;
+/// Steps after which a UDP flow is idle: 24 to 32 seconds.
+const IDLE_STEPS: u8 = 4;
+
+/// What a new flow has as the task's end. With UDP that is the time, which wraps after 512 s.
+#[inline(always)]
+pub(crate) fn stamp(protocol: Protocol, now: impl FnOnce() -> u32) -> u8 {
+    match protocol {
+        Protocol::Tcp => OPEN,
+        Protocol::Udp => with_number(OPEN, (now() >> STAMP_SHIFT).to_le_bytes()[0]),
+    }
+}
+
+/// Whether a UDP flow has been silent for so long that a new one may take its port.
+#[inline(always)]
+pub(crate) const fn is_idle(known: &Flow, new: &Flow) -> bool {
+    new.task_end.wrapping_sub(known.task_end) >= with_number(OPEN, IDLE_STEPS)
+}
+
+/// Whether a flow is one of datagrams.
+#[inline(always)]
+pub(crate) const fn is_udp(key: &FlowKey) -> bool {
+    key.protocol & 0xff == UDP as u32
 }
 
 /// Whether TCP's flags ask for a new connection.

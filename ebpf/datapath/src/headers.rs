@@ -6,12 +6,13 @@
 
 use crate::{
     Tables,
-    abi::{FragmentKey, SNAT_PORT_MIN},
+    abi::FragmentKey,
     flow::flow_protocol,
     ingress::asks_frontend,
     ip::{Coverage, Family, Ip, ParseError},
     packet::Packet,
     skb::Skb,
+    snat_port::may_be_snat,
 };
 
 /// No network's number.
@@ -74,8 +75,9 @@ fn read_part<F: Family, P: Packet, T: Tables>(
         id,
     };
     if part.coverage != Coverage::Later {
-        let is_lent = part.destination_port >= SNAT_PORT_MIN;
-        let is_ours = vni != UPLINK || is_lent || asks_frontend(&part, tables);
+        let is_ours = vni != UPLINK
+            || may_be_snat(part.destination_port, tables)
+            || asks_frontend(&part, tables);
         // One that is not ours may have the number of one that was: its later parts would be taken.
         if is_ours || tables.ports(&key).is_some() {
             return tables.remember_ports(&key, part.ports()) && is_ours;

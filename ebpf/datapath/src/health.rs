@@ -78,7 +78,7 @@ pub(crate) fn answer<F: Family, P: Skb>(
     // Through the loopback once more: the client may be a task, which `host_tc` finds.
     let way = match is_local {
         true => Verdict::HOST,
-        false => Verdict::neighbour(uplink_to::<F, _>(packet, true, config)),
+        false => Verdict::neighbour(uplink_to::<F, _>(packet, config)),
     };
     (way, Reason::TcHealthAnswered)
 }

@@ -14,6 +14,7 @@ use crate::{
     ip::{Coverage, Family, Ip, tcp_flags},
     packet::Packet,
     protocol::{Protocol, frontend_index},
+    snat_port::is_response,
 };
 
 /// Where a packet goes.
@@ -43,8 +44,8 @@ pub enum Origin {
 /// Why there is no choice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Miss {
-    /// The port is not published here, the address is not one that serves frontends, or the task
-    /// has no address of the client's family.
+    /// The port is not published here, the address is not one that serves frontends, the task has
+    /// no address of the client's family, or the packet responds to a task's own.
     Foreign,
     /// The service does not allow the client: it must hear nothing.
     NotAllowed,
@@ -78,6 +79,10 @@ pub fn choose<'t, F: Family, T: Tables>(
     let sole = frontend.backend;
     let port = if frontend.flags & BY_CLIENT_ADDRESS == 0 { ip.source_port } else { 0 };
     if !is_here(frontend, &F::wide(ip.destination), tables) {
+        return Err(Miss::Foreign);
+    }
+    // A task that sent first from its published port gets the response, whatever the ring says.
+    if ip.protocol == Protocol::Udp && origin == Origin::Network && is_response(ip, tables) {
         return Err(Miss::Foreign);
     }
     // One test for all that most frontends do not have.

@@ -12,12 +12,14 @@ use crate::{
     echo,
     headers::{UPLINK, read},
     ingress::{Choice, Miss, Origin, choose, is_for_frontend, opens},
-    ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, Ip, ParseError, V4, V6},
+    ip::{Coverage, ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, Ip, ParseError, V4, V6},
     packet::{ethertype, put_macs},
     previous_owners::PreviousOwners,
-    probe, refusal, snat,
-    stage::{Within, conclude, leave_to},
-    tunnel::{decapsulate, encapsulate},
+    probe,
+    protocol::Protocol,
+    refusal, sender, snat,
+    stage::{Within, conclude, leave_to, reject},
+    tunnel::{decapsulate, encapsulate, longest},
 };
 
 /// Decides on a packet from the uplink.
@@ -65,7 +67,14 @@ fn decide<F: Family, P: Skb, T: Tables>(
         Ok(_) if F::is_host_local(ip.destination) => (Verdict::PASS, Reason::TcForeign),
         Ok(choice) => serve(packet, &ip, &choice, Caller::Uplink, tables, add),
         Err(Miss::Foreign) if probe::may_be(packet, &ip, tables) => leave_to(Stage::Answer),
-        Err(Miss::Foreign) => answered(snat::answer_to_task(packet, &ip, tables)),
+        Err(Miss::Foreign) => {
+            let task = snat::answer_to_task(packet, &ip, tables);
+            let is_datagram = ip.protocol == Protocol::Udp && ip.coverage == Coverage::Whole;
+            if F::NUMBER == V6::NUMBER && is_datagram && task.is_none() {
+                sender::vouch_ipv6(packet, tables);
+            }
+            answered(task)
+        }
         Err(Miss::NotAllowed) => (Verdict::DROP, Reason::TcNotAllowed),
         Err(Miss::NoBackend | Miss::Unreachable) if refusal::is_syn(packet, &ip) => {
             leave_to(Stage::Answer)
@@ -116,6 +125,9 @@ pub(crate) fn serve<F: Family, P: Skb, T: Tables>(
         Some(node) if node.address != [0; 16] => node,
         _ => return (Verdict::DROP, Reason::TcNoNode),
     };
+    if node.inner_mtu != 0 && longest(packet, ip) > node.inner_mtu {
+        return reject(Reason::TcTooBig, node.inner_mtu, tables);
+    }
     let macs = [mac_words(&backend.mac), PreviousOwners::of(slot.previous_owners()).words()];
     if !put_macs(packet, macs) {
         return (Verdict::DROP, Reason::TcRefused);

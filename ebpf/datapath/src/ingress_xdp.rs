@@ -97,7 +97,8 @@ fn forward<F: Family, P: Frame, T: Tables>(
     let macs_inside = [mac_words(&backend.mac), PreviousOwners::of(slot.previous_owners()).words()];
     let outer = Outer::of(&ip, hash, VNI_INGRESS);
     let Some(outer) = outer.filter(|outer| u32::from(outer.length) <= node.mtu) else {
-        return Err((Verdict::PASS, Reason::XdpTooBig));
+        let reason = if node.mtu == 0 { Reason::XdpNoNextHop } else { Reason::XdpTooBig };
+        return Err((Verdict::PASS, reason));
     };
     // A flooded or mirrored frame is another host's: a copy would reach the task twice.
     if macs(packet).is_none_or(|macs| mac_words(&macs[0]) != mac_words(&node.source)) {

@@ -13,10 +13,12 @@
 //! 5. [`overlay_tc`] at a task's veth on an overlay network: to the network's other tasks.
 //! 6. [`host_tc`] at the host's loopback: the host's own clients, and tasks that ask their host.
 //! 7. [`names_tc`] at a task's own loopback: its questions for names, and their answers.
+//! 8. [`l3_tc`] at an uplink without Ethernet headers, before `ingress_tc`.
 //!
 //! A hook hands rare packets over to a [stage](abi::Stage), which then decides and counts in its
 //! place: [`answer_tc`] has what the node answers itself, [`begin_tc`] requests that need a search,
-//! and [`outside_tc`] tasks' new flows to outside networks.
+//! [`direct_tc`] new flows to tasks' own addresses, [`outside_tc`] tasks' new flows to outside
+//! networks, and [`reject_tc`] packets whose sender must hear of their loss.
 //!
 //! What they share: [`ingress`] chooses a backend, [`dnat`] takes a request to its task and
 //! [`reply`] its answer back, [`snat`] is the tasks' way to outside networks, and [`tunnel`] the
@@ -39,18 +41,21 @@ pub mod checksum;
 mod client_port;
 mod delivery;
 mod detour;
-mod direct;
+mod direct_tc;
 mod dnat;
 mod echo;
 mod flow;
+mod former_task;
 pub mod hash;
 mod headers;
 mod health;
 mod host_tc;
+mod icmp_error;
 pub mod ingress;
 mod ingress_tc;
 mod ingress_xdp;
 pub mod ip;
+mod l3_tc;
 mod mesh_tc;
 mod names_tc;
 mod nat;
@@ -64,6 +69,7 @@ pub mod probe;
 pub mod protocol;
 mod reason;
 mod refusal;
+mod reject_tc;
 mod reply;
 mod reply_xdp;
 mod segment;
@@ -83,10 +89,12 @@ pub use answer_tc::answer_tc;
 pub use begin_tc::begin_tc;
 pub use bytes::MacWords;
 pub use client_port::ClientPort;
+pub use direct_tc::direct_tc;
 pub use flow::Side;
 pub use host_tc::host_tc;
 pub use ingress_tc::ingress_tc;
 pub use ingress_xdp::ingress_xdp;
+pub use l3_tc::l3_tc;
 pub use mesh_tc::mesh_tc;
 pub use names_tc::names_tc;
 pub use outside_tc::outside_tc;
@@ -96,7 +104,8 @@ pub use packet::{Action, Frame, Packet, Tunnel, Verdict, Way};
 pub use port_search::find_client_port;
 pub use previous_owners::PreviousOwners;
 pub use reason::Reason;
-pub use skb::Skb;
-pub use snat_port::{PortProbe, allocate_port};
+pub use reject_tc::reject_tc;
+pub use skb::{NO_ROUTE, Skb};
+pub use snat_port::{PortProbe, SpareProbe, allocate_port, find_port, rank_port};
 pub use tables::{Candidates, SnatEvent, Tables};
 pub use task_tc::task_tc;

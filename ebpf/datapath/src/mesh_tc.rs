@@ -8,12 +8,12 @@
 use crate::{
     Reason, Skb, Tables, Verdict,
     abi::{
-        Caller, Config, Counter, Request, VNI_DAISY_CHAIN, VNI_INGRESS, VNI_OVERLAY_MAX,
+        Caller, Config, Counter, Request, Stage, VNI_DAISY_CHAIN, VNI_INGRESS, VNI_OVERLAY_MAX,
         VNI_OVERLAY_MIN, VNI_RETURN,
     },
     bytes::mac_words,
     delivery::deliver,
-    direct,
+    direct_tc,
     headers::read,
     ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, V4, V6},
     packet::{ethertype, macs, macs_in_words, put_macs},
@@ -21,7 +21,7 @@ use crate::{
     protocol::frontend_index,
     reply::to_client,
     sender,
-    stage::{Within, conclude},
+    stage::{Within, conclude, leave_to},
 };
 
 /// Decides on a packet out of a tunnel.
@@ -107,11 +107,11 @@ fn to_own_address<F: Family, P: Skb, T: Tables>(
         return Ok(None);
     }
     let (interface, gateway) = (endpoint.ifindex, mac_words(&endpoint.gateway));
-    if direct::may_begin::<F, _>(packet) && !direct::begin::<F, _, _>(packet, vni, tables) {
-        return Err(Reason::FlowLost);
-    }
     if !put_macs(packet, [mac, gateway]) {
         return Err(Reason::MeshRefused);
+    }
+    if direct_tc::is_needed::<F, _, _>(packet, vni, tables) {
+        return Ok(Some(leave_to(Stage::Direct)));
     }
     // The frame was addressed to the task, not to the VXLAN device.
     packet.claim();

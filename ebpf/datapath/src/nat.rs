@@ -31,9 +31,21 @@ pub(crate) fn rewrite<F: Family, P: Skb>(
     let edit = Edit { side, address: [old, address], ports };
     match ip.coverage {
         Coverage::Quoted => F::write_quoted(packet, &edit),
-        Coverage::First => F::write_first(packet, &edit),
+        Coverage::First => {
+            // With IPv4, two checksums make up for one address.
+            if !F::KEEPS_SUM {
+                packet.add_to_packet_sum(F::difference(address, old));
+            }
+            F::write_first(packet, &edit)
+        }
         // The first part has the ports, and the checksum over all parts.
-        Coverage::Later => F::write_address(packet, &edit),
+        Coverage::Later => {
+            // With IPv6, none does.
+            if F::KEEPS_SUM {
+                packet.add_to_packet_sum(F::difference(old, address));
+            }
+            F::write_address(packet, &edit)
+        }
         Coverage::Whole => {
             packet.replace_address_sum::<F>(ip.protocol, F::difference(old, address))
                 && packet.replace_port_sum::<F>(ip.protocol, ip.ports(), ports)

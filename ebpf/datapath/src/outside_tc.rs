@@ -1,5 +1,6 @@
 //! The stage for what a task sends to outside networks: new flows, pings, flows that have not the
-//! first of their ports, and each flow's first packet in a second, which checks its route.
+//! first of their ports or leave by another than the default uplink, and each flow's first packet
+//! in a second, which checks its route.
 //!
 //! `task_tc` has checked that the packet is the task's own, and that the task has a way out.
 
@@ -11,6 +12,7 @@ use crate::{
     ip::{ETHERTYPE_IPV4, Family, ParseError, V4, V6},
     packet::ethertype,
     snat::{self, Exit},
+    stage::conclude,
 };
 
 /// Decides on a packet that `task_tc` has handed over.
@@ -21,9 +23,7 @@ pub fn outside_tc<P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
         ETHERTYPE_IPV4 => decide::<V4, _, _>(packet, tables),
         _ => decide::<V6, _, _>(packet, tables),
     };
-    let (verdict, reason) = exit.send(packet, uplink);
-    tables.count(reason, add);
-    verdict
+    conclude(exit.send(packet, uplink, tables), tables, add)
 }
 
 /// What becomes of the packet, and the interface that leads outside.

@@ -4,7 +4,8 @@
 //! for, on every node. A packet for a task's own address goes there as it is, whatever it carries.
 //! One for a service's address goes to the task that the ring names and is translated at that
 //! task's node, exactly as a client's request from outside (`dnat`); the answer gets the service's
-//! address back before it leaves. So no state is kept at the node that asks.
+//! address back before it leaves. So no state is kept at the node that asks. The address of a
+//! [task that stops](crate::former_task) works like its service's, and unknown ones are rejected.
 //!
 //! A task may be the one that its own service's address leads to. A packet from an address to
 //! itself would never leave its host, so such a task sees the service's address as its client:
@@ -12,19 +13,21 @@
 
 use crate::{
     Reason, Skb, Tables, Verdict,
-    abi::{Caller, Config, Counter, Endpoint, Flow, NO_PREVIOUS_OWNERS, Request, UNCONFIRMED},
+    abi::{
+        Caller, Config, Counter, Endpoint, Flow, NO_PREVIOUS_OWNERS, Request, Stage, UNCONFIRMED,
+    },
     bytes::{MacWords, mac_words},
     delivery::deliver,
-    direct,
+    direct_tc,
     flow::begins,
-    hash,
+    former_task, hash,
     headers::read,
     ip::{Coverage, ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, Ip, V4, V6, tcp_flags},
     packet::{ethertype, macs, put_macs},
     previous_owners::PreviousOwners,
     protocol::Protocol,
     reply::{key_of, restore_frontend},
-    stage::{Within, conclude},
+    stage::{Within, conclude, discard, leave_to},
     task_tc::{not_ip, sender},
     tunnel::encapsulate,
 };
@@ -38,7 +41,7 @@ pub fn overlay_tc<P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
         ETHERTYPE_IPV6 => decide::<V6, _, _>(packet, tables, add),
         other => Err(not_ip(other)),
     };
-    conclude(decided.unwrap_or_else(|reason| (Verdict::DROP, reason)), tables, add)
+    conclude(decided.unwrap_or_else(|reason| discard(reason, tables)), tables, add)
 }
 
 #[inline(always)]
@@ -55,9 +58,19 @@ fn decide<F: Family, P: Skb, T: Tables>(
     }
     let peer = tables.peer(&F::peer(destination, vni)).ok_or(Reason::TaskNoPeer)?;
     let own_ring = tables.backend(endpoint.backend()).map_or(0, |backend| backend.service);
-    if peer.ring != 0 {
-        let task = Asking { endpoint, is_member: peer.ring == own_ring };
+    let is_member = peer.ring == own_ring;
+    let asks_service = match peer.state {
+        0 => peer.backend == 0,
+        // Its fellows mean that very task, as the members of a database do.
+        _ if is_member || peer.ring == 0 => false,
+        state => former_task::leads_to_service::<F, _, _>(packet, vni, state, tables),
+    };
+    if asks_service {
+        let task = Asking { endpoint, is_member };
         return ask::<F, _, _>(packet, task, peer.ring, tables, config, add);
+    }
+    if peer.backend == 0 {
+        return Err(Reason::TaskPeerEnded);
     }
     // What was asked by the service's address must be answered from there.
     let (ip, error) = read::<F, _, _>(packet, vni, tables);
@@ -82,12 +95,12 @@ fn decide<F: Family, P: Skb, T: Tables>(
             .endpoint(task)
             .filter(|here| here.vni == vni && F::address_of(here) == Some(destination));
         let here = here.ok_or(Reason::TaskNoEndpoint)?;
-        if direct::may_begin::<F, _>(packet) && !direct::begin::<F, _, _>(packet, vni, tables) {
-            return Err(Reason::FlowLost);
-        }
         let (interface, gateway) = (here.ifindex, mac_words(&here.gateway));
         if !put_macs(packet, [task, gateway]) {
             return Err(Reason::TaskRefused);
+        }
+        if direct_tc::is_needed::<F, _, _>(packet, vni, tables) {
+            return Ok(leave_to(Stage::Direct));
         }
         return Ok((Verdict::peer(interface), Reason::TaskDelivered));
     }

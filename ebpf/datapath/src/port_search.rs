@@ -29,14 +29,14 @@ pub fn find_client_port<T: Tables>(
 ) -> ClientPort {
     // A copy: Linux before 6.2 looks nothing up by what a caller's pointer leads to.
     let mut asked = FlowKey { client_port: flow.client_port, ..*key };
-    let mut best = ClientPort::of(asked.client_port, tables.flow(&asked), flow);
+    let mut best = ClientPort::of(&asked, tables.flow(&asked), flow);
     let mut ends_at_hole = begins;
     for turn in 0..ALTERNATE_PORTS {
         if best.is_known(false) {
             break;
         }
         asked.client_port = alternate_port(flow, turn);
-        let found = ClientPort::of(asked.client_port, tables.flow(&asked), flow);
+        let found = ClientPort::of(&asked, tables.flow(&asked), flow);
         if found.is_known(false) || found.is_free() && !best.is_free() {
             best = found;
         }

@@ -1,6 +1,6 @@
 //! Reachability probes between nodes: their format, and the kernel's part in them.
 //!
-//! A probe is an IPv4 datagram to the VXLAN port, without IP options and without a UDP checksum.
+//! A probe is a datagram to the VXLAN port, without IP options, and in IPv4 without a UDP checksum.
 //! Its payload, most significant bytes first:
 //!
 //! | Bytes | Holds |
@@ -16,10 +16,10 @@
 
 use crate::{
     Reason, Skb, Tables, Verdict,
-    abi::{Config, Node},
+    abi::{Address, Config, Node},
     bytes::{mac_words, put, take},
     checksum,
-    ip::{Family, Ip, V4, mapped},
+    ip::{Family, Ip, V4, V6, is_mapped},
     packet::{Packet, put_macs},
     protocol::Protocol,
     reply::uplink_to,
@@ -37,23 +37,21 @@ pub const KIND_REACHABILITY: u8 = 3;
 /// Bytes of that kind's payload.
 pub const PAYLOAD: usize = 24;
 
-/// Offsets in the frame.
+/// Offsets from the UDP header on.
 mod at {
-    pub const SOURCE: usize = 26;
-    pub const DESTINATION: usize = 30;
-    pub const SOURCE_PORT: usize = 34;
-    pub const CHECKSUM: usize = 40;
-    pub const MAGIC: usize = 42;
-    pub const IS_RESPONSE: usize = 54;
-    pub const KIND: usize = 55;
-    pub const ROUND: usize = 56;
-    pub const NODE: usize = 64;
+    pub const SOURCE_PORT: usize = 0;
+    pub const CHECKSUM: usize = 6;
+    pub const MAGIC: usize = 8;
+    pub const IS_RESPONSE: usize = 20;
+    pub const KIND: usize = 21;
+    pub const ROUND: usize = 22;
+    pub const NODE: usize = 30;
 }
 
-/// Bytes of the frame.
-const FRAME: u32 = 66;
-type Head = [u8; FRAME as usize];
-const _: () = assert!(size_of::<Head>() == at::MAGIC + PAYLOAD);
+/// Bytes of the frame with IPv4.
+pub(crate) const FRAME_IPV4: usize = V4::TRANSPORT + at::MAGIC + PAYLOAD;
+/// The same with IPv6.
+pub(crate) const FRAME_IPV6: usize = V6::TRANSPORT + at::MAGIC + PAYLOAD;
 
 /// What is no probe for the kernel.
 const PASSED: (Verdict, Reason) = (Verdict::PASS, Reason::TcForeign);
@@ -61,77 +59,107 @@ const PASSED: (Verdict, Reason) = (Verdict::PASS, Reason::TcForeign);
 /// Whether a packet is worth a closer look. For nearly all others, the source port says no.
 #[inline(always)]
 pub(crate) fn may_be<F: Family, P: Packet, T: Tables>(packet: &P, ip: &Ip<F>, tables: &T) -> bool {
-    F::NUMBER == V4::NUMBER
-        && matches!(ip.source_port, REQUEST_PORT | RESPONSE_PORT)
+    let first_byte = || match F::NUMBER == V4::NUMBER {
+        true => packet.head::<43>().map(|head| head[V4::TRANSPORT + at::MAGIC]),
+        false => packet.head::<63>().map(|head| head[V6::TRANSPORT + at::MAGIC]),
+    };
+    matches!(ip.source_port, REQUEST_PORT | RESPONSE_PORT)
         && ip.protocol == Protocol::Udp
-        // The tunnel's packets may have these ports, too.
-        && packet.head::<43>().is_some_and(|head| head[at::MAGIC] == 0)
         && tables.config().is_some_and(|config| config.vxlan_port == ip.destination_port)
+        // The tunnel's packets may have these ports, too.
+        && first_byte() == Some(0)
 }
 
 /// Responds to a request or stores a response; passes all else that [`may_be`] a probe.
 ///
-/// * `length` - bytes of the IP packet.
+/// * `FRAME` - [`FRAME_IPV4`] or [`FRAME_IPV6`].
 #[inline(always)]
-pub(crate) fn answer<P: Skb, T: Tables>(
+#[expect(clippy::cast_possible_truncation, reason = "the frame is a short constant")]
+pub(crate) fn answer<F: Family, const FRAME: usize, P: Skb, T: Tables>(
     packet: &mut P,
-    length: u32,
+    ip: &Ip<F>,
     config: &Config,
     tables: &T,
 ) -> (Verdict, Reason) {
-    packet.reach(FRAME);
-    let Some(head) = packet.head().filter(|head| 14 + length >= FRAME && is_for(config, head))
+    packet.reach(FRAME as u32);
+    let is_here = 14 + ip.length >= FRAME as u32 && is(&F::wide(ip.destination), &config.address);
+    let Some(head) = packet.head::<FRAME>().filter(|head| is_here && is_probe::<F, FRAME>(head))
     else {
         return PASSED;
     };
-    let source = mapped(take(head, at::SOURCE));
+    let is_response = head[F::TRANSPORT + at::IS_RESPONSE];
+    let probed = u16::from_be_bytes(take(head, F::TRANSPORT + at::NODE));
+    let round = u64::from_be_bytes(take(head, F::TRANSPORT + at::ROUND));
+    let source = F::wide(ip.source);
+    // It would pass for an IPv4 node's.
+    if F::NUMBER == V6::NUMBER && is_mapped(&source) {
+        return PASSED;
+    }
     let sender = tables.node_number(&source).and_then(|number| u16::try_from(number).ok());
     let Some(sender) = sender.and_then(|number| tables.node(number)) else {
         return PASSED;
     };
-    let probed = u16::from_be_bytes(take(head, at::NODE));
-    match (u16::from_be_bytes(take(head, at::SOURCE_PORT)), head[at::IS_RESPONSE]) {
-        (REQUEST_PORT, 0) if probed == config.node => respond(packet, sender, config),
+    match (ip.source_port, is_response) {
+        (REQUEST_PORT, 0) if probed == config.node => {
+            respond::<F, FRAME, _>(packet, sender, config)
+        }
         (RESPONSE_PORT, 1) => {
             // By the number that it names: a node that has joined again shares its address with
             // its former self.
-            if tables.node(probed).is_none_or(|node| node.address != source) {
+            if tables.node(probed).is_none_or(|node| !is(&node.address, &source)) {
                 return (Verdict::DROP, Reason::TcProbeMisnamed);
             }
-            tables.note_probe(probed, u64::from_be_bytes(take(head, at::ROUND)));
+            tables.note_probe(probed, round);
             (Verdict::CONSUME, Reason::TcProbeStored)
         }
         _ => PASSED,
     }
 }
 
-/// Whether it is of the kernel's kind, and sent to this node's data-path address.
+/// Compares in words: for bytes the compiler would call a loop.
 #[inline(always)]
-fn is_for(config: &Config, head: &Head) -> bool {
-    // In words: for bytes the compiler would call a loop.
-    u64::from_ne_bytes(take(head, at::MAGIC)) == u64::from_ne_bytes(take(&MAGIC, 0))
-        && u32::from_ne_bytes(take(head, at::MAGIC + 8)) == u32::from_ne_bytes(take(&MAGIC, 8))
-        && head[at::KIND] == KIND_REACHABILITY
-        && take(head, at::CHECKSUM) == [0, 0]
-        && u32::from_be_bytes(take(head, at::DESTINATION)) == V4::node_address(config)
+fn is(one: &Address, other: &Address) -> bool {
+    V6::narrow(one) == V6::narrow(other)
+}
+
+/// Whether it is of the kernel's kind.
+#[inline(always)]
+fn is_probe<F: Family, const FRAME: usize>(head: &[u8; FRAME]) -> bool {
+    let magic = F::TRANSPORT + at::MAGIC;
+    let has_checksum = take(head, F::TRANSPORT + at::CHECKSUM) != [0, 0];
+    // In words, as above.
+    u64::from_ne_bytes(take(head, magic)) == u64::from_ne_bytes(take(&MAGIC, 0))
+        && u32::from_ne_bytes(take(head, magic + 8)) == u32::from_ne_bytes(take(&MAGIC, 8))
+        && head[F::TRANSPORT + at::KIND] == KIND_REACHABILITY
+        && has_checksum == (F::NUMBER == V6::NUMBER)
 }
 
 /// Turns a request into its response, and sends it the way that the tunnel's packets take.
 #[inline(always)]
-fn respond<P: Skb>(packet: &mut P, to: &Node, config: &Config) -> (Verdict, Reason) {
-    let Some(head): Option<&mut Head> = packet.head_mut() else {
+fn respond<F: Family, const FRAME: usize, P: Skb>(
+    packet: &mut P,
+    to: &Node,
+    config: &Config,
+) -> (Verdict, Reason) {
+    let is_swapped = F::swap_addresses(packet);
+    let Some(head) = packet.head_mut::<FRAME>().filter(|_| is_swapped) else {
         return (Verdict::DROP, Reason::TcRefused);
     };
-    let word = |at| u32::from_be_bytes(take(head, at));
-    let (source, destination) = (word(at::DESTINATION), word(at::SOURCE));
-    let sum = checksum::of_header([word(14), word(18), HOPS_AND_UDP, source, destination]);
-    put(head, 22, (HOPS_AND_UDP | u32::from(sum)).to_be_bytes());
-    put(head, at::SOURCE, source.to_be_bytes());
-    put(head, at::DESTINATION, destination.to_be_bytes());
-    put(head, at::SOURCE_PORT, RESPONSE_PORT.to_be_bytes());
-    head[at::IS_RESPONSE] = 1;
+    if F::NUMBER == V4::NUMBER {
+        let word = |at| u32::from_be_bytes(take(head, at));
+        let sum = checksum::of_header([word(14), word(18), HOPS_AND_UDP, word(26), word(30)]);
+        put(head, 22, (HOPS_AND_UDP | u32::from(sum)).to_be_bytes());
+    } else {
+        head[21] = HOPS_AND_UDP.to_be_bytes()[0];
+        let sum = u16::from_be_bytes(take(head, F::TRANSPORT + at::CHECKSUM));
+        // The flag is the upper byte of its word.
+        let sum = checksum::replace(sum, REQUEST_PORT.into(), u32::from(RESPONSE_PORT) + 0x100);
+        put(head, F::TRANSPORT + at::CHECKSUM, if sum == 0 { 0xffff } else { sum }.to_be_bytes());
+    }
+    put(head, F::TRANSPORT + at::SOURCE_PORT, RESPONSE_PORT.to_be_bytes());
+    head[F::TRANSPORT + at::IS_RESPONSE] = 1;
     if to.ifindex != 0 && put_macs(packet, [mac_words(&to.next_hop), mac_words(&to.source)]) {
         return (Verdict::redirect(to.ifindex), Reason::TcProbeAnswered);
     }
-    (Verdict::neighbour(uplink_to::<V4, _>(packet, true, config)), Reason::TcProbeAnswered)
+    (Verdict::neighbour(uplink_to::<F, _>(packet, config)), Reason::TcProbeAnswered)
 }

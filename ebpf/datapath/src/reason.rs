@@ -15,6 +15,8 @@ enum Fate {
     Consumed,
     /// It is lost.
     Dropped,
+    /// It is lost, and its sender gets a reset or an ICMP error.
+    Rejected,
     /// Nothing: the reason is counted beside another one.
     Extra,
 }
@@ -40,6 +42,7 @@ macro_rules! reasons {
                 }
             }
 
+            #[inline(always)]
             const fn fate(self) -> Fate {
                 match self {
                     $(Self::$variant => Fate::$fate,)+
@@ -72,7 +75,8 @@ reasons! {
     XdpOptions = 5, "xdp_options", Passed;
     /// XDP left it to TC: the service has no backend.
     XdpNoBackend = 6, "xdp_no_backend", Passed;
-    /// XDP left it to TC: no next hop is known, or it lies behind another interface.
+    /// XDP left it to TC: no next hop is known, it lies behind another interface, or the node has
+    /// an IPv6 address.
     XdpNoNextHop = 7, "xdp_no_next_hop", Passed;
     /// XDP left it to TC: too big for the path with 50 bytes more.
     XdpTooBig = 8, "xdp_too_big", Passed;
@@ -101,7 +105,7 @@ reasons! {
     TcNoNode = 18, "tc_no_node", Dropped;
     /// TC at the uplink dropped it: the backend's task is not here (yet, or any more).
     TcNoEndpoint = 19, "tc_no_endpoint", Dropped;
-    /// TC at the uplink dropped it: the kernel refused a change to the packet.
+    /// TC at the uplink dropped it: the kernel refused a change to it, or the nodes' VPN is down.
     TcRefused = 20, "tc_refused", Dropped;
 
     /// TC behind the tunnel gave it to a local task.
@@ -143,7 +147,7 @@ reasons! {
     TaskNoFlow = 37, "task_no_flow", Dropped;
     /// TC at a task dropped it: the ingress node is not known any more.
     TaskNoNode = 38, "task_no_node", Dropped;
-    /// TC at a task dropped it: the kernel refused a change to the packet.
+    /// TC at a task dropped it: the kernel refused a change to it, or the nodes' VPN is down.
     TaskRefused = 39, "task_refused", Dropped;
 
     /// A program passed it: the node's configuration is not written yet.
@@ -152,8 +156,8 @@ reasons! {
     FlowLost = 41, "flow_lost", Dropped;
     /// On top: a flow was seen for the first time.
     FlowNew = 42, "flow_new", Extra;
-    /// On top: a flow came through another ingress node than before, or took the port of one to
-    /// another frontend.
+    /// On top: a flow came through another ingress node than before, or took the port of an ended
+    /// or idle one to another frontend.
     FlowMoved = 43, "flow_moved", Extra;
     /// On top: a flow was seen for the first time and got another client port, because its client
     /// uses its own for another frontend of the task, too.
@@ -183,10 +187,10 @@ reasons! {
     TaskEchoed = 54, "task_echoed", Sent;
     /// TC at a task gave it back to that task, which is the service that it asked.
     TaskReturned = 55, "task_returned", Sent;
-    /// TC at a task dropped it: nobody has the address on the task's network.
-    TaskNoPeer = 56, "task_no_peer", Dropped;
-    /// TC at a task dropped it: the service that it asked has no task.
-    TaskNoBackend = 57, "task_no_backend", Dropped;
+    /// TC at a task rejected it: nobody has the address on the task's network.
+    TaskNoPeer = 56, "task_no_peer", Rejected;
+    /// TC at a task rejected it: the service that it asked has no task.
+    TaskNoBackend = 57, "task_no_backend", Rejected;
     /// TC at a task dropped it: the task that it is for is not here (yet, or any more).
     TaskNoEndpoint = 58, "task_no_endpoint", Dropped;
     /// TC behind the tunnel dropped it: nobody has the address on that overlay network.
@@ -194,8 +198,8 @@ reasons! {
 
     /// TC at a task sent it to the outside.
     TaskLeft = 60, "task_left", Sent;
-    /// TC at a task dropped it: every source port that its flow to the outside may get is taken.
-    TaskNoPort = 61, "task_no_port", Dropped;
+    /// TC at a task rejected it: every source port that its flow to the outside may get is taken.
+    TaskNoPort = 61, "task_no_port", Rejected;
     /// TC at a task dropped it: it addresses the host's loopback or the mesh's own tunnel.
     TaskForbidden = 62, "task_forbidden", Dropped;
     /// TC at the uplink gave it to a task: an answer from the outside.
@@ -250,6 +254,15 @@ reasons! {
     /// TC at the uplink responded with a reset: a SYN for a service with no backend, or with no
     /// reachable task.
     TcReset = 85, "tc_reset", Sent;
+    /// TC at a task rejected it: the host has no route or no source address for its destination, or
+    /// the route leads by an interface that is no uplink.
+    TaskNoRoute = 86, "task_no_route", Rejected;
+    /// TC at a task rejected it: larger than the MTU of the uplink that leads to its destination.
+    TaskTooBig = 87, "task_too_big", Rejected;
+    /// TC at the uplink rejected it: too big for the tunnel between nodes with IPv6 addresses.
+    TcTooBig = 88, "tc_too_big", Rejected;
+    /// TC at a task rejected it: the task that had the address has ended, and no other stands in.
+    TaskPeerEnded = 89, "task_peer_ended", Rejected;
 }
 
 impl Reason {
@@ -263,7 +276,14 @@ impl Reason {
     /// Whether packets are dropped for it.
     #[must_use]
     pub const fn is_drop(self) -> bool {
-        matches!(self.fate(), Fate::Dropped)
+        matches!(self.fate(), Fate::Dropped | Fate::Rejected)
+    }
+
+    /// Whether their senders are told.
+    #[inline(always)]
+    #[must_use]
+    pub const fn is_rejection(self) -> bool {
+        matches!(self.fate(), Fate::Rejected)
     }
 
     /// Whether it is counted beside another one.
@@ -272,5 +292,3 @@ impl Reason {
         matches!(self.fate(), Fate::Extra)
     }
 }
-
-const _: () = assert!(Reason::ALL.len() <= crate::abi::COUNTERS_MAX as usize);

@@ -36,5 +36,5 @@ pub(crate) fn reset<F: Family, P: Skb>(
     {
         return (Verdict::DROP, Reason::TcRefused);
     }
-    (Verdict::neighbour(uplink_to::<F, _>(packet, true, config)), Reason::TcReset)
+    (Verdict::neighbour(uplink_to::<F, _>(packet, config)), Reason::TcReset)
 }

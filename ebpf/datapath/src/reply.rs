@@ -67,20 +67,18 @@ pub(crate) fn to_client<F: Family, P: Skb>(
 ) -> Verdict {
     if destination != source && destination != F::node_address(config) && !F::is_host_local(source)
     {
-        return Verdict::neighbour(uplink_to::<F, _>(packet, true, config));
+        return Verdict::neighbour(uplink_to::<F, _>(packet, config));
     }
     if put_macs(packet, [LOOPBACK, ANSWER]) { Verdict::HOST } else { Verdict::DROP }
 }
 
-/// Index of the interface by which a packet leaves this node for somebody who is no node.
-///
-/// * `sourced` - as [`Skb::route`] takes it.
+/// Index of the interface by which a reply leaves this node.
 #[inline(always)]
-pub(crate) fn uplink_to<F: Family, P: Skb>(packet: &P, sourced: bool, config: &Config) -> u32 {
+pub(crate) fn uplink_to<F: Family, P: Skb>(packet: &P, config: &Config) -> u32 {
     if config.flags & SEVERAL_UPLINKS == 0 {
         return config.uplink;
     }
-    match packet.route::<F>(config.vxlan, sourced) {
+    match packet.reply_route::<F>(config.vxlan) {
         0 => config.uplink,
         interface => interface,
     }

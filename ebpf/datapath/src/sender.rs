@@ -10,10 +10,10 @@
 
 use crate::{
     Reason, Skb, Tables, Tunnel,
-    abi::ANY_WAY,
-    bytes::{mac_words, take, take_mac},
-    ip::{Family as _, V4, mapped},
-    packet::Packet,
+    abi::{ANY_WAY, Address},
+    bytes::{mac_words, take},
+    ip::{Family as _, V4, V6, mapped},
+    packet::{Packet, macs_in_words},
     protocol::UDP,
 };
 
@@ -31,8 +31,28 @@ pub(crate) fn at_uplink<P: Packet, T: Tables>(packet: &P, tables: &T) -> Option<
     {
         return None;
     }
-    let (remote, macs) = (mapped(take(head, 26)), [take_mac(head, 0), take_mac(head, 6)]);
-    let number = u16::try_from(tables.node_number(&remote)?).ok()?;
+    by_its_way(packet, &mapped(take(head, 26)), tables)
+}
+
+/// Vouches for such a packet with an outer IPv6 header, which is left to the VXLAN device.
+#[inline(never)] // only for datagrams that nothing else takes
+pub(crate) fn vouch_ipv6<P: Skb, T: Tables>(packet: &mut P, tables: &T) {
+    let (Some(head), Some(config)) = (packet.head::<58>(), tables.config()) else {
+        return;
+    };
+    if take(head, 56) == config.vxlan_port.to_be_bytes()
+        && V6::narrow(&take(head, 38)) == V6::narrow(&config.address)
+        && let Some(node) = by_its_way(packet, &take(head, 22), tables)
+    {
+        packet.vouch(node);
+    }
+}
+
+/// Number of the node with this address, if the packet came the way that leads there.
+#[inline(always)]
+fn by_its_way<P: Packet, T: Tables>(packet: &P, remote: &Address, tables: &T) -> Option<u16> {
+    let macs = macs_in_words(packet)?;
+    let number = u16::try_from(tables.node_number(remote)?).ok()?;
     let node = tables.node(number)?;
     let is_its_way = node.ifindex == packet.interface()
         && [mac_words(&node.source), mac_words(&node.next_hop)] == macs;

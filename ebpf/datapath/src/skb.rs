@@ -1,11 +1,14 @@
 //! A packet as the kernel's stack has it, with what only the stack knows and does.
 
 use crate::{
-    abi::Address,
+    abi::{Address, Config},
     ip::Family,
     packet::{Packet, Tunnel},
     protocol::Protocol,
 };
+
+/// No interface's index.
+pub const NO_ROUTE: u32 = u32::MAX;
 
 /// A packet in TC, which may be of many segments and carry checksums not computed yet.
 pub trait Skb: Packet {
@@ -57,12 +60,21 @@ pub trait Skb: Packet {
     /// for itself.
     fn segment_size(&self) -> u32;
 
-    /// Index of the interface that the kernel's routes lead the packet to; 0 where they lead to
-    /// none.
+    /// Index of the interface that the kernel's routes lead a reply to; 0 where they name none, or
+    /// can only name the default uplink.
     ///
     /// * `from` - index of the interface that the kernel takes it to come from.
-    /// * `sourced` - whether its source address has a say, which else is still to be chosen.
-    fn route<F: Family>(&self, from: u32, sourced: bool) -> u32;
+    fn reply_route<F: Family>(&self, from: u32) -> u32;
+
+    /// The same for a packet whose source address is still to be chosen; [`NO_ROUTE`] where they
+    /// lead nowhere.
+    fn egress_route<F: Family>(&self, from: u32) -> u32;
+
+    /// The same for the tunnel's packets to a node.
+    fn tunnel_route(&self, node: &Address, config: &Config) -> u32;
+
+    /// Puts room for an Ethernet header before a packet without one; false when the kernel refuses.
+    fn push_ethernet(&mut self) -> bool;
 
     /// Makes the first bytes readable, where a packet has so many; forgets nothing of it.
     fn reach(&mut self, bytes: u32);
@@ -84,4 +96,8 @@ pub trait Skb: Packet {
     /// Keeps the protocol's checksum right while the ports change, source and destination in one
     /// word.
     fn replace_port_sum<F: Family>(&mut self, protocol: Protocol, from: u32, to: u32) -> bool;
+
+    /// Adds a [difference](Family::difference) to the sum over the whole packet that the kernel
+    /// may hold (`CHECKSUM_COMPLETE`).
+    fn add_to_packet_sum(&mut self, difference: u32);
 }

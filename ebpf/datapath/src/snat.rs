@@ -1,26 +1,27 @@
 //! Source NAT for what a task sends to outside networks: it leaves with an address of its node and
 //! a port that [`snat_port`](crate::snat_port) allocates.
 //!
-//! The address is that of the uplink which leads there. Once a second the route is looked up again,
-//! but for connections, which keep theirs: when another uplink leads there, the flow goes on from
-//! that one's address. To an address of the node itself a flow comes from that very address, as the
-//! host's own flows do.
+//! The address is that of the uplink which leads there, and what no uplink leads to is rejected.
+//! Once a second the route is looked up again. When another uplink leads there, the flow goes on
+//! from that one's address, but for connections, which keep theirs. To an address of the node
+//! itself a flow comes from that very address, as the host's own flows do.
 //!
 //! What an outside host sends to such a port goes to the task only if the task addressed that host.
 //! Anything else is the host's.
 
 use crate::{
     Reason, Skb, SnatEvent, Tables, Verdict,
-    abi::{Config, Endpoint, SNAT_PORT_MIN, SnatEntry, SnatKey, Stage},
+    abi::{Config, SnatEntry, SnatKey, Stage},
     bytes::mac_words,
     flow::{Side, begins, ending},
-    ip::{Coverage, Family, Ip, tcp_flags},
+    ip::{Coverage, Family, Ip, V4, tcp_flags},
     nat::rewrite,
     packet::{Packet, macs, put_macs},
     protocol::{Protocol, RST, TCP, both_ports},
-    reply::{LOOPBACK, uplink_to},
-    snat_port::{PortProbe, entry_of, has_ended},
-    stage::{Within, leave_to},
+    reply::LOOPBACK,
+    snat_port::{PortProbe, answered_task, entry_of, has_ended, response_key},
+    stage::{Within, discard, leave_to, reject},
+    tunnel::longest,
 };
 
 /// First port that Linux gives a client by itself.
@@ -36,6 +37,8 @@ pub(crate) enum Exit {
     Host,
     /// It is left to [`outside_tc`](crate::outside_tc), unchanged.
     Stage,
+    /// It is larger than the MTU of its uplink, and unchanged.
+    TooBig,
     /// It goes nowhere.
     Dropped(Reason),
 }
@@ -49,27 +52,36 @@ impl Exit {
 
     /// Sends the packet there.
     #[inline(always)]
-    pub(crate) fn send<P: Packet>(self, packet: &mut P, uplink: u32) -> (Verdict, Reason) {
+    pub(crate) fn send<P: Packet, T: Tables>(
+        self,
+        packet: &mut P,
+        uplink: u32,
+        tables: &T,
+    ) -> (Verdict, Reason) {
         match self {
             Self::Uplink => (Verdict::neighbour(uplink), Reason::TaskLeft),
             // As one of the host's own.
             Self::Host if put_macs(packet, [LOOPBACK; 2]) => (Verdict::HOST, Reason::TaskHome),
             Self::Host => (Verdict::DROP, Reason::TaskRefused),
             Self::Stage => leave_to(Stage::Outside),
-            Self::Dropped(reason) => (Verdict::DROP, reason),
+            Self::TooBig => {
+                let mtu = tables.uplink(uplink).map_or(0, |uplink| uplink.mtu);
+                reject(Reason::TaskTooBig, mtu, tables)
+            }
+            Self::Dropped(reason) => discard(reason, tables),
         }
     }
 }
 
-/// Index of the interface by which a task's packet leaves for the outside; 0 before there is one.
+/// Index of the interface by which the host's routes lead a task's packet to the outside. It need
+/// not be an uplink, and is [`NO_ROUTE`](crate::NO_ROUTE) where they lead nowhere.
 #[inline(always)]
 pub(crate) fn uplink<F: Family, P: Skb, T: Tables>(packet: &P, tables: &T) -> u32 {
-    tables.config().map_or(0, |config| {
-        // As the kernel asks for a socket that has no address yet.
-        let interface = uplink_to::<F, _>(packet, false, config);
-        // What is behind an interface that is no uplink, a gateway may know the way to.
-        let is_uplink = interface == config.uplink || tables.uplink(interface).is_some();
-        if is_uplink { interface } else { config.uplink }
+    // As the kernel asks for a socket that has no address yet.
+    tables.config().map_or(0, |config| match packet.egress_route::<F>(config.vxlan) {
+        0 => config.uplink,
+        by if by == config.overruled[usize::from(F::NUMBER != V4::NUMBER)] => config.uplink,
+        interface => interface,
     })
 }
 
@@ -110,6 +122,14 @@ fn translate<F: Family, P: Skb, T: Tables>(
     if is_datagram && ip.destination_port == config.vxlan_port {
         return Err(Reason::TaskForbidden);
     }
+    // The task's own MTU fits the default uplink, but maybe no VPN.
+    if within == Within::Stage
+        && uplink != config.uplink
+        && tables.uplink(uplink).is_some_and(|uplink| longest(packet, ip) > uplink.mtu)
+        && ip.coverage == Coverage::Whole
+    {
+        return Ok(Exit::TooBig);
+    }
     let flags = tcp_flags(packet, ip);
     // Of a connection that nobody knows, this may be the task's answer to a client whose flow was
     // forgotten: from another port it would end the connection, while the client comes again. Its
@@ -144,12 +164,13 @@ fn translate<F: Family, P: Skb, T: Tables>(
     Ok(Exit::of::<F>(source, ip.destination))
 }
 
-/// [`track`] for most packets: their flow has the first of its ports, and its address was checked
-/// within this second. False, with nothing remembered, for all others.
+/// [`track`] for most packets: their flow has the first of its ports, and was found to leave by
+/// the default uplink within this second. False, with nothing remembered, for all others.
 #[inline(always)]
 fn goes_on_as_it_is<T: Tables>(key: &mut SnatKey, entry: &mut SnatEntry, tables: &T) -> bool {
     key.port = PortProbe::of(key, entry).next().to_be();
-    let Some(known) = entry_of(key, entry, tables).filter(|known| known.seen == entry.seen) else {
+    let is_fresh = |known: &&SnatEntry| known.seen == entry.seen && known.by_default_uplink != 0;
+    let Some(known) = entry_of(key, entry, tables).filter(is_fresh) else {
         return false;
     };
     entry.address = known.address;
@@ -206,7 +227,7 @@ fn pick_source<F: Family, T: Tables>(
 ///   has ended begins again.
 ///
 /// # Errors
-/// [`Reason::TaskNoFlow`], [`Reason::TaskNoPort`], [`Reason::FlowLost`].
+/// [`Reason::TaskNoRoute`], [`Reason::TaskNoFlow`], [`Reason::TaskNoPort`], [`Reason::FlowLost`].
 #[inline(always)]
 pub(crate) fn track<F: Family, T: Tables>(
     key: &mut SnatKey,
@@ -215,12 +236,25 @@ pub(crate) fn track<F: Family, T: Tables>(
     uplink: u32,
     tables: &T,
 ) -> Result<(), Reason> {
+    let is_for_host = tables.is_own(&key.remote);
+    let has_source = |uplink| F::narrow(F::snat_address(uplink)) != F::Bits::default();
+    if !is_for_host && !tables.uplink(uplink).is_some_and(has_source) {
+        return Err(Reason::TaskNoRoute);
+    }
+    let is_default = tables.config().is_some_and(|config| config.uplink == uplink);
+    entry.by_default_uplink = u8::from(is_for_host || is_default);
     key.port = PortProbe::of(key, entry).next().to_be();
     let mut known = entry_of(key, entry, tables);
     if known.is_none() {
-        key.port = tables.allocate_port(key, entry, may_begin);
+        key.port = tables.find_port(key, entry, key.protocol == u32::from(TCP) && !begins);
+        if key.port == 0 && !may_begin {
+            return Err(Reason::TaskNoFlow);
+        }
         if key.port == 0 {
-            return Err(if may_begin { Reason::TaskNoPort } else { Reason::TaskNoFlow });
+            key.port = tables.allocate_port(key, entry);
+        }
+        if key.port == 0 {
+            return Err(Reason::TaskNoPort);
         }
         known = entry_of(key, entry, tables);
     }
@@ -233,8 +267,8 @@ pub(crate) fn track<F: Family, T: Tables>(
             pick_source::<F, _>(key, entry, uplink, keeps, tables);
         }
         if entry.address == known.address && !(begins && has_ended(known)) {
-            if known.seen != entry.seen {
-                tables.note_snat(key, SnatEvent::Seen(entry.seen));
+            if known.seen != entry.seen || known.by_default_uplink != entry.by_default_uplink {
+                tables.note_snat(key, SnatEvent::Seen(entry.seen, entry.by_default_uplink));
             }
             if entry.task_end > known.task_end {
                 tables.note_snat(key, SnatEvent::TaskEnd(entry.task_end));
@@ -244,8 +278,9 @@ pub(crate) fn track<F: Family, T: Tables>(
     } else {
         pick_source::<F, _>(key, entry, uplink, false, tables);
     }
+    // The uplink may have gone meanwhile.
     if entry.address == [0; 16] {
-        return Err(Reason::TaskNoFlow);
+        return Err(Reason::TaskNoRoute);
     }
     if tables.remember_snat(key, entry) { Ok(()) } else { Err(Reason::FlowLost) }
 }
@@ -258,12 +293,7 @@ pub(crate) fn answer_to_task<F: Family, P: Skb, T: Tables>(
     ip: &Ip<F>,
     tables: &T,
 ) -> Option<Verdict> {
-    let key = SnatKey {
-        remote: F::wide(ip.source),
-        remote_port: ip.source_port.to_be(),
-        port: ip.destination_port.to_be(),
-        protocol: ip.protocol.number().into(),
-    };
+    let key = response_key(ip);
     let (entry, endpoint) = answered_task::<F, _>(&key, ip.destination, tables)?;
     // An error says that somebody else did not get through.
     if entry.answered == 0 && ip.coverage != Coverage::Quoted {
@@ -283,21 +313,4 @@ pub(crate) fn answer_to_task<F: Family, P: Skb, T: Tables>(
     }
     let is_written = rewrite(packet, ip, Side::Client, address, ports) && put_macs(packet, macs);
     Some(if is_written { Verdict::peer(interface) } else { Verdict::DROP })
-}
-
-/// The flow that has a port of this node, and its task.
-///
-/// * `destination` - the address that the answer is for.
-#[inline(always)]
-pub(crate) fn answered_task<'t, F: Family, T: Tables>(
-    key: &SnatKey,
-    destination: F::Bits,
-    tables: &'t T,
-) -> Option<(&'t SnatEntry, &'t Endpoint)> {
-    if u16::from_be(key.port) < SNAT_PORT_MIN {
-        return None;
-    }
-    let entry = tables.snat_entry(key).filter(|entry| entry.address == F::wide(destination))?;
-    let (mac, _) = entry.task();
-    Some((entry, tables.endpoint(mac_words(&mac))?))
 }

@@ -4,8 +4,8 @@ use crate::{
     ClientPort, MacWords, Reason,
     abi::{
         Address, BACKEND_BITS, Backend, Client, Config, Counter, Endpoint, Flow, FlowKey,
-        FragmentKey, Frontend, Node, PREVIOUS_OWNERS, Peer, PeerKey, Request, SERVES, Slot,
-        SnatEntry, SnatKey, Uplink,
+        FragmentKey, Frontend, Mark, Node, PREVIOUS_OWNERS, Peer, PeerKey, Rejection, Request,
+        SERVES, Slot, SnatEntry, SnatFlow, SnatKey, Uplink,
     },
     flow::Side,
 };
@@ -13,8 +13,9 @@ use crate::{
 /// What a packet says of a remembered flow to the outside.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SnatEvent {
-    /// The task goes on with it, at this second.
-    Seen(u32),
+    /// The task goes on with it, at this second, and with this
+    /// [`by_default_uplink`](SnatEntry::by_default_uplink).
+    Seen(u32, u8),
     /// The outside answers.
     Answered,
     /// The task ends it, and how.
@@ -155,16 +156,39 @@ pub trait Tables {
     /// Remembers them; false when there is no room.
     fn remember_ports(&self, key: &FragmentKey, ports: u32) -> bool;
 
-    /// Seconds of the node's clock, from any beginning. Only flows to the outside ask.
+    /// Seconds of the node's clock, from any beginning. Only datagrams and flows to the outside
+    /// ask.
     fn now(&self) -> u32;
 
     /// What was remembered of a flow to the outside; not to be looked at after
     /// [`Self::remember_snat`].
     fn snat_entry(&self, key: &SnatKey) -> Option<&SnatEntry>;
 
-    /// [`allocate_port`](crate::allocate_port) in these tables: the kernel has it as a function of
-    /// its own.
-    fn allocate_port(&self, key: &SnatKey, entry: &SnatEntry, may_begin: bool) -> u16;
+    /// [`find_port`](crate::find_port) in these tables: the kernel has it as a function of its own.
+    fn find_port(&self, key: &SnatKey, entry: &SnatEntry, is_open: bool) -> u16;
+
+    /// The same for [`allocate_port`](crate::allocate_port).
+    fn allocate_port(&self, key: &SnatKey, entry: &SnatEntry) -> u16;
+
+    /// The same for [`rank_port`](crate::rank_port).
+    fn rank_port(&self, key: &SnatKey, now: u32) -> u32;
+
+    /// The port that a flow to the outside was given, if no hash names it; network order.
+    fn snat_port(&self, flow: &SnatFlow) -> Option<u16>;
+
+    /// Remembers that; false when there is no room.
+    fn remember_snat_port(&self, flow: &SnatFlow, port: u16) -> bool;
+
+    /// The port at which a local task's UDP port is published, network order.
+    ///
+    /// * `owner` - see [`SnatEntry::owner`].
+    fn published_port(&self, owner: u64) -> Option<u16>;
+
+    /// Whether a port, in host order, has this mark.
+    fn is_marked(&self, mark: Mark, port: u16) -> bool;
+
+    /// Sets it.
+    fn mark(&self, mark: Mark, port: u16);
 
     /// Remembers a flow to the outside, one that was not answered apart from the others; false when
     /// there is no room.
@@ -178,6 +202,12 @@ pub trait Tables {
 
     /// What the hook has left.
     fn handover(&self) -> Option<&Request>;
+
+    /// Leaves this for [`reject_tc`](crate::reject_tc).
+    fn note_rejection(&self, rejection: Rejection);
+
+    /// What was left for it.
+    fn rejection(&self) -> Option<Rejection>;
 
     /// Adds to a reason's counter.
     fn count(&self, reason: Reason, add: Counter);

@@ -37,7 +37,7 @@ pub fn task_tc<P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
     };
     let decided = match decided {
         Ok(Sent::Reply(verdict, reason)) => (verdict, reason),
-        Ok(Sent::Outside(exit)) => exit.send(packet, uplink),
+        Ok(Sent::Outside(exit)) => exit.send(packet, uplink, tables),
         Err(reason) => (Verdict::DROP, reason),
     };
     conclude(decided, tables, add)
@@ -85,7 +85,7 @@ pub(crate) fn not_ip(ethertype: u16) -> Reason {
 
 /// Sends a reply to its client, and everything else to the outside.
 ///
-/// * `uplink` - leaves with the interface that leads there. Beside the result, where programs would
+/// * `uplink` - leaves with the default uplink. Beside the result, where programs would
 ///   read it before it is written.
 ///
 /// # Errors
@@ -118,7 +118,7 @@ fn decide<F: Family, P: Skb, T: Tables>(
         if !has_way_out() {
             return Err(Reason::TaskNoFlow);
         }
-        *uplink = snat::uplink::<F, _, _>(packet, tables);
+        *uplink = tables.config().map_or(0, |config| config.uplink);
         return Ok(Sent::Outside(snat::snat_known(packet, &ip, tables)));
     };
     let config = tables.config().ok_or(Reason::NotReady)?;
@@ -171,7 +171,7 @@ fn direct_uplink<F: Family, P: Skb, T: Tables>(
     {
         return None;
     }
-    let uplink = uplink_to::<F, _>(packet, true, config);
+    let uplink = uplink_to::<F, _>(packet, config);
     let is_direct =
         config.flags & DIRECT_BY_UPLINK == 0 || tables.uplink(uplink)?.flags & DIRECT_RETURN != 0;
     is_direct.then_some(uplink)

@@ -47,11 +47,13 @@ pub enum Hook {
     HostTc,
     /// TC at a task's own loopback. What passes there is the task's affair, and never told of.
     NamesTc,
+    /// TC at an uplink without Ethernet headers. `ingress_tc` tells of what it hands on.
+    L3Tc,
 }
 
 impl Hook {
     /// Every hook, by number.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::IngressXdp,
         Self::IngressTc,
         Self::MeshTc,
@@ -59,6 +61,7 @@ impl Hook {
         Self::OverlayTc,
         Self::HostTc,
         Self::NamesTc,
+        Self::L3Tc,
     ];
 
     /// Name of the program there.
@@ -72,6 +75,7 @@ impl Hook {
             Self::OverlayTc => programs::OVERLAY_TC,
             Self::HostTc => programs::HOST_TC,
             Self::NamesTc => programs::NAMES_TC,
+            Self::L3Tc => programs::L3_TC,
         }
     }
 }
@@ -82,7 +86,7 @@ impl Hook {
 pub struct Leg {
     /// Number of the virtual network; 0 where there is no tunnel, and `remote` may be anything.
     pub vni: u32,
-    /// The far end's IPv4 address, most significant byte first.
+    /// The last four bytes of the far end's address, most significant byte first.
     pub remote: u32,
 }
 

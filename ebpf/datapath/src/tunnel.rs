@@ -5,7 +5,7 @@
 //! known, one too big for the path, which it sends in parts, parts themselves, and errors; and of
 //! what arrives, GSO packets that may go on to another host, all GSO packets without [`DECAP_GSO`],
 //! what [follows](crate::detour) those, IPv6 before Linux 6.3, and whatever came another way than
-//! packets to its sender go.
+//! packets to its sender go. Between nodes with IPv6 addresses, it has every packet.
 //!
 //! The outer packet may be cut on the way, as the device's may: a path that is narrower than both
 //! ends know would swallow large packets else, until the kernel learned of it, and again whenever
@@ -13,7 +13,7 @@
 
 use crate::{
     Skb, Tables, Tunnel, Verdict,
-    abi::{Config, DECAP_GSO, NO_PREVIOUS_OWNERS, Node, OVERHEAD, VNI_RETURN},
+    abi::{Config, DECAP_GSO, NO_PREVIOUS_OWNERS, Node, OVERHEAD, TUNNEL_IN_VPN, VNI_RETURN},
     bytes::{MacWords, mac_words, put, put_mac, take, take_mac},
     checksum,
     detour::Detour,
@@ -112,7 +112,8 @@ impl Outer {
     }
 }
 
-/// Sends a frame to a node as it is; `None` where the kernel refuses.
+/// Sends a frame to a node as it is; `None` where the kernel refuses, or would send it past its
+/// VPN.
 ///
 /// * `hash` - the flow's: packets of one take one way.
 #[inline(always)]
@@ -130,6 +131,12 @@ pub(crate) fn encapsulate<F: Family, P: Skb>(
         let is_written = outer.write::<F, _>(packet, None, node, config);
         return is_written.then_some(Verdict::redirect(node.ifindex));
     }
+    if config.flags & TUNNEL_IN_VPN != 0 {
+        let interface = packet.tunnel_route(&node.address, config);
+        if interface != 0 && interface != config.uplink {
+            return None;
+        }
+    }
     let tunnel = Tunnel { vni, remote: node.address };
     let is_set = packet.set_tunnel(&tunnel, &config.address);
     is_set.then_some(Verdict::redirect(config.vxlan))
@@ -142,7 +149,13 @@ fn fits<F: Family, P: Skb>(packet: &P, ip: &Ip<F>, node: &Node) -> bool {
     if node.ifindex == 0 || ip.coverage != Coverage::Whole {
         return false;
     }
-    let longest = match packet.segment_size() {
+    longest(packet, ip) + OVERHEAD <= node.mtu
+}
+
+/// Bytes of the IP packet, or of the longest that it stands for.
+#[inline(always)]
+pub(crate) fn longest<F: Family, P: Skb>(packet: &P, ip: &Ip<F>) -> u32 {
+    match packet.segment_size() {
         0 => ip.length,
         size => {
             let header = match ip.protocol {
@@ -151,8 +164,7 @@ fn fits<F: Family, P: Skb>(packet: &P, ip: &Ip<F>, node: &Node) -> bool {
             };
             size + header + F::HEADER
         }
-    };
-    longest + OVERHEAD <= node.mtu
+    }
 }
 
 /// Takes a packet out of the tunnel that a node sent here; false, with its bytes unchanged, for

@@ -3,7 +3,7 @@
 
 use crate::abi::{
     Backend, Client, Config, Counter, Endpoint, EndpointKey, Flow, FlowKey, FragmentKey, Frontend,
-    Node, Peer, PeerKey, Ring, Slot, SnatEntry, SnatKey, Uplink,
+    Node, Peer, PeerKey, Ring, Slot, SnatEntry, SnatFlow, SnatKey, Uplink,
 };
 use crate::trace::Filter;
 
@@ -34,6 +34,7 @@ plain_bytes!(
     Frontend,
     Node,
     SnatEntry,
+    SnatFlow,
     SnatKey,
     Peer,
     PeerKey,

@@ -46,6 +46,7 @@ pub fn ingress_tc(ctx: TcContext) -> i32 {
     let verdict = shoal_datapath::ingress_tc(&mut skb, &Maps);
     stages::offer(&skb, verdict, Stage::Begin);
     stages::offer(&skb, verdict, Stage::Answer);
+    stages::offer(&skb, verdict, Stage::Reject);
     let answer = skb.act(verdict);
     trace::end(&skb);
     // The test bed looks at what was decapsulated.
@@ -63,6 +64,7 @@ pub fn mesh_tc(ctx: TcContext) -> i32 {
     trace::begin(Hook::MeshTc, &skb);
     let verdict = shoal_datapath::mesh_tc(&mut skb, &Maps);
     stages::offer(&skb, verdict, Stage::Begin);
+    stages::offer(&skb, verdict, Stage::Direct);
     let answer = skb.act(verdict);
     trace::end(&skb);
     answer
@@ -89,6 +91,8 @@ pub fn overlay_tc(ctx: TcContext) -> i32 {
     trace::begin(Hook::OverlayTc, &skb);
     let verdict = shoal_datapath::overlay_tc(&mut skb, &Maps);
     stages::offer(&skb, verdict, Stage::Begin);
+    stages::offer(&skb, verdict, Stage::Direct);
+    stages::offer(&skb, verdict, Stage::Reject);
     let answer = skb.act(verdict);
     trace::end(&skb);
     answer
@@ -101,6 +105,7 @@ pub fn host_tc(ctx: TcContext) -> i32 {
     let mut skb = skb::Skb::new(ctx);
     trace::begin(Hook::HostTc, &skb);
     let verdict = shoal_datapath::host_tc(&mut skb, &Maps);
+    stages::offer(&skb, verdict, Stage::Reject);
     stages::offer(&skb, verdict, Stage::Begin);
     stages::offer(&skb, verdict, Stage::Answer);
     let answer = skb.act(verdict);
@@ -144,9 +149,42 @@ pub fn begin_tc(ctx: TcContext) -> i32 {
 pub fn outside_tc(ctx: TcContext) -> i32 {
     let mut skb = skb::Skb { ctx };
     let verdict = shoal_datapath::outside_tc(&mut skb, &Maps);
+    stages::offer(&skb, verdict, Stage::Reject);
     let answer = skb.act(verdict);
     trace::end(&skb);
     answer
+}
+
+/// The stage that tells a sender why its packet goes no further.
+#[classifier]
+#[inline(always)] // a function's frame more would take from the stack
+pub fn reject_tc(ctx: TcContext) -> i32 {
+    let mut skb = skb::Skb { ctx };
+    let verdict = shoal_datapath::reject_tc(&mut skb, &Maps);
+    let answer = skb.act(verdict);
+    trace::end(&skb);
+    answer
+}
+
+/// The stage for new flows to tasks' own addresses.
+#[classifier]
+#[inline(always)] // a function's frame more would take from the stack
+pub fn direct_tc(ctx: TcContext) -> i32 {
+    let mut skb = skb::Skb { ctx };
+    let verdict = shoal_datapath::direct_tc(&mut skb, &Maps);
+    let answer = skb.act(verdict);
+    trace::end(&skb);
+    answer
+}
+
+/// TC ingress at an uplink without Ethernet headers.
+#[classifier]
+#[inline(always)] // a function's frame more would take from the stack
+pub fn l3_tc(ctx: TcContext) -> i32 {
+    let mut skb = skb::Skb::new(ctx);
+    let verdict = shoal_datapath::l3_tc(&mut skb, &Maps);
+    stages::offer(&skb, verdict, Stage::Uplink);
+    skb.act(verdict)
 }
 
 #[panic_handler]

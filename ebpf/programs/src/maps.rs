@@ -21,10 +21,10 @@ use shoal_datapath::{
     abi::{
         ADDRESSES_MAX, ALLOWED_MAX, Address, BACKENDS_MAX, BIG_RING_SIZE, Backend, COUNTERS_MAX,
         Client, Config, Counter, DETOURS_MAX, ENDPOINTS_MAX, Endpoint, EndpointKey, FLOWS_MAX,
-        FRAGMENTS_MAX, FRONTENDS_MAX, Flow, FlowKey, FragmentKey, Frontend, NODES_MAX, Node,
-        PEERS_MAX, Peer, PeerKey, RING_SIZE, Request, Ring, SERVICES_MAX, SNAT_MAX,
-        SNAT_UNANSWERED_MAX, Slot, SnatEntry, SnatKey, UNCONFIRMED, UNCONFIRMED_MAX, UPLINKS_MAX,
-        Uplink, node_hint,
+        FRAGMENTS_MAX, FRONTENDS_MAX, Flow, FlowKey, FragmentKey, Frontend, Mark, NODES_MAX, Node,
+        PEERS_MAX, PUBLISHED_MAX, Peer, PeerKey, RING_SIZE, Rejection, Request, Ring, SERVICES_MAX,
+        SNAT_MAX, SNAT_PORTS_MAX, SNAT_UNANSWERED_MAX, Slot, SnatEntry, SnatFlow, SnatKey,
+        UNCONFIRMED, UNCONFIRMED_MAX, UPLINKS_MAX, Uplink, node_hint,
     },
     hash::{big_slot, slot},
 };
@@ -75,10 +75,19 @@ static SNAT: LruHashMap<SnatKey, SnatEntry, { SNAT_MAX as usize }> = LruHashMap:
 static SNAT_UNANSWERED: LruHashMap<SnatKey, SnatEntry, { SNAT_UNANSWERED_MAX as usize }> =
     LruHashMap::new();
 #[btf_map]
+static SNAT_PORTS: LruHashMap<SnatFlow, u16, { SNAT_PORTS_MAX as usize }> = LruHashMap::new();
+#[btf_map]
+static PUBLISHED: HashMap<u64, u16, { PUBLISHED_MAX as usize }, { BPF_F_NO_PREALLOC as usize }> =
+    HashMap::new();
+#[btf_map]
+static PORT_MARKS: Array<[u8; 8], { Mark::ENTRIES }> = Array::new();
+#[btf_map]
 static CONFIG: Array<Config, 1> = Array::new();
 /// No program of ours interrupts another, and a tail call stays on its CPU.
 #[btf_map]
 static HANDOVER: PerCpuArray<Request, 1> = PerCpuArray::new();
+#[btf_map]
+static REJECTION: PerCpuArray<Rejection, 1> = PerCpuArray::new();
 #[btf_map]
 static PROBES: Array<u64, { NODES_MAX as usize }> = Array::new();
 #[btf_map]
@@ -333,9 +342,53 @@ impl Tables for Maps {
     }
 
     #[inline(always)]
-    fn allocate_port(&self, key: &SnatKey, flow: &SnatEntry, may_begin: bool) -> u16 {
+    fn find_port(&self, key: &SnatKey, flow: &SnatEntry, is_open: bool) -> u16 {
         // SAFETY: they are references.
-        unsafe { apart::allocate_port(key, flow, may_begin) }
+        unsafe { apart::find_port(key, flow, is_open) }
+    }
+
+    #[inline(always)]
+    fn allocate_port(&self, key: &SnatKey, flow: &SnatEntry) -> u16 {
+        // SAFETY: they are references.
+        unsafe { apart::allocate_port(key, flow) }
+    }
+
+    #[inline(always)]
+    fn rank_port(&self, key: &SnatKey, now: u32) -> u32 {
+        // SAFETY: it is a reference.
+        unsafe { apart::rank_port(key, now) }
+    }
+
+    #[inline(always)]
+    fn snat_port(&self, flow: &SnatFlow) -> Option<u16> {
+        // SAFETY: copied out before anything else runs.
+        unsafe { SNAT_PORTS.get(flow) }.copied()
+    }
+
+    #[inline(always)]
+    fn remember_snat_port(&self, flow: &SnatFlow, port: u16) -> bool {
+        SNAT_PORTS.insert(flow, &port, 0).is_ok()
+    }
+
+    #[inline(always)]
+    fn published_port(&self, owner: u64) -> Option<u16> {
+        // SAFETY: copied out before anything else runs.
+        unsafe { PUBLISHED.get(&owner) }.copied()
+    }
+
+    #[inline(always)]
+    fn is_marked(&self, mark: Mark, port: u16) -> bool {
+        let (entry, byte) = mark.place(port);
+        PORT_MARKS.get(entry).is_some_and(|marks| marks[byte] != 0)
+    }
+
+    #[inline(always)]
+    fn mark(&self, mark: Mark, port: u16) {
+        let (entry, byte) = mark.place(port);
+        if let Some(marks) = PORT_MARKS.get_ptr_mut(entry) {
+            // SAFETY: an array's memory stays, and each mark has a byte of its own.
+            unsafe { (*marks)[byte] = 1 };
+        }
     }
 
     #[inline(always)]
@@ -357,7 +410,10 @@ impl Tables for Maps {
             // of its own, and whoever writes it means what it says.
             unsafe {
                 match event {
-                    SnatEvent::Seen(now) => (*flow).seen = now,
+                    SnatEvent::Seen(now, by_default_uplink) => {
+                        (*flow).by_default_uplink = by_default_uplink;
+                        (*flow).seen = now;
+                    }
                     SnatEvent::Answered => {
                         (*flow).answered = 1;
                         if !is_known {
@@ -383,6 +439,19 @@ impl Tables for Maps {
     #[inline(always)]
     fn handover(&self) -> Option<&Request> {
         HANDOVER.get(0)
+    }
+
+    #[inline(always)]
+    fn note_rejection(&self, rejection: Rejection) {
+        if let Some(entry) = REJECTION.get_ptr_mut(0) {
+            // SAFETY: this CPU's value, which nobody else uses meanwhile.
+            unsafe { *entry = rejection };
+        }
+    }
+
+    #[inline(always)]
+    fn rejection(&self) -> Option<Rejection> {
+        REJECTION.get(0).copied()
     }
 
     #[inline(always)]

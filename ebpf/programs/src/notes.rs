@@ -20,6 +20,9 @@ pub fn reason(reason: Reason) {
 
 #[inline(never)]
 fn add_reason(index: u32) {
+    // The compiler knows that every reason is small and would drop the mask; the verifier does not.
+    // SAFETY: it is a local.
+    let index = unsafe { (&raw const index).read_volatile() };
     if let Some(run) = TRACE_RUN.get_ptr_mut(0) {
         // SAFETY: this CPU's value, which nobody else writes to meanwhile; the mask keeps the
         // index.

@@ -2,12 +2,15 @@
 
 use core::ffi::c_void;
 
-use aya_ebpf::helpers::bpf_fib_lookup;
+use aya_ebpf::{btf_maps::Array, helpers::bpf_fib_lookup, macros::btf_map};
 use shoal_datapath::{
     Way,
-    abi::Address,
-    ip::{ETHERTYPE_IPV6, Family as _, V4, V6},
+    abi::{Address, Config, OTHER_ROUTES_ENTRIES},
+    ip::{ETHERTYPE_IPV6, Family as _, V4, V6, is_mapped},
 };
+
+#[btf_map]
+pub static OTHER_ROUTES: Array<u64, { OTHER_ROUTES_ENTRIES as usize }> = Array::new();
 
 /// `struct bpf_fib_lookup`. Programs copy in words of eight bytes, which must lie well.
 #[repr(C, align(8))]
@@ -57,14 +60,15 @@ impl Question {
         question
     }
 
-    /// Asks, and tells whether the packet can leave as the answer says.
+    /// Asks, and gives the kernel's `BPF_FIB_LKUP_RET_*`: 0 if the packet can leave as the answer
+    /// says.
     ///
     /// * `program` - the context that the program was given.
     #[inline(always)]
-    pub fn ask(&mut self, program: *mut c_void) -> bool {
+    pub fn ask(&mut self, program: *mut c_void) -> i64 {
         let size = size_of_val(self) as i32;
         // SAFETY: the helper reads and writes at most the size that it is told.
-        unsafe { bpf_fib_lookup(program, (&raw mut *self).cast(), size, 0) == 0 }
+        unsafe { bpf_fib_lookup(program, (&raw mut *self).cast(), size, 0) }
     }
 
     /// Destination and source MAC of the answer.
@@ -76,9 +80,24 @@ impl Question {
     }
 }
 
+/// The interface that the routes lead the tunnel's packets for a node to; 0 where they name none.
+#[inline(never)] // a question takes 64 bytes of stack
+pub fn route_to_node(program: *mut c_void, node: &Address, config: &Config) -> u32 {
+    let is_ipv4 = is_mapped(node);
+    let mut question =
+        Question::new(if is_ipv4 { V4::NUMBER } else { V6::NUMBER }, 0, config.vxlan);
+    (question.source, question.destination) = (words(&config.address), words(node));
+    if is_ipv4 {
+        (question.source[0], question.destination[0]) =
+            (question.source[3], question.destination[3]);
+    }
+    question.ask(program);
+    if question.interface == config.vxlan { 0 } else { question.interface }
+}
+
 /// An address as it lies in a packet; of an IPv4 one the last word.
 #[inline(always)]
-fn words(address: &Address) -> [u32; 4] {
+pub fn words(address: &Address) -> [u32; 4] {
     let [a, b, c, d, e, f, g, h, i, j, k, l, m, n, o, p] = *address;
     let word = |bytes| u32::from_ne_bytes(bytes);
     [word([a, b, c, d]), word([e, f, g, h]), word([i, j, k, l]), word([m, n, o, p])]

@@ -5,15 +5,15 @@
 //! control block, and what was decided is noted there besides being done. As the daemon loads the
 //! programs, the verifier removes those branches.
 
-use core::mem::MaybeUninit;
+use core::mem::{MaybeUninit, transmute};
 
 use aya_ebpf::{
     EbpfContext as _, Global,
     bindings::{
         __sk_buff, BPF_F_ADJ_ROOM_DECAP_L3_IPV6, BPF_F_ADJ_ROOM_ENCAP_L2_ETH,
         BPF_F_ADJ_ROOM_ENCAP_L3_IPV4, BPF_F_ADJ_ROOM_ENCAP_L4_UDP, BPF_F_ADJ_ROOM_FIXED_GSO,
-        BPF_F_INGRESS, BPF_F_MARK_MANGLED_0, BPF_F_PSEUDO_HDR, BPF_F_ZERO_CSUM_TX, TC_ACT_SHOT,
-        TC_ACT_UNSPEC,
+        BPF_F_INGRESS, BPF_F_MARK_MANGLED_0, BPF_F_PSEUDO_HDR, BPF_F_TUNINFO_IPV6,
+        BPF_F_ZERO_CSUM_TX, BPF_FIB_LKUP_RET_FWD_DISABLED, TC_ACT_SHOT, TC_ACT_UNSPEC,
         bpf_func_id::{
             BPF_FUNC_skb_adjust_room, BPF_FUNC_skb_change_tail, BPF_FUNC_skb_set_tunnel_key,
         },
@@ -22,19 +22,23 @@ use aya_ebpf::{
     },
     helpers::{
         bpf_csum_update, bpf_get_prandom_u32, bpf_l4_csum_replace, bpf_redirect,
-        bpf_redirect_neigh, bpf_redirect_peer, bpf_skb_adjust_room, bpf_skb_change_tail,
-        bpf_skb_change_type, bpf_skb_get_tunnel_key, bpf_skb_set_tunnel_key, bpf_skb_store_bytes,
+        bpf_redirect_neigh, bpf_redirect_peer, bpf_skb_adjust_room, bpf_skb_change_head,
+        bpf_skb_change_tail, bpf_skb_change_type, bpf_skb_get_tunnel_key, bpf_skb_set_tunnel_key,
+        bpf_skb_store_bytes,
     },
     programs::TcContext,
 };
 use shoal_datapath::{
-    Action, Packet, Skb as _, Tunnel, Verdict,
-    abi::{Address, OVERHEAD},
-    ip::{ETHERTYPE_IPV6, Family, V4, mapped, unmapped},
+    Action, NO_ROUTE, Packet, Skb as _, Tunnel, Verdict,
+    abi::{Address, Config, OVERHEAD, other_routes_bit},
+    ip::{ETHERTYPE_IPV6, Family, V4, is_mapped, mapped, unmapped},
     protocol::Protocol,
 };
 
-use crate::{notes, routes::Question};
+use crate::{
+    notes,
+    routes::{OTHER_ROUTES, Question, route_to_node, words},
+};
 
 /// One when the test bed has loaded the programs. Any other value means "no"; this one occurs
 /// nowhere else, because the compiler lets equal constants share their memory, and whoever looked
@@ -324,33 +328,46 @@ impl shoal_datapath::Skb for Skb {
             let tunnel = Tunnel { vni, remote: mapped(remote.to_be_bytes()) };
             return if vni == 0 { None } else { Some(tunnel) };
         }
-        let mut key = MaybeUninit::<bpf_tunnel_key>::uninit();
-        let size = size_of_val(&key) as u32;
-        // SAFETY: the helper fills as many bytes as it is told, also when it fails.
-        let rc = unsafe { bpf_skb_get_tunnel_key(self.skb(), key.as_mut_ptr(), size, 0) };
-        if rc != 0 {
-            return None;
+        let mut lying = MaybeUninit::<WellLying>::uninit();
+        let size = size_of::<bpf_tunnel_key>() as u32;
+        // SAFETY: the helper fills as many bytes as it is told, also when it fails. It answers only
+        // for tunnels of the family that it is asked for.
+        unsafe {
+            let key = &raw mut (*lying.as_mut_ptr()).key;
+            let remote = if bpf_skb_get_tunnel_key(self.skb(), key, size, 0) == 0 {
+                mapped((*key).__bindgen_anon_1.remote_ipv4.to_be_bytes())
+            } else if bpf_skb_get_tunnel_key(self.skb(), key, size, BPF_F_TUNINFO_IPV6.into()) == 0
+            {
+                // An IPv4-mapped source would pass for that IPv4 node, around IPv4's firewall.
+                match (*key).__bindgen_anon_1.remote_ipv6 {
+                    [0, 0, ..] => return None,
+                    remote => transmute::<[u32; 4], Address>(remote),
+                }
+            } else {
+                return None;
+            };
+            Some(Tunnel { vni: (*key).tunnel_id, remote })
         }
-        // SAFETY: filled.
-        let key = unsafe { key.assume_init_ref() };
-        // SAFETY: without the IPv6 flag the kernel answers for IPv4 tunnels only.
-        let remote = unsafe { key.__bindgen_anon_1.remote_ipv4 };
-        Some(Tunnel { vni: key.tunnel_id, remote: mapped(remote.to_be_bytes()) })
     }
 
     #[inline(always)]
     fn set_tunnel(&mut self, tunnel: &Tunnel, local: &Address) -> bool {
         let remote = self.note_tunnel(tunnel.vni, &tunnel.remote);
-        let local = u32::from_be_bytes(unmapped(local));
+        // IPv6 has no header checksum, and firewalls drop its datagrams without one of their own.
+        let (remote, local, flags) = if is_mapped(local) {
+            ([remote; 4], [u32::from_be_bytes(unmapped(local)); 4], BPF_F_ZERO_CSUM_TX)
+        } else {
+            (words(&tunnel.remote), words(local), BPF_F_TUNINFO_IPV6)
+        };
         // Field by field, and what nobody reads without zeros, which would be written by a loop.
         let key = bpf_tunnel_key {
             tunnel_id: tunnel.vni,
-            __bindgen_anon_1: bpf_tunnel_key__bindgen_ty_1 { remote_ipv6: [remote; 4] },
+            __bindgen_anon_1: bpf_tunnel_key__bindgen_ty_1 { remote_ipv6: remote },
             tunnel_tos: 0,
             tunnel_ttl: 64,
             __bindgen_anon_2: bpf_tunnel_key__bindgen_ty_2 { tunnel_ext: 0 },
             tunnel_label: 0,
-            __bindgen_anon_3: bpf_tunnel_key__bindgen_ty_3 { local_ipv6: [local; 4] },
+            __bindgen_anon_3: bpf_tunnel_key__bindgen_ty_3 { local_ipv6: local },
         };
         let mut lying = WellLying { pad: MaybeUninit::uninit(), key };
         // SAFETY: the helper reads at most the size that it is told.
@@ -359,7 +376,7 @@ impl shoal_datapath::Skb for Skb {
                 self.skb(),
                 &raw mut lying.key,
                 size_of_val(&lying.key) as u32,
-                u64::from(BPF_F_ZERO_CSUM_TX),
+                flags.into(),
             )
         };
         is_done(BPF_FUNC_skb_set_tunnel_key, rc)
@@ -406,11 +423,36 @@ impl shoal_datapath::Skb for Skb {
     }
 
     #[inline(always)]
-    fn route<F: Family>(&self, from: u32, sourced: bool) -> u32 {
+    fn reply_route<F: Family>(&self, from: u32) -> u32 {
         if TEST.load() == 1 {
             return self.noted(note::INTERFACE);
         }
-        ask_routes::<F>(self.skb(), from, sourced)
+        if self.has_other_routes::<F>() { ask_routes::<F>(self.skb(), from, true) } else { 0 }
+    }
+
+    #[inline(always)]
+    fn egress_route<F: Family>(&self, from: u32) -> u32 {
+        if TEST.load() == 1 {
+            return self.noted(note::INTERFACE);
+        }
+        match ask_routes::<F>(self.skb(), from, false) {
+            0 if self.has_other_routes::<F>() => NO_ROUTE,
+            interface => interface,
+        }
+    }
+
+    #[inline(always)]
+    fn tunnel_route(&self, node: &Address, config: &Config) -> u32 {
+        if TEST.load() == 1 {
+            return self.noted(note::INTERFACE);
+        }
+        route_to_node(self.skb().cast(), node, config)
+    }
+
+    #[inline(always)]
+    fn push_ethernet(&mut self) -> bool {
+        // SAFETY: no reference into the packet outlives the exclusive borrow of `self`.
+        unsafe { bpf_skb_change_head(self.skb(), 14, 0) == 0 }
     }
 
     #[inline(always)]
@@ -442,9 +484,8 @@ impl shoal_datapath::Skb for Skb {
         }
         if F::KEEPS_SUM {
             // The helper takes the change out of the hardware's sum over the packet, as is right
-            // with IPv4 only; 6.16 has a flag against it. Fails where there is no such sum. SAFETY:
-            // the helper takes numbers.
-            unsafe { bpf_csum_update(self.skb(), difference) };
+            // with IPv4 only; 6.16 has a flag against it.
+            self.add_to_packet_sum(difference);
         }
         true
     }
@@ -453,9 +494,27 @@ impl shoal_datapath::Skb for Skb {
     fn replace_port_sum<F: Family>(&mut self, protocol: Protocol, from: u32, to: u32) -> bool {
         self.replace_sum::<F>(protocol, from.to_be(), to.to_be(), 4 | mangled(protocol))
     }
+
+    #[inline(always)]
+    fn add_to_packet_sum(&mut self, difference: u32) {
+        // SAFETY: the helper takes numbers. It fails where there is no such sum.
+        unsafe { bpf_csum_update(self.skb(), difference) };
+    }
 }
 
 impl Skb {
+    /// Whether a route may lead to the packet's destination by another than the default uplink.
+    #[inline(always)]
+    fn has_other_routes<F: Family>(&self) -> bool {
+        let is_ipv6 = F::NUMBER != V4::NUMBER;
+        let prefix = match is_ipv6 {
+            true => self.head::<40>().map_or(0, |head| u16::from_be_bytes([head[38], head[39]])),
+            false => self.head::<32>().map_or(0, |head| u16::from_be_bytes([head[30], head[31]])),
+        };
+        let (entry, bit) = other_routes_bit(is_ipv6, prefix);
+        OTHER_ROUTES.get(entry).is_some_and(|bits| bits & bit != 0)
+    }
+
     #[inline(always)]
     fn replace_sum<F: Family>(
         &mut self,
@@ -489,7 +548,10 @@ struct WellLying {
     key: bpf_tunnel_key,
 }
 
-/// See [`Skb::route`](shoal_datapath::Skb::route).
+/// The interface that the routes lead a packet to; 0 where the kernel does not say, because
+/// somebody has turned forwarding off at `from`.
+///
+/// * `sourced` - whether its source address has a say. If not, no route is [`NO_ROUTE`], else 0.
 #[inline(never)] // a question takes 64 bytes of a stack that has no more room for it
 fn ask_routes<F: Family>(skb: *mut __sk_buff, from: u32, sourced: bool) -> u32 {
     let mut question = Question::new(F::NUMBER, 0, from);
@@ -508,9 +570,13 @@ fn ask_routes<F: Family>(skb: *mut __sk_buff, from: u32, sourced: bool) -> u32 {
     if !sourced {
         question.source = [0; 4];
     }
-    question.ask(skb.cast());
+    let result = question.ask(skb.cast());
     // Written wherever there is a route, also if its next hop is not resolved yet (Linux 5.12).
-    if question.interface == from { 0 } else { question.interface }
+    match question.interface {
+        interface if interface != from => interface,
+        _ if sourced || result == i64::from(BPF_FIB_LKUP_RET_FWD_DISABLED) => 0,
+        _ => NO_ROUTE,
+    }
 }
 
 #[inline(always)]

@@ -92,7 +92,7 @@ impl shoal_datapath::Frame for Frame {
             return self.noted_next_hop();
         }
         let mut question = Question::of(way, from);
-        let leaves = question.ask(self.ctx.as_ptr()) && question.interface == self.interface();
+        let leaves = question.ask(self.ctx.as_ptr()) == 0 && question.interface == self.interface();
         leaves.then(|| question.macs())
     }
 }

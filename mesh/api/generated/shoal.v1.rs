@@ -1067,6 +1067,9 @@ pub struct KernelReport {
     pub silent_nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "6")]
     pub narrow_nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Those of `silent_nodes` whose hosts respond neither to a ping nor to TCP.
+    #[prost(string, repeated, tag = "7")]
+    pub lost_nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// How far the present or last update of a service has come.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4494,6 +4497,9 @@ pub struct BackendNames {
     /// The task's host name. Empty if the service's spec has none.
     #[prost(string, tag = "3")]
     pub hostname: ::prost::alloc::string::String,
+    /// The stack that the task belongs to, or empty.
+    #[prost(string, tag = "4")]
+    pub stack: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HeartbeatRequest {
@@ -4600,8 +4606,8 @@ pub enum BackendState {
     Active = 0,
     /// Keeps its connections, but gets no new ones.
     Draining = 1,
-    /// The task is about to start. It gets no connections and has no names yet, but tasks that it
-    /// connects to must be able to answer. On the ingress network only with `keeps_place`.
+    /// The task is about to start. It gets no connections for its service yet, but has its own names,
+    /// and tasks that it connects to must be able to answer. On the ingress network only with `keeps_place`.
     Starting = 2,
 }
 impl BackendState {
@@ -6122,6 +6128,9 @@ pub struct InitResponse {
     /// Only with autolock.
     #[prost(string, tag = "5")]
     pub unlock_key: ::prost::alloc::string::String,
+    /// The host's own address, if the advertised one is taken to be translated to it by NAT.
+    #[prost(string, tag = "6")]
+    pub private_addr: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
@@ -6146,6 +6155,11 @@ pub struct JoinClusterResponse {
     pub node_id: ::prost::alloc::string::String,
     #[prost(enumeration = "NodeRole", tag = "2")]
     pub role: i32,
+    /// As in InitResponse.
+    #[prost(string, tag = "3")]
+    pub addr: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub private_addr: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaveRequest {

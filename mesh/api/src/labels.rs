@@ -8,6 +8,9 @@ use crate::duration::nanos_or_never;
 use crate::validate::client_network;
 use crate::{Affinity, ServiceSpec, escape};
 
+/// Names the stack of a service, container, network, secret, config or volume.
+pub const STACK: &str = "com.docker.stack.namespace";
+
 /// Why a label is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages say what the fields are")]

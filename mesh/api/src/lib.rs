@@ -47,7 +47,9 @@ pub mod v1 {
 pub use cluster::{ADDRESS_POOL, REMOVED_NODE, SUBNET_SIZE, TASK_HISTORY};
 pub use everybody::Everybody;
 pub use files::FileKind;
-pub use network::{MTU_OPTION, Predefined, VNI_MAX, VNI_MIN, ipv4_of, ipv6_of};
+pub use network::{
+    HOST_GATEWAY, MTU_OPTION, OTHER_FAMILY, Predefined, VNI_MAX, VNI_MIN, ipv4_of, ipv6_of,
+};
 pub use objects::DATA_PATH_PORT;
 pub use ports::single_ports;
 pub use reference::{InvalidReference, Reference};

@@ -12,6 +12,12 @@ use crate::{
     ServiceSpec, Task, TaskSpec,
 };
 
+/// Stands for an address of the task's own host in its lines of /etc/hosts.
+pub const HOST_GATEWAY: &str = "host-gateway";
+
+/// How managers begin to refuse a node whose data-path address is of the other IP family.
+pub const OTHER_FAMILY: &str = "all nodes need data path addresses of one IP family";
+
 /// First number (VNI) of an overlay network in the data plane, as in Docker.
 pub const VNI_MIN: u32 = 4_096;
 /// Last one. The data plane uses higher numbers itself.

@@ -131,6 +131,13 @@ impl TaskState {
 }
 
 impl Task {
+    /// The stack that it belongs to; empty for none.
+    #[must_use]
+    pub fn stack(&self) -> &str {
+        let container = self.spec.as_ref().and_then(|spec| spec.container.as_ref());
+        container.and_then(|it| it.labels.get(crate::labels::STACK)).map_or("", String::as_str)
+    }
+
     /// The task's state.
     #[must_use]
     pub fn state(&self) -> TaskState {

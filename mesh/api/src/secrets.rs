@@ -54,7 +54,7 @@ hides! {
     }
     FileSpec { data; name, labels, template_driver }
     GetUnlockKeyResponse { unlock_key; }
-    InitResponse { worker_token, unlock_key; node_id, cluster_id, addr }
+    InitResponse { worker_token, unlock_key; node_id, cluster_id, addr, private_addr }
     JoinClusterRequest {
         token;
         addrs, advertise_addr, listen_addr, data_path_addr, availability

@@ -26,6 +26,26 @@ pub(crate) fn check(store: &Store, node_id: &str, addr: &str) -> Result<(), Refu
     }
 }
 
+/// Checks that a joining node could exchange packets with the others.
+pub(crate) fn check_peers(store: &Store, node_id: &str, addr: &str) -> Result<(), Refusal> {
+    let own = parse(addr)?.to_canonical();
+    let others = || {
+        let others = store.nodes().filter(|node| node.id != node_id);
+        others.filter_map(|node| Some(parse(&node.data_path_addr).ok()?.to_canonical()))
+    };
+    let kind = |address: IpAddr| (address.is_loopback(), address.is_ipv4());
+    match others().next() {
+        Some(other) if others().all(|other| kind(other) != kind(own)) => {
+            Err(if other.is_loopback() == own.is_loopback() {
+                Refusal::DataPathFamily { own, other }
+            } else {
+                Refusal::DataPathLoopback { own, other }
+            })
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Reads an address. All nodes must be able to send packets there.
 pub(crate) fn parse(addr: &str) -> Result<IpAddr, Refusal> {
     let expected = "the data path needs an IP address without a port";

@@ -66,6 +66,7 @@ pub(crate) fn admit(
     check_join(&request, role)?;
     check_ports(draft, &request, role)?;
     data_path::check(draft, &request.node_id, &request.data_path_addr)?;
+    data_path::check_peers(draft, &request.node_id, &request.data_path_addr)?;
     let mut node = match draft.node(&request.node_id) {
         Some(node) => Node::clone(node),
         None => new_node(draft, &request)?,

@@ -123,6 +123,19 @@ pub enum Refusal {
         /// Its host name.
         name: String,
     },
+    /// The tunnel does not translate between IPv4 and IPv6.
+    #[error(
+        "{}: this node has {own}, and the cluster {other}. Choose another with --advertise-addr or \
+         --data-path-addr",
+        shoal_api::OTHER_FAMILY
+    )]
+    DataPathFamily { own: std::net::IpAddr, other: std::net::IpAddr },
+    /// No packet from another host reaches a loopback address.
+    #[error(
+        "data path addresses {own} and {other} cannot reach each other: a loopback address suits \
+         only a cluster of one host. Give that node another with --advertise-addr"
+    )]
+    DataPathLoopback { own: std::net::IpAddr, other: std::net::IpAddr },
     /// Every port of the range that ports are chosen from is taken.
     #[error(
         "no published port is free in {first}-{last}/{protocol}: name one, or remove a service"
@@ -443,6 +456,8 @@ impl Refusal {
             | Self::OldCertificate { .. }
             | Self::Copy { .. }
             | Self::DataPathTaken { .. }
+            | Self::DataPathFamily { .. }
+            | Self::DataPathLoopback { .. }
             | Self::PredefinedNetwork { .. }
             | Self::NotAttachable { .. }
             | Self::OtherNode { .. }

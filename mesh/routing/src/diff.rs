@@ -93,8 +93,13 @@ pub fn diff(held: &Plan, want: &Plan) -> Vec<Step> {
     }
     let mut peers_away = BTreeSet::new();
     for (key, peer) in &held.peers {
-        let stays = want.peers.get(key) == Some(peer);
-        if !stays || all_dark || dark(peer.ring) || unready.contains(peer.backend) {
+        // A task's address changes its state in place: a gap would refuse connections.
+        let stays = want.peers.get(key).is_some_and(|next| match peer.backend {
+            0 => (next.backend, next.ring) == (0, peer.ring),
+            backend => next.backend == backend || next.state >= Peer::ENDED,
+        });
+        let is_dark = (peer.backend == 0 || peer.state != 0) && dark(peer.ring);
+        if !stays || all_dark || is_dark || unready.contains(peer.backend) {
             peers_away.insert(*key);
             steps.push(Step::DropPeer(*key));
         }

@@ -113,7 +113,15 @@ impl Directory {
     /// Id of the node with this data-path address.
     #[must_use]
     pub fn node_at(&self, address: IpAddr) -> Option<&str> {
-        self.node(*self.addresses.get(&address)?)
+        if let Some(number) = self.addresses.get(&address) {
+            return self.node(*number);
+        }
+        // Of an IPv6 address, a trace has only the last four bytes.
+        let end = address_bytes(address);
+        let mut alike = self.addresses.iter().filter(|(node, _)| {
+            node.is_ipv6() && address.is_ipv4() && address_bytes(**node)[12..] == end[12..]
+        });
+        self.node(*alike.next().filter(|_| alike.next().is_none())?.1)
     }
 
     /// Name of the service with this number.

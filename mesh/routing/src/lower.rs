@@ -43,6 +43,9 @@ pub struct TaskLink {
     pub mtu: Option<u32>,
     /// Whether the task may open connections to outside networks.
     pub outside: bool,
+    /// The task's UDP ports that are published, each with its published port. Datagrams to outside
+    /// networks leave from that one.
+    pub published: Vec<(u16, u16)>,
 }
 
 /// A task's interface, as it is in the kernel.

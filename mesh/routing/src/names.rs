@@ -6,8 +6,10 @@
 //! | `tasks.` and a service's name or alias | its tasks' |
 //! | a task's name, short id or host name | the task's, unless a service has the same name |
 //!
-//! Each name may be followed by `.NETWORK`. Only tasks that take new connections have names, so a
-//! service's name is gone when its last task drains. On a network with IPv6, each address also
+//! Each name may be followed by `.NETWORK`. A service's name leads only to tasks that take new
+//! connections, so it is gone when its last task drains. A task has its own names from its start,
+//! so that the members of a cluster find each other before they are healthy. What a name means in
+//! the asker's own stack hides what it means elsewhere. On a network with IPv6, each address also
 //! stands for the IPv6 address that ends in it, unless the task's node has no IPv6.
 //!
 //! A clone costs a few pointers, so the name servers answer from a copy that does not change.
@@ -34,6 +36,8 @@ pub struct Names {
     /// Backends by network and name, in lower case. The flag says that it is the name of their
     /// service.
     by_name: OrdMap<(u32, String), OrdSet<(u32, bool)>>,
+    /// Networks and names of the virtual addresses, in lower case.
+    services: OrdSet<(u32, String)>,
     /// Names by network and address.
     by_address: OrdMap<(u32, IpAddr), String>,
 }
@@ -43,30 +47,56 @@ impl Names {
     /// may be one of outside networks.
     ///
     /// * `networks` - VNIs. The first one that has the name decides.
+    /// * `stack` - the task's stack, or empty.
     /// * `name` - in upper or lower case, with or without a dot at the end.
     #[must_use]
-    pub fn lookup(&self, networks: &[u32], name: &str) -> Option<Vec<IpAddr>> {
+    pub fn lookup(&self, networks: &[u32], stack: &str, name: &str) -> Option<Vec<IpAddr>> {
         let name = name.trim_end_matches('.').to_ascii_lowercase();
-        let plain = networks.iter().find_map(|vni| self.on(*vni, &name));
-        plain.or_else(|| {
-            networks.iter().find_map(|vni| {
+        let plain = networks.iter().map(|vni| (*vni, name.as_str()));
+        self.among(&plain.collect::<Vec<_>>(), stack).or_else(|| {
+            let qualified = networks.iter().filter_map(|vni| {
                 let network = self.networks.get(vni)?.name.to_ascii_lowercase();
-                self.on(*vni, name.strip_suffix(&network)?.strip_suffix('.')?)
-            })
+                Some((*vni, name.strip_suffix(&network)?.strip_suffix('.')?))
+            });
+            self.among(&qualified.collect::<Vec<_>>(), stack)
         })
     }
 
-    fn on(&self, vni: u32, name: &str) -> Option<Vec<IpAddr>> {
+    /// * `places` - networks, each with the name to look for there.
+    fn among(&self, places: &[(u32, &str)], stack: &str) -> Option<Vec<IpAddr>> {
+        let find = |stack| places.iter().find_map(|(vni, name)| self.on(*vni, stack, name));
+        if stack.is_empty() {
+            return find(None);
+        }
+        // While the stack's own service has no task, another stack's must not stand in.
+        let is_own = |(vni, name): &(u32, &str)| {
+            let service = name.strip_prefix("tasks.").unwrap_or(name);
+            self.services.contains(&(*vni, format!("{}_{service}", stack.to_ascii_lowercase())))
+        };
+        find(Some(stack)).or_else(|| if places.iter().any(is_own) { None } else { find(None) })
+    }
+
+    /// * `stack` - whose tasks count; `None` for all.
+    fn on(&self, vni: u32, stack: Option<&str>, name: &str) -> Option<Vec<IpAddr>> {
         let (name, each) = match name.strip_prefix("tasks.") {
             Some(service) => (service, true),
             None => (name, false),
         };
-        let named = self.by_name.get(&(vni, name.to_owned()))?;
+        let named = self.by_name.get(&(vni, name.to_owned()))?.iter();
+        let named = named.filter_map(|(number, is_service)| {
+            let backend = self.backends.get(number)?;
+            let counts = stack.is_none_or(|stack| backend.names.iter().any(|it| it.stack == stack));
+            counts.then_some((backend, *is_service))
+        });
+        let mut named: Vec<_> = named.collect();
+        // A task that starts takes its host name over only when the one before it has left.
+        if named.iter().any(|(backend, _)| backend.state() == BackendState::Active) {
+            named.retain(|(backend, _)| backend.state() == BackendState::Active);
+        }
         let is_of_service = named.iter().any(|(_, is_service)| *is_service);
         // Addresses that lead to tasks without IPv6.
         let mut plain = BTreeSet::new();
-        let addresses = named.iter().filter_map(|(number, is_service)| {
-            let backend = self.backends.get(number)?;
+        let addresses = named.iter().filter_map(|(backend, is_service)| {
             if (each || is_of_service) && !is_service {
                 return None;
             }
@@ -135,9 +165,11 @@ impl Names {
             Some(Item::VirtualIp(virtual_ip)) => {
                 if let Some(old) = self.virtual_ips.remove(&virtual_ip.number) {
                     self.forget_address(old.vni, &old.address, &old.name);
+                    self.services.remove(&(old.vni, old.name.to_ascii_lowercase()));
                 }
                 if !change.remove {
                     self.learn_address(virtual_ip.vni, &virtual_ip.address, &virtual_ip.name);
+                    self.services.insert((virtual_ip.vni, virtual_ip.name.to_ascii_lowercase()));
                     self.virtual_ips.insert(virtual_ip.number, virtual_ip.clone());
                 }
             }
@@ -145,7 +177,7 @@ impl Names {
                 if let Some(old) = self.backends.remove(&backend.number) {
                     self.forget(&old);
                 }
-                if !change.remove && backend.state() == BackendState::Active {
+                if !change.remove && backend.state() != BackendState::Draining {
                     self.learn(backend);
                 }
             }
@@ -199,7 +231,8 @@ fn all_names(backend: &RouteBackend) -> Vec<(String, bool)> {
     let short_id = backend.task_id.chars().take(SHORT_ID).collect();
     let own = [names.task.clone(), short_id, names.hostname.clone()];
     let own = own.into_iter().filter(|name| !name.is_empty());
-    let services = names.service.iter().map(|name| (name.to_ascii_lowercase(), true));
+    let services = names.service.iter().filter(|_| backend.state() == BackendState::Active);
+    let services = services.map(|name| (name.to_ascii_lowercase(), true));
     services.chain(own.map(|name| (name.to_ascii_lowercase(), false))).collect()
 }
 
@@ -216,7 +249,7 @@ mod tests {
         let names = BackendNames {
             service: vec![service.into(), format!("{service}-alias")],
             task: format!("{service}.{number}.task{number}id0123456789"),
-            hostname: String::new(),
+            ..BackendNames::default()
         };
         RouteBackend {
             number,
@@ -261,7 +294,7 @@ mod tests {
     }
 
     fn check(names: &Names, networks: &[u32], name: &str, expected: &[u8]) {
-        let found = names.lookup(networks, name).unwrap_or_default();
+        let found = names.lookup(networks, "", name).unwrap_or_default();
         let expected: Vec<_> =
             expected.iter().map(|last| IpAddr::from([10, 1, 0, *last])).collect();
         assert_eq!(found, expected, "{name} on {networks:?}");
@@ -280,6 +313,50 @@ mod tests {
         check(&names, &[FRONT], "web", &[200]);
         remove(&mut names, 7);
         check(&names, &[FRONT], "db", &[8]);
+    }
+
+    #[test]
+    fn a_starting_task_has_its_own_names_and_not_its_services() {
+        let mut names = names();
+        let mut member = |number, hostname: &str, state| {
+            let mut task = backend(number, "kv", FRONT, 0);
+            task.names.as_mut().unwrap().hostname = hostname.into();
+            task.set_state(state);
+            put(&mut names, Item::Backend(task));
+        };
+        member(5, "kv-1", BackendState::Starting);
+        member(6, "kv-2", BackendState::Starting);
+        member(7, "kv-2", BackendState::Active);
+        check(&names, &[FRONT], "kv-1", &[5]);
+        check(&names, &[FRONT], "kv-2", &[7]);
+        check(&names, &[FRONT], "tasks.kv", &[7]);
+    }
+
+    #[test]
+    fn a_short_name_means_the_askers_own_stack_first() {
+        let mut names = names();
+        for (number, stack, vni) in [(5, "shop", BACK), (6, "test", FRONT), (7, "blog", FRONT)] {
+            let mut task = backend(number, &format!("{stack}_api"), vni, 0);
+            let own = task.names.as_mut().unwrap();
+            own.stack = stack.into();
+            own.service.push("api".into());
+            put(&mut names, Item::Backend(task));
+        }
+        let check = |names: &Names, stack, name, expected: &[u8]| {
+            let found = names.lookup(&[FRONT, BACK], stack, name).unwrap_or_default();
+            let expected = expected.iter().map(|last| IpAddr::from([10, 1, 0, *last]));
+            assert_eq!(found, expected.collect::<Vec<_>>(), "{name} in {stack}");
+        };
+        check(&names, "shop", "api", &[5]);
+        check(&names, "test", "tasks.api", &[6]);
+        check(&names, "test", "api.front", &[6]);
+        check(&names, "shop", "test_api", &[6]);
+        check(&names, "proxy", "api", &[6, 7]);
+        let idle =
+            RouteVirtualIp { number: 3, vni: BACK, name: "shop_api".into(), ..<_>::default() };
+        put(&mut names, Item::VirtualIp(idle));
+        remove(&mut names, 5);
+        check(&names, "shop", "api", &[]);
     }
 
     #[test]
@@ -360,8 +437,8 @@ mod tests {
         }
         let addresses = |text: &str| text.split(' ').map(|it| it.parse().unwrap()).collect();
         let all = "10.1.0.3 10.1.0.4 fd00:0:0:1::10.1.0.3 fd00:0:0:1::10.1.0.4";
-        assert_eq!(names.lookup(&[BACK], "web"), Some(addresses(all)));
-        assert_eq!(names.lookup(&[FRONT], "web"), Some(addresses("10.1.0.200")));
+        assert_eq!(names.lookup(&[BACK], "", "web"), Some(addresses(all)));
+        assert_eq!(names.lookup(&[FRONT], "", "web"), Some(addresses("10.1.0.200")));
         let reverse = |text: &str| names.reverse(&[FRONT, BACK], text.parse().unwrap());
         let name = "web.3.task3id0123456789.back";
         assert_eq!(reverse("fd00:0:0:1::10.1.0.3").as_deref(), Some(name));
@@ -369,7 +446,7 @@ mod tests {
         // The other one's host has no IPv6.
         put(&mut names, Item::Backend(backend(4, "web", BACK, 0)));
         let but_one = "10.1.0.3 10.1.0.4 fd00:0:0:1::10.1.0.3";
-        assert_eq!(names.lookup(&[BACK], "web"), Some(addresses(but_one)));
+        assert_eq!(names.lookup(&[BACK], "", "web"), Some(addresses(but_one)));
     }
 
     #[test]

@@ -16,12 +16,13 @@
 //! ring.
 //!
 //! On overlay networks, a service's virtual address has a ring, and a task's address names the
-//! task.
+//! task. For a while after a task has ended, its address leads to the ring.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use shoal_api::{
     Affinity, AssignmentChange, Assignments, AssignmentsType, BackendState, Protocol, RouteBackend,
@@ -42,10 +43,12 @@ use crate::names::Names;
 use crate::outlook::{Condition, Outlook, Reach, Unhealthy};
 use crate::ring::{self, Member};
 
+mod former;
 mod health;
 mod problem;
 mod saved;
 
+use former::Former;
 pub use problem::Problem;
 
 const _: () = assert!(
@@ -101,6 +104,7 @@ pub struct State {
     backends: BTreeMap<u32, RouteBackend>,
     virtual_ips: BTreeMap<u32, RouteVirtualIp>,
     names: Names,
+    former: Former,
     /// The last plan's rings.
     rings: BTreeMap<u16, Ring>,
     /// The last plan's backends, which the numbers in its rings refer to.
@@ -133,6 +137,13 @@ fn address_of(backend: &RouteBackend) -> Option<Address> {
         return Some(address);
     }
     parse_address(&backend.address6).filter(|beside| beside[12..] == address[12..])
+}
+
+/// Where `PEERS` has a backend on an overlay network. Only by the IPv4 address, because IPv6
+/// addresses end in it and are looked up by this part.
+fn peer_key(backend: &RouteBackend) -> Option<PeerKey> {
+    let vni = Some(backend.vni).filter(|vni| *vni != 0)?;
+    Some(PeerKey { address: parse_address(&backend.address)?, vni, pad: 0 })
 }
 
 /// Whether both are the same task. Managers of an older release leave out the IPv6 address, so
@@ -174,6 +185,9 @@ impl State {
         if let Some((nodes, services, backends, virtual_ips)) = &before {
             is_news = (nodes, services, backends, virtual_ips)
                 != (&self.nodes, &self.services, &self.backends, &self.virtual_ips);
+            for (number, old) in backends {
+                self.former.replace(old, self.backends.get(number));
+            }
         }
         // After a restore from a backup, indexes are lower than they were.
         if is_news || assignments.results_in < self.routes_index {
@@ -192,7 +206,15 @@ impl State {
             self.rings =
                 held.rings.iter().map(|(number, slots)| (*number, unknown(slots))).collect();
             self.named = held.backends.clone();
+            self.former.recall(&held.peers);
         }
+    }
+
+    /// Lets the addresses of ended tasks age. Returns whether the next plan is another for it.
+    ///
+    /// * `now` - from any beginning.
+    pub fn age(&mut self, now: Duration) -> bool {
+        self.former.age(now)
     }
 
     /// Raft index of the assignments.
@@ -284,6 +306,9 @@ impl State {
                 put(&mut self.services, service.number, service, change.remove);
             }
             Some(Item::Backend(backend)) => {
+                if let Some(old) = self.backends.get(&backend.number) {
+                    self.former.replace(old, (!change.remove).then_some(backend));
+                }
                 put(&mut self.backends, backend.number, backend, change.remove);
             }
             Some(Item::VirtualIp(virtual_ip)) => {
@@ -476,18 +501,24 @@ impl State {
         }
     }
 
-    /// Plans the addresses of tasks on overlay networks, and the virtual addresses of services that
-    /// have tasks.
+    /// Plans the virtual addresses of services that have tasks, and the addresses of present and
+    /// former tasks on overlay networks.
     fn plan_peers(&mut self, plan: &mut Plan, members: &BTreeMap<u32, Vec<Member>>) {
-        for (number, backend) in self.backends.iter().filter(|(_, backend)| backend.vni != 0) {
-            // Only by the IPv4 address, because IPv6 addresses end in it and are looked up by this
-            // part.
-            let address = parse_address(&backend.address);
-            if let Some(address) = address.filter(|_| plan.backends.contains_key(number)) {
-                let key = PeerKey { address, vni: backend.vni, pad: 0 };
-                plan.peers.insert(key, Peer { backend: *number, ..Peer::default() });
-            }
+        self.plan_virtual_ips(plan, members);
+        for (number, backend) in &self.backends {
+            let Some((key, planned)) = peer_key(backend).zip(plan.backends.get(number)) else {
+                continue;
+            };
+            let ring = planned.service;
+            let drains =
+                backend.state() == BackendState::Draining && plan.rings.contains_key(&ring);
+            let state = if drains { Peer::DRAINING } else { 0 };
+            plan.peers.entry(key).or_insert(Peer { backend: *number, ring, state });
         }
+        self.former.plan(plan, &self.virtual_ips);
+    }
+
+    fn plan_virtual_ips(&mut self, plan: &mut Plan, members: &BTreeMap<u32, Vec<Member>>) {
         let virtual_ips = take(&mut self.virtual_ips);
         for (number, virtual_ip) in &virtual_ips {
             let ring = u16::try_from(*number).ok().filter(|number| *number != 0);

@@ -25,8 +25,9 @@ thread_local! {
     static CASE: RefCell<Option<(usize, Case)>> = const { RefCell::new(None) };
 }
 
-/// A packet that is passed on stays as it was, but on a loopback, where answers come home. One that
-/// goes somewhere has right checksums if it came with right ones.
+/// A packet that is passed on stays as it was, but on a loopback, where answers come home, and
+/// where it gets an Ethernet header. One that goes somewhere has right checksums if it came with
+/// right ones.
 pub fn run(input: &[u8]) {
     let (way, packet) = crate::choice(input);
     let way = usize::from(way) % WAYS.len();
@@ -39,11 +40,17 @@ pub fn run(input: &[u8]) {
         case.packet = packet.to_vec();
         let outcome = host::run(case);
         match outcome.verdict {
-            Verdict::PASS if !matches!(case.hook, Hook::HostTc | Hook::NamesTc) => {
+            Verdict::PASS if !matches!(case.hook, Hook::HostTc | Hook::NamesTc | Hook::L3Tc) => {
                 assert_eq!(outcome.packet, packet);
             }
             Verdict::DROP => {}
-            _ => assert!(is_right(&outcome.packet) || !is_right(packet), "{outcome:02x?}"),
+            _ if outcome.packet == packet => {}
+            _ => {
+                let header = [&[0; 12][..], &[0x08, 0x00]].concat();
+                let header = if case.hook == Hook::L3Tc { &header[..] } else { &[] };
+                let frame = [header, packet].concat();
+                assert!(is_right(&outcome.packet) || !is_right(&frame), "{outcome:02x?}");
+            }
         }
     });
 }

@@ -67,7 +67,7 @@ impl Asker {
         let stop = Arc::new(AtomicBool::new(false));
         let mut lanes = Vec::new();
         for host in hosts {
-            for (lane, address) in (0..count).zip(lab.addrs(host).into_iter().cycle()) {
+            for (lane, address) in (0..count).zip(lab.public_addrs(host).into_iter().cycle()) {
                 let addr = SocketAddr::new(address, port);
                 let (host, stop) = (host.clone(), Arc::clone(&stop));
                 let netns = lab.netns(CLIENT);

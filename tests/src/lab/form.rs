@@ -43,7 +43,7 @@ impl Lab {
         let mut init = vec!["init"];
         let address = self.cluster_addr(&hosts[0]).to_string();
         // The first node cannot know which of its networks the others will come by.
-        if !matches!(self.underlay, Underlay::Lan | Underlay::Ipv6Only) {
+        if !matches!(self.underlay, Underlay::Lan | Underlay::Ipv6Only | Underlay::TwoSubnets) {
             init.extend(["--advertise-addr", &address]);
         }
         self.shoal(&hosts[0], &init)?;

@@ -13,7 +13,7 @@ use super::{CLIENT, CLIENT_ADDR, Lab, ROUTER, SWITCH};
 
 /// The bridge of the nodes' second NICs.
 const SECOND_BRIDGE: &str = "br1";
-/// The NAT router's address on the LAN.
+/// The router's address on the LAN.
 const ROUTER_ADDR: Ipv4Addr = Ipv4Addr::new(10, 88, 0, 254);
 const WIREGUARD_PORT: u16 = 51820;
 /// In the lab's directory: the underlay's name, unless it is the LAN.
@@ -36,11 +36,14 @@ pub enum Underlay {
     /// By `10.89.0.N` on `eth1`, a private network that the client is not on. The default route
     /// is on `eth0`.
     SecondNic,
+    /// Through a router: even nodes by `10.90.0.N`, the others and the client by `10.88.0.N`.
+    TwoSubnets,
 }
 
 impl Underlay {
     /// Every one.
-    pub const ALL: [Self; 5] = [Self::Lan, Self::Ipv6Only, Self::Nat, Self::Vpn, Self::SecondNic];
+    pub const ALL: [Self; 6] =
+        [Self::Lan, Self::Ipv6Only, Self::Nat, Self::Vpn, Self::SecondNic, Self::TwoSubnets];
 
     /// As the command line has it.
     pub const fn name(self) -> &'static str {
@@ -50,6 +53,7 @@ impl Underlay {
             Self::Nat => "nat",
             Self::Vpn => "vpn",
             Self::SecondNic => "second-nic",
+            Self::TwoSubnets => "two-subnets",
         }
     }
 }
@@ -78,6 +82,7 @@ impl Lab {
             Underlay::Nat => self.add_nat_router(),
             Underlay::Vpn => self.add_wireguard(),
             Underlay::SecondNic => self.add_second_nics(),
+            Underlay::TwoSubnets => self.add_second_subnet(),
         }
     }
 
@@ -94,7 +99,17 @@ impl Lab {
             Underlay::Nat => [198, 51, 100, number].into(),
             Underlay::Vpn if host != CLIENT => [100, 64, 0, number].into(),
             Underlay::SecondNic if host != CLIENT => [10, 89, 0, number].into(),
+            Underlay::TwoSubnets if host != CLIENT && number % 2 == 0 => [10, 90, 0, number].into(),
             _ => self.addr(host).into(),
+        }
+    }
+
+    /// The addresses at which the client reaches a node, or at which nodes see the client.
+    pub fn public_addrs(&self, host: &str) -> Vec<IpAddr> {
+        match self.underlay {
+            Underlay::Ipv6Only | Underlay::Nat => vec![self.cluster_addr(host)],
+            Underlay::TwoSubnets => vec![self.cluster_addr(host), self.addr6(host).into()],
+            Underlay::Lan | Underlay::Vpn | Underlay::SecondNic => self.addrs(host).into(),
         }
     }
 
@@ -113,10 +128,35 @@ impl Lab {
         self.nodes().iter().try_for_each(|host| self.sh(host, &script(host)).map(drop))
     }
 
-    fn add_nat_router(&self) -> Result<()> {
+    /// A host on the LAN that forwards, and sends no redirects.
+    fn add_router(&self) -> Result<Netns> {
         let router = self.add_host(ROUTER)?;
         let nic = Nic { interface: "eth0", address: ROUTER_ADDR, tx_offload: false, xdp_tx: false };
         Switch::open(Netns::open(&self.netns(SWITCH))?, BRIDGE).plug(ROUTER, &router, nic)?;
+        router.try_sh(
+            "cd /proc/sys/net/ipv4; echo 1 >ip_forward
+             for it in all eth0; do echo 0 >conf/$it/send_redirects; done",
+        )?;
+        Ok(router)
+    }
+
+    fn add_second_subnet(&self) -> Result<()> {
+        self.add_router()?.try_sh("ip addr add 10.90.0.254/24 dev eth0")?;
+        for host in self.hosts() {
+            let script = match self.cluster_addr(&host) {
+                own if own == self.addr(&host) => format!("ip route add default via {ROUTER_ADDR}"),
+                own => format!(
+                    "ip -4 addr flush dev eth0; ip addr add {own}/24 dev eth0
+                     ip route add default via 10.90.0.254"
+                ),
+            };
+            self.sh(&host, &script)?;
+        }
+        Ok(())
+    }
+
+    fn add_nat_router(&self) -> Result<()> {
+        let router = self.add_router()?;
         let (mut dnat, mut snat) = (String::new(), String::new());
         for host in self.hosts() {
             let (private, public) = (self.addr(&host), self.cluster_addr(&host));
@@ -126,9 +166,7 @@ impl Lab {
             self.sh(&host, &format!("ip route add default via {ROUTER_ADDR}"))?;
         }
         let script = format!(
-            "cd /proc/sys/net/ipv4; echo 1 >ip_forward
-             for it in all eth0; do echo 0 >conf/$it/send_redirects; done
-             nft 'table ip cloud {{
+            "nft 'table ip cloud {{
                  chain inbound {{ type nat hook prerouting priority dstnat; {dnat} }}
                  chain outbound {{ type nat hook postrouting priority srcnat; {snat} }}
              }}'"

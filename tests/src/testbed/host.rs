@@ -1,18 +1,19 @@
 //! Runs a case on the library: a packet in a vector, tables in collections.
 
 use std::cell::{OnceCell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use shoal_datapath::abi::{
     Address, Backend, Client, Config, Counter, Endpoint, Flow, FlowKey, FragmentKey, Frontend, Mac,
-    Node, OVERHEAD, Peer, PeerKey, Request, Slot, SnatEntry, SnatKey, Stage, Uplink,
+    Mark, Node, OVERHEAD, Peer, PeerKey, Rejection, Request, Slot, SnatEntry, SnatFlow, SnatKey,
+    Stage, Uplink,
 };
 use shoal_datapath::ip::{Family, mapped, unmapped};
 use shoal_datapath::protocol::Protocol;
 use shoal_datapath::{
     Action, Candidates, ClientPort, Frame, MacWords, Packet, Reason, Side, Skb, SnatEvent, Tables,
-    Tunnel, Verdict, Way, allocate_port, find_client_port, find_owner, hash,
+    Tunnel, Verdict, Way, allocate_port, find_client_port, find_owner, find_port, hash, rank_port,
 };
 
 use super::world::{INTERFACE, NOW, World};
@@ -22,13 +23,18 @@ use super::{Case, Context, Hook, Outcome};
 pub fn run(case: &Case) -> Outcome {
     let tables = Memory::new(&case.world);
     let mut packet = Buffer::new(case);
-    let verdict = run_hook(case.hook, &mut packet, &tables);
-    let verdict = match stage_in(verdict) {
-        Some(Stage::Answer) => shoal_datapath::answer_tc(&mut packet, &tables),
-        Some(Stage::Begin) => shoal_datapath::begin_tc(&mut packet, &tables),
-        Some(Stage::Outside) => shoal_datapath::outside_tc(&mut packet, &tables),
-        Some(Stage::Mesh) | None => verdict,
-    };
+    let mut verdict = run_hook(case.hook, &mut packet, &tables);
+    while let Some(stage) = stage_in(verdict) {
+        verdict = match stage {
+            Stage::Answer => shoal_datapath::answer_tc(&mut packet, &tables),
+            Stage::Begin => shoal_datapath::begin_tc(&mut packet, &tables),
+            Stage::Outside => shoal_datapath::outside_tc(&mut packet, &tables),
+            Stage::Reject => shoal_datapath::reject_tc(&mut packet, &tables),
+            Stage::Direct => shoal_datapath::direct_tc(&mut packet, &tables),
+            Stage::Uplink => shoal_datapath::ingress_tc(&mut packet, &tables),
+            Stage::Mesh => break,
+        };
+    }
     // Only the kernel's stack behind the VXLAN device would refuse the task's frame.
     assert_eq!(
         packet.claimed,
@@ -50,6 +56,8 @@ pub fn run(case: &Case) -> Outcome {
         fragments: tables.fragments.into_inner(),
         detours: tables.detours.into_inner().into_iter().filter(|(_, until)| *until != 0).collect(),
         snat: tables.snat.into_inner().into_iter().map(|(key, flow)| (key, *flow)).collect(),
+        snat_ports: tables.snat_ports.into_inner(),
+        marks: tables.marks.into_inner(),
         probes: tables.probes.into_inner(),
     }
 }
@@ -72,6 +80,7 @@ fn run_hook(hook: Hook, packet: &mut Buffer, tables: &Memory<'_>) -> Verdict {
         Hook::OverlayTc => shoal_datapath::overlay_tc(packet, tables),
         Hook::HostTc => shoal_datapath::host_tc(packet, tables),
         Hook::NamesTc => shoal_datapath::names_tc(packet),
+        Hook::L3Tc => shoal_datapath::l3_tc(packet, tables),
     }
 }
 
@@ -236,8 +245,21 @@ impl Skb for Buffer {
         if self.context.segments > 0 { SEGMENT } else { 0 }
     }
 
-    fn route<F: Family>(&self, _from: u32, _sourced: bool) -> u32 {
+    fn reply_route<F: Family>(&self, _from: u32) -> u32 {
         self.context.route
+    }
+
+    fn egress_route<F: Family>(&self, _from: u32) -> u32 {
+        self.context.route
+    }
+
+    fn tunnel_route(&self, _node: &Address, _config: &Config) -> u32 {
+        self.context.route
+    }
+
+    fn push_ethernet(&mut self) -> bool {
+        self.bytes.splice(0..0, [0; 14]);
+        true
     }
 
     fn reach(&mut self, _bytes: u32) {}
@@ -256,6 +278,8 @@ impl Skb for Buffer {
         self.replace_sum::<F>(protocol, difference.into())
     }
 
+    fn add_to_packet_sum(&mut self, _difference: u32) {}
+
     fn replace_port_sum<F: Family>(&mut self, protocol: Protocol, from: u32, to: u32) -> bool {
         let (from, to) = (from.to_be(), to.to_be());
         self.replace_sum::<F>(protocol, u64::from(!from) + u64::from(to))
@@ -265,8 +289,15 @@ impl Skb for Buffer {
 /// What an array holds where nothing was written.
 const NO_FRONTEND: Frontend = Frontend { service: 0, target_port: 0, backend: 0, flags: 0 };
 const NO_BACKEND: Backend = Backend { address: [0; 16], mac: [0; 6], node: 0, service: 0 };
-const NO_NODE: Node =
-    Node { address: [0; 16], next_hop: [0; 6], source: [0; 6], ifindex: 0, mtu: 0, flags: 0 };
+const NO_NODE: Node = Node {
+    address: [0; 16],
+    next_hop: [0; 6],
+    source: [0; 6],
+    ifindex: 0,
+    mtu: 0,
+    inner_mtu: 0,
+    flags: 0,
+};
 
 /// Tables in memory. As in the kernel, an array has an entry, of zeros, where nothing was written.
 ///
@@ -278,7 +309,10 @@ struct Memory<'w> {
     fragments: RefCell<BTreeMap<FragmentKey, u32>>,
     detours: RefCell<BTreeMap<u32, u32>>,
     snat: RefCell<BTreeMap<SnatKey, &'static SnatEntry>>,
+    snat_ports: RefCell<BTreeMap<SnatFlow, u16>>,
+    marks: RefCell<BTreeSet<(Mark, u16)>>,
     handover: OnceCell<Request>,
+    rejection: OnceCell<Rejection>,
     probes: RefCell<BTreeMap<u16, u64>>,
     reasons: RefCell<BTreeMap<Reason, Counter>>,
     services: RefCell<BTreeMap<u16, Counter>>,
@@ -294,7 +328,10 @@ impl<'w> Memory<'w> {
             detours: RefCell::new(world.detours.clone()),
             flows: RefCell::new(flows.collect()),
             snat: RefCell::new(snat.collect()),
+            snat_ports: RefCell::new(world.snat_ports.clone()),
+            marks: RefCell::new(world.marks.clone()),
             handover: OnceCell::new(),
+            rejection: OnceCell::new(),
             probes: RefCell::default(),
             reasons: RefCell::default(),
             services: RefCell::default(),
@@ -418,8 +455,45 @@ impl Tables for Memory<'_> {
         self.snat.borrow().get(key).copied()
     }
 
-    fn allocate_port(&self, key: &SnatKey, entry: &SnatEntry, may_begin: bool) -> u16 {
-        allocate_port(self, key, entry, may_begin)
+    fn find_port(&self, key: &SnatKey, entry: &SnatEntry, is_open: bool) -> u16 {
+        find_port(self, key, entry, is_open)
+    }
+
+    fn allocate_port(&self, key: &SnatKey, entry: &SnatEntry) -> u16 {
+        allocate_port(self, key, entry)
+    }
+
+    fn rank_port(&self, key: &SnatKey, now: u32) -> u32 {
+        rank_port(self, key, now)
+    }
+
+    fn snat_port(&self, flow: &SnatFlow) -> Option<u16> {
+        self.snat_ports.borrow().get(flow).copied()
+    }
+
+    fn remember_snat_port(&self, flow: &SnatFlow, port: u16) -> bool {
+        self.snat_ports.borrow_mut().insert(*flow, port);
+        true
+    }
+
+    fn published_port(&self, owner: u64) -> Option<u16> {
+        self.world.published.get(&owner).copied()
+    }
+
+    fn is_marked(&self, mark: Mark, port: u16) -> bool {
+        self.marks.borrow().contains(&(mark, port))
+    }
+
+    fn mark(&self, mark: Mark, port: u16) {
+        self.marks.borrow_mut().insert((mark, port));
+    }
+
+    fn note_rejection(&self, rejection: Rejection) {
+        self.rejection.set(rejection).expect("a packet is rejected once");
+    }
+
+    fn rejection(&self) -> Option<Rejection> {
+        self.rejection.get().copied()
     }
 
     fn remember_snat(&self, key: &SnatKey, flow: &SnatEntry) -> bool {
@@ -430,7 +504,9 @@ impl Tables for Memory<'_> {
     fn note_snat(&self, key: &SnatKey, sign: SnatEvent) {
         if let Some(flow) = self.snat.borrow_mut().get_mut(key) {
             *flow = leak(match sign {
-                SnatEvent::Seen(now) => SnatEntry { seen: now, ..**flow },
+                SnatEvent::Seen(seen, by_default_uplink) => {
+                    SnatEntry { seen, by_default_uplink, ..**flow }
+                }
                 SnatEvent::Answered => SnatEntry { answered: 1, ..**flow },
                 SnatEvent::TaskEnd(how) => SnatEntry { task_end: how, ..**flow },
                 SnatEvent::RemoteEnd(how) => SnatEntry { remote_end: how, ..**flow },

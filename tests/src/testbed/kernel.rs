@@ -1,6 +1,6 @@
 //! Runs a case in the kernel: the programs as they were built, real maps, `BPF_PROG_TEST_RUN`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,8 +18,8 @@ use log::{Log, Metadata, Record};
 use parking_lot::Mutex;
 use shoal_datapath::abi::{
     BIG_RING_SIZE, Client, Config, Counter, DETOURS_MAX, EndpointKey, Flow, FlowKey, FragmentKey,
-    Frontend, Mac, RING_SIZE, Ring, Slot, SnatEntry, SnatKey, Stage, UNCONFIRMED, maps, node_hint,
-    programs,
+    Frontend, Mac, Mark, RING_SIZE, Ring, Slot, SnatEntry, SnatKey, Stage, UNCONFIRMED, maps,
+    node_hint, programs,
 };
 use shoal_datapath::protocol::frontend_index;
 use shoal_datapath::trace::{self, Event, Filter};
@@ -232,6 +232,9 @@ impl Loaded {
         let snat = || world.snat.iter().map(|(key, flow)| (*key, *flow));
         self.fill_hash(maps::SNAT, snat().filter(|(_, flow)| flow.answered != 0))?;
         self.fill_hash(maps::SNAT_UNANSWERED, snat().filter(|(_, flow)| flow.answered == 0))?;
+        self.fill_hash(maps::SNAT_PORTS, world.snat_ports.clone().into_iter())?;
+        self.fill_hash(maps::PUBLISHED, world.published.clone().into_iter())?;
+        self.fill_array(maps::PORT_MARKS, &marks(&old), &marks(world))?;
 
         self.fill_allowed(&old, world)?;
         self.fill_rings::<RING_SIZE>(maps::RINGS, &old, world)?;
@@ -388,8 +391,25 @@ impl Loaded {
             fragments,
             detours,
             snat,
+            snat_ports: self.hash(maps::SNAT_PORTS)?.iter().collect::<Result<_, _>>()?,
+            marks: self.take_marks(case)?,
             probes: self.take_probes(case)?,
         })
+    }
+
+    /// Reads and clears the marks that a case expects: all would take too long, and the run on the
+    /// host shows that there are no others.
+    fn take_marks(&mut self, case: &Case) -> Result<BTreeSet<(Mark, u16)>> {
+        let mut map = self.array::<[u8; 8]>(maps::PORT_MARKS)?;
+        let mut marks = case.expected.marks.clone();
+        marks.retain(|(mark, port)| {
+            let (entry, byte) = mark.place(*port);
+            map.get(&entry, 0).is_ok_and(|bytes| bytes[byte] != 0)
+        });
+        for (mark, port) in &marks {
+            map.set(mark.place(*port).0, [0; 8], 0)?;
+        }
+        Ok(marks)
     }
 
     /// Reads and clears the rounds of a case's nodes.
@@ -428,11 +448,21 @@ impl Loaded {
 /// The stages that a hook calls in tests. Only those are loaded: an emulated verifier is slow.
 pub const fn stages_of(hook: Hook) -> &'static [Stage] {
     match hook {
-        Hook::IngressTc | Hook::HostTc => &[Stage::Answer, Stage::Begin],
-        Hook::MeshTc | Hook::OverlayTc => &[Stage::Begin],
-        Hook::TaskTc => &[Stage::Outside],
+        Hook::IngressTc | Hook::HostTc => &[Stage::Answer, Stage::Begin, Stage::Reject],
+        Hook::MeshTc | Hook::OverlayTc => &[Stage::Begin, Stage::Direct, Stage::Reject],
+        Hook::TaskTc => &[Stage::Outside, Stage::Reject],
+        Hook::L3Tc => &[Stage::Uplink, Stage::Begin],
         Hook::IngressXdp | Hook::NamesTc => &[],
     }
+}
+
+/// The entries of `PORT_MARKS` that are not zero.
+fn marks(world: &World) -> BTreeMap<u32, [u8; 8]> {
+    let mut entries = BTreeMap::<u32, [u8; 8]>::new();
+    for (entry, byte) in world.marks.iter().map(|(mark, port)| mark.place(*port)) {
+        entries.entry(entry).or_default()[byte] = 1;
+    }
+    entries
 }
 
 fn is_unconfirmed(flow: &Flow) -> bool {

@@ -21,12 +21,13 @@ pub mod sizes;
 mod twin;
 pub mod world;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::Ipv4Addr;
 
 use shoal_datapath::abi::{
-    Counter, Flow, FlowKey, FragmentKey, Mac, SEVERAL_UPLINKS, SnatEntry, SnatKey, UNCONFIRMED,
+    Counter, Flow, FlowKey, FragmentKey, Mac, Mark, SEVERAL_UPLINKS, SnatEntry, SnatFlow, SnatKey,
+    UNCONFIRMED,
 };
 pub use shoal_datapath::trace::Hook;
 use shoal_datapath::{Reason, Verdict};
@@ -99,6 +100,10 @@ pub struct Outcome {
     pub detours: BTreeMap<u32, u32>,
     /// All flows to the outside remembered.
     pub snat: BTreeMap<SnatKey, SnatEntry>,
+    /// The ports of those whose port no hash names.
+    pub snat_ports: BTreeMap<SnatFlow, u16>,
+    /// Marked ports.
+    pub marks: BTreeSet<(Mark, u16)>,
     /// Rounds of responses to probes, by node.
     pub probes: BTreeMap<u16, u64>,
 }
@@ -124,6 +129,8 @@ impl Case {
             fragments: BTreeMap::new(),
             detours: BTreeMap::new(),
             snat: BTreeMap::new(),
+            snat_ports: BTreeMap::new(),
+            marks: BTreeSet::new(),
             probes: BTreeMap::new(),
         };
         Self { name, hook, packet, context: Context::default(), world, expected }
@@ -137,6 +144,8 @@ impl Case {
         self.expected.fragments = self.world.fragments.clone();
         self.expected.detours = self.world.detours.clone();
         self.expected.snat = self.world.snat.clone();
+        self.expected.snat_ports = self.world.snat_ports.clone();
+        self.expected.marks = self.world.marks.clone();
         self
     }
 
@@ -283,6 +292,20 @@ impl Case {
         self
     }
 
+    /// The same for one whose port no hash names.
+    #[must_use]
+    pub fn translates_apart(mut self, (key, flow): (SnatKey, SnatEntry)) -> Self {
+        self.expected.snat_ports.insert(SnatFlow::of(&key, &flow), key.port);
+        self.marks(Mark::Snat, u16::from_be(key.port)).translates((key, flow))
+    }
+
+    /// A mark that must be set afterwards.
+    #[must_use]
+    pub fn marks(mut self, mark: Mark, port: u16) -> Self {
+        self.expected.marks.insert((mark, port));
+        self
+    }
+
     /// The round that must be stored for a node.
     #[must_use]
     pub fn stores(mut self, node: u16, round: u64) -> Self {
@@ -363,6 +386,10 @@ impl fmt::Display for Difference<'_> {
         }
         if want.snat != got.snat {
             writeln!(f, "  source NAT {:?}, not {:?}", got.snat, want.snat)?;
+        }
+        if (&want.snat_ports, &want.marks) != (&got.snat_ports, &got.marks) {
+            writeln!(f, "  ports {:?}, not {:?}", got.snat_ports, want.snat_ports)?;
+            writeln!(f, "  marks {:?}, not {:?}", got.marks, want.marks)?;
         }
         if want.probes != got.probes {
             writeln!(f, "  probes {:?}, not {:?}", got.probes, want.probes)?;

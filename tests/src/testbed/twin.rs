@@ -6,7 +6,9 @@
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-use shoal_datapath::abi::{Address, Flow, FlowKey, FragmentKey, Slot, SnatEntry, SnatKey};
+use shoal_datapath::abi::{
+    Address, Flow, FlowKey, FragmentKey, Slot, SnatEntry, SnatFlow, SnatKey,
+};
 use shoal_datapath::ip::mapped;
 use shoal_datapath::{PortProbe, hash};
 
@@ -30,7 +32,11 @@ pub fn of(case: &Case) -> Option<Case> {
     if is_long || !case.world.rings.values().all(is_even) || flows.any(is_aside) {
         return None;
     }
-    // Only IPv4 comes out of the tunnel at the uplink.
+    // The twin of a multicast address is none.
+    if case.packet.get(30).is_some_and(|first| (224..240).contains(first)) {
+        return None;
+    }
+    // These cases name the outer family themselves.
     if case.hook == Hook::IngressTc && case.packet.get(36..38) == Some(&VXLAN_PORT.to_be_bytes()) {
         return None;
     }
@@ -58,6 +64,11 @@ pub fn of(case: &Case) -> Option<Case> {
     };
     twin.world.snat = case.world.snat.iter().map(snat).collect();
     expected.snat = case.expected.snat.iter().map(snat).collect();
+    let given = |(flow, port): (&SnatFlow, &u16)| {
+        (SnatFlow { remote: address(&flow.remote), ..*flow }, *port)
+    };
+    twin.world.snat_ports = case.world.snat_ports.iter().map(given).collect();
+    expected.snat_ports = case.expected.snat_ports.iter().map(given).collect();
     let frontends = case.world.frontends.iter();
     twin.world.frontends =
         frontends.map(|(key, frontend)| ((key.0, port(key.1)), *frontend)).collect();

@@ -15,8 +15,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use shoal_datapath::abi::{
     ABI_VERSION, ANY_IPV4, ANY_IPV6, ANY_WAY, Address, BIG_RING_SIZE, Backend, Client, Config,
-    Endpoint, Flow, FlowKey, FragmentKey, Frontend, Mac, Node, OUTSIDE, Peer, PeerKey, RESTRICTED,
-    RING_SIZE, SERVES, Slot, SnatEntry, SnatKey, Uplink,
+    Endpoint, Flow, FlowKey, FragmentKey, Frontend, Mac, Mark, Node, OUTSIDE, Peer, PeerKey,
+    RESTRICTED, RING_SIZE, SERVES, Slot, SnatEntry, SnatFlow, SnatKey, Uplink,
 };
 use shoal_datapath::ip::mapped;
 use shoal_datapath::protocol::Protocol;
@@ -92,8 +92,8 @@ pub const RINGLESS_SERVICE: u16 = 8;
 /// Service of many remote tasks, which has a big ring.
 pub const BIG_SERVICE: u16 = 9;
 
-/// The second at which every packet comes.
-pub const NOW: u32 = 1_000_000;
+/// The second at which every packet comes. A UDP flow's stamp is zero then.
+pub const NOW: u32 = 1 << 20;
 
 /// The overlay network.
 pub const OVERLAY: u32 = 4_096;
@@ -168,6 +168,12 @@ pub struct World {
     pub flows: BTreeMap<FlowKey, Flow>,
     /// Remembered flows to the outside.
     pub snat: BTreeMap<SnatKey, SnatEntry>,
+    /// The ports of those whose port no hash names, network order.
+    pub snat_ports: BTreeMap<SnatFlow, u16>,
+    /// Published UDP ports by their owners, network order.
+    pub published: BTreeMap<u64, u16>,
+    /// Marked ports.
+    pub marks: BTreeSet<(Mark, u16)>,
     /// Ports of packets in several parts.
     pub fragments: BTreeMap<FragmentKey, u32>,
     /// Until which millisecond flows take the VXLAN device, by their index.
@@ -184,7 +190,7 @@ pub fn bytes(address: impl Into<IpAddr>) -> Address {
 
 /// An uplink with this address, and the one beside it.
 pub fn uplink_of(address: Ipv4Addr) -> Uplink {
-    Uplink { address: bytes(address), address6: bytes(beside(address)), flags: 0 }
+    Uplink { address: bytes(address), address6: bytes(beside(address)), flags: 0, mtu: 1500 }
 }
 
 /// An address of a network, as the table has it.
@@ -219,7 +225,7 @@ impl World {
         };
         let endpoint = |address, backend| endpoint(address).with_backend(backend);
         let on_overlay = |address, backend| Endpoint { vni: OVERLAY, ..endpoint(address, backend) };
-        let task = |backend| Peer { backend, ..Peer::default() };
+        let task = |backend, ring| Peer { backend, ring, state: 0 };
         let service = |ring| Peer { ring, ..Peer::default() };
         let node = |address: Ipv4Addr, next_hop, ifindex| Node {
             address: mapped(address.octets()),
@@ -227,6 +233,7 @@ impl World {
             source: UPLINK_MAC,
             ifindex,
             mtu: 1500,
+            inner_mtu: 0,
             flags: ANY_WAY,
         };
         let nodes = BTreeMap::from([
@@ -237,12 +244,15 @@ impl World {
         let slot = |backend| Slot::new(backend, [0; 2]);
         Self {
             config: Config {
+                overruled: [0; 2],
                 abi: ABI_VERSION,
                 uplink: UPLINK,
                 vxlan: VXLAN,
                 vxlan_port: VXLAN_PORT,
                 node: 1,
                 address: mapped(HERE.octets()),
+                address4: HERE.octets(),
+                spare_ports: [0; 2],
                 flags: 0,
             },
             frontends: BTreeMap::from([
@@ -291,9 +301,9 @@ impl World {
                 (LEAVER_MAC, Endpoint { flags: OUTSIDE, ..endpoint(LEAVER, 0) }),
             ]),
             peers: BTreeMap::from([
-                (peer_key(OVERLAY, LOCAL_PEER), task(LOCAL_PEER_BACKEND)),
-                (peer_key(OVERLAY, ASKER), task(ASKER_BACKEND)),
-                (peer_key(OVERLAY, REMOTE_PEER), task(REMOTE_PEER_BACKEND)),
+                (peer_key(OVERLAY, LOCAL_PEER), task(LOCAL_PEER_BACKEND, LOCAL_RING)),
+                (peer_key(OVERLAY, ASKER), task(ASKER_BACKEND, 0)),
+                (peer_key(OVERLAY, REMOTE_PEER), task(REMOTE_PEER_BACKEND, REMOTE_RING)),
                 (peer_key(OVERLAY, LOCAL_VIP), service(LOCAL_RING)),
                 (peer_key(OVERLAY, REMOTE_VIP), service(REMOTE_RING)),
             ]),
@@ -301,6 +311,9 @@ impl World {
             fragments: BTreeMap::new(),
             detours: BTreeMap::new(),
             snat: BTreeMap::new(),
+            snat_ports: BTreeMap::new(),
+            published: BTreeMap::new(),
+            marks: BTreeSet::new(),
         }
     }
 
@@ -323,6 +336,9 @@ impl World {
             fragments: BTreeMap::new(),
             detours: BTreeMap::new(),
             snat: BTreeMap::new(),
+            snat_ports: BTreeMap::new(),
+            published: BTreeMap::new(),
+            marks: BTreeSet::new(),
         }
     }
 

@@ -27,4 +27,5 @@ mod sizes;
 mod soak;
 mod stack;
 mod trace;
+mod underlays;
 mod update;

@@ -9,6 +9,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use shoal_tests::cluster::Cluster;
+use shoal_tests::lab::underlay::Underlay;
 use shoal_tests::{needs_root, root};
 
 /// Commands that the manual tells to run together.
@@ -49,11 +50,18 @@ fn blocks(page: &str) -> Vec<Block> {
 fn follow(letter: &str, page: &str) {
     needs_root!();
     let text = fs::read_to_string(root().join("docs").join(page)).expect("the page is there");
-    let blocks = blocks(&text);
+    run(&Cluster::up(letter, 3), page, &text);
+}
+
+/// Commands have a worker's token in `$TOKEN` once there is a cluster.
+fn run(cluster: &Cluster, page: &str, text: &str) {
+    let blocks = blocks(text);
     assert!(!blocks.is_empty(), "{page} has no commands");
-    let cluster = Cluster::up(letter, 3);
     for Block { line, host, commands } in blocks {
         let mut shell = cluster.lab.command(&host, "sh");
+        if commands.contains("$TOKEN") {
+            shell.env("TOKEN", cluster.must(cluster.lab.token("worker")));
+        }
         let output = cluster.must(cluster.lab.output(&host, shell.args(["-e", "-c", &commands])));
         let [out, err] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
         assert!(
@@ -82,6 +90,20 @@ fn services_run_as_their_page_says() {
 #[test]
 fn networks_are_as_their_page_says() {
     follow("mn", "networking.md");
+}
+
+#[test]
+fn clusters_form_on_other_networks_as_their_page_says() {
+    needs_root!();
+    let text = fs::read_to_string(root().join("docs").join("underlays.md")).unwrap();
+    let sections: Vec<&str> = text.split("\n## ").filter(|it| !blocks(it).is_empty()).collect();
+    let underlays = [Underlay::Vpn, Underlay::Nat, Underlay::Ipv6Only, Underlay::Lan];
+    assert_eq!(sections.len(), underlays.len());
+    for (section, underlay) in sections.into_iter().zip(underlays) {
+        let cluster = Cluster::hosts_on("mu", 2, underlay);
+        ["n1", "n2"].iter().for_each(|host| cluster.must(cluster.lab.start(host)));
+        run(&cluster, "underlays.md", section);
+    }
 }
 
 #[test]

@@ -1,6 +1,9 @@
 //! Services' own networks: tasks find each other by name and talk across hosts, and nobody else
 //! does.
 
+mod corners;
+mod names;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read as _;
 use std::net::{IpAddr, SocketAddr, SocketAddrV4, TcpStream};
@@ -34,18 +37,7 @@ fn create_at(cluster: &Cluster, name: &str, flags: &[&str], port: u16) {
 
 /// A task on each host with the machine's own tools, to ask from.
 fn shells(cluster: &Cluster, name: &str, network: &str) -> Vec<Task> {
-    let create = ["service", "create", "--quiet", "--name", name, "--mode", "global"];
-    let task = [
-        "--network",
-        network,
-        "--update-monitor",
-        "0s",
-        cluster.lab.image_of_tools(),
-        "sleep",
-        "1d",
-    ];
-    cluster.shoal(&[create.as_slice(), &task].concat());
-    tasks(cluster, name)
+    cluster.shells(name, &["--mode", "global", "--network", network])
 }
 
 fn tasks(cluster: &Cluster, service: &str) -> Vec<Task> {

@@ -1,6 +1,9 @@
 //! Beyond the cluster: tasks reach the outside and their own host, and hosts their own published
 //! ports.
 
+mod interfaces;
+mod ports;
+
 use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -64,13 +67,7 @@ fn answer(mut stream: &TcpStream) -> Result<()> {
 
 /// A service of sleepers with the machine's own tools, one on each host.
 fn shells(cluster: &Cluster, name: &str, flags: &[&str]) -> Vec<Task> {
-    let create = ["service", "create", "--quiet", "--name", name, "--mode", "global"];
-    let task = ["--update-monitor", "0s", cluster.lab.image_of_tools(), "sleep", "1d"];
-    cluster.shoal(&[create.as_slice(), flags, &task].concat());
-    let mut tasks = cluster.lab.tasks();
-    tasks.retain(|task| task.name.split('.').next() == Some(name));
-    assert!(!tasks.is_empty(), "{name} has no tasks");
-    tasks
+    cluster.shells(name, &[&["--mode", "global"], flags].concat())
 }
 
 fn curl(cluster: &Cluster, task: &Task, args: &[&str]) -> Result<String> {

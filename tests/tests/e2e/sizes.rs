@@ -12,7 +12,7 @@ use shoal_tests::needs_root;
 const BYTES: usize = 1_000_000;
 
 /// Gets and sends so much, and fails where less arrives.
-fn both_ways(address: &str, port: u16) -> String {
+pub(super) fn both_ways(address: &str, port: u16) -> String {
     let ip: IpAddr = address.parse().expect("an address");
     let host = if ip.is_ipv6() { format!("[{ip}]") } else { address.to_owned() };
     let url = format!("http://{host}:{port}/bytes");
@@ -22,7 +22,7 @@ fn both_ways(address: &str, port: u16) -> String {
     )
 }
 
-fn addresses(lab: &Lab, shell: &Task, name: &str) -> Vec<String> {
+pub(super) fn addresses(lab: &Lab, shell: &Task, name: &str) -> Vec<String> {
     let mut found = Vec::new();
     for database in ["ahostsv4", "ahostsv6"] {
         let text = lab.run_in(shell, &["getent", database, name]).expect("it has a name");

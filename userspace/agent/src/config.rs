@@ -29,6 +29,8 @@ pub struct Config {
     pub description: NodeDescription,
     /// Address that carries the overlay's packets, without a port.
     pub data_path_addr: String,
+    /// What NAT translates that address to, if this host does not have it.
+    pub private_addr: Option<std::net::IpAddr>,
     /// UDP port of these packets, the same on every node.
     pub data_path_port: u16,
     /// Directory in a cgroup v2 tree, made if needed; `None` runs tasks without cgroups.

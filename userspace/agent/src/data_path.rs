@@ -10,10 +10,11 @@
 //!
 //! The socket also gets the datagrams of [`crate::peers`], and passes them on.
 
+mod host;
 mod probe;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use shoal_api::{KernelReport, Way, WayState};
@@ -37,7 +38,7 @@ const MISSED: u32 = 3;
 const PEERS: usize = 64;
 
 /// Takes a datagram that is not this module's. Must not block.
-pub(crate) type Others = Box<dyn Fn(Ipv4Addr, &Datagram<'_>) + Send + Sync>;
+pub(crate) type Others = Box<dyn Fn(IpAddr, &Datagram<'_>) + Send + Sync>;
 
 /// What this node found, by the other nodes' addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -45,7 +46,9 @@ pub(crate) struct Paths {
     /// Whether this node answers others.
     answers: bool,
     /// Ids of the nodes, and how the way there is.
-    ways: BTreeMap<Ipv4Addr, (String, WayState)>,
+    ways: BTreeMap<IpAddr, (String, WayState)>,
+    /// Ids of those with a closed way whose hosts respond to nothing else either.
+    lost: Vec<String>,
 }
 
 impl Paths {
@@ -57,6 +60,7 @@ impl Paths {
         report.answers_probes = self.answers;
         report.silent_nodes = those(WayState::Closed);
         report.narrow_nodes = those(WayState::Narrow);
+        report.lost_nodes.clone_from(&self.lost);
     }
 
     /// What the managers are told.
@@ -83,9 +87,9 @@ impl Ways {
         if !paths.answers {
             return Vec::new();
         }
-        let way = |address: &Ipv4Addr| {
+        let way = |address: &IpAddr| {
             let state = paths.ways.get(address).map_or(WayState::Unknown, |(_, state)| *state);
-            let addr = SocketAddrV4::new(*address, self.port).to_string();
+            let addr = SocketAddr::new(*address, self.port).to_string();
             (state != WayState::Open).then(|| Way { addr, state: state.into() })
         };
         self.nodes.borrow().keys().filter_map(way).collect()
@@ -102,9 +106,9 @@ pub(crate) struct DataPath {
 }
 
 impl DataPath {
-    /// * `own` - this node's data-path address and port, if it has one by IPv4.
+    /// * `own` - this node's data-path address and port, as its host has them.
     /// * `others` - gets the datagrams of other kinds, with their senders.
-    pub(crate) fn watch(own: Option<SocketAddrV4>, kernel: Kernel, others: Others) -> Self {
+    pub(crate) fn watch(own: Option<SocketAddr>, kernel: Kernel, others: Others) -> Self {
         let (tell, found) = watch::channel(Paths::default());
         let mut looking = JoinSet::new();
         match own.map(|own| (own, open(own))) {
@@ -119,7 +123,7 @@ impl DataPath {
                     kernel,
                     tell: tell.clone(),
                     peers: BTreeMap::new(),
-                    last: [Ipv4Addr::UNSPECIFIED; 2],
+                    last: [own.ip(); 2],
                     carries_foreign: false,
                 };
                 looking.spawn(lasting("data-path", prober.run()));
@@ -143,12 +147,14 @@ struct Peer {
     missed: [u32; 2],
     /// Whether it answered under a third node's address, when it last answered anything.
     hears_foreign: Option<bool>,
+    /// Whether its host responded to nothing in the last round.
+    is_lost: bool,
 }
 
 impl Peer {
     /// One that nothing is known of: it is asked soon.
     fn new(node_id: String) -> Self {
-        Self { node_id, missed: [1; 2], hears_foreign: None }
+        Self { node_id, missed: [1; 2], hears_foreign: None, is_lost: false }
     }
 
     fn is_in_doubt(&self) -> bool {
@@ -168,13 +174,13 @@ impl Peer {
 struct Prober {
     socket: UdpSocket,
     others: Others,
-    own: SocketAddrV4,
+    own: SocketAddr,
     kernel: Kernel,
     nodes: watch::Receiver<Nodes>,
     tell: watch::Sender<Paths>,
-    peers: BTreeMap<Ipv4Addr, Peer>,
+    peers: BTreeMap<IpAddr, Peer>,
     /// Who was asked last, of those in doubt and of the others.
-    last: [Ipv4Addr; 2],
+    last: [IpAddr; 2],
     /// What the kernel was told of packets under other nodes' addresses.
     carries_foreign: bool,
 }
@@ -209,7 +215,7 @@ impl Prober {
 
     /// Whose turn it is, of those in doubt or of the others: those behind the last one, and then
     /// from the first on.
-    fn next(&mut self, in_doubt: bool) -> Vec<Ipv4Addr> {
+    fn next(&mut self, in_doubt: bool) -> Vec<IpAddr> {
         let last = &mut self.last[usize::from(in_doubt)];
         let peers = self.peers.iter().filter(|(_, peer)| peer.is_in_doubt() == in_doubt);
         let (before, behind): (Vec<_>, Vec<_>) =
@@ -220,15 +226,15 @@ impl Prober {
     }
 
     /// One round.
-    async fn ask(&mut self, asked: &[Ipv4Addr]) {
+    async fn ask(&mut self, asked: &[IpAddr]) {
         if asked.is_empty() {
             return;
         }
         let round = rand::random();
         let report = self.kernel.report().borrow().clone();
         let mtu = report.dataplane.iter().find_map(|pair| pair.strip_prefix("mtu=")?.parse().ok());
-        let foreign = Kind::Foreign { asker: *self.own.ip() };
-        let own = [Kind::Short, Kind::Long].map(|kind| (kind, Ipv4Addr::UNSPECIFIED));
+        let foreign = Kind::Foreign { asker: self.own.ip() };
+        let own = [Kind::Short, Kind::Long].map(|kind| (kind, self.own.ip()));
         let tries_foreign = self.tries_foreign();
         for address in asked {
             // Not the node's that is asked: its kernel would drop that.
@@ -239,13 +245,21 @@ impl Prober {
             }
         }
         let all = asked.len() * (own.len() + usize::from(tries_foreign));
-        let answered = self.answer_until(Instant::now() + PATIENCE, round, all).await;
+        // In the round that would count them as closed, and in all that follow.
+        let is_silent =
+            |it: &IpAddr| self.peers.get(it).is_some_and(|it| it.missed[0] + 1 >= MISSED);
+        let silent: Vec<IpAddr> = asked.iter().copied().filter(is_silent).collect();
+        let (answered, responding) = tokio::join!(
+            self.answer_until(Instant::now() + PATIENCE, round, all),
+            host::responding(silent.clone(), PATIENCE),
+        );
         for address in asked {
             let Some(peer) = self.peers.get_mut(address) else { continue };
             let is_answered = |kind| answered.contains(&(*address, kind));
             for ((kind, _), missed) in own.into_iter().zip(&mut peer.missed) {
                 *missed = if is_answered(kind) { 0 } else { (*missed + 1).min(MISSED) };
             }
+            peer.is_lost = silent.contains(address) && !responding.contains(address);
             if tries_foreign && is_answered(Kind::Short) {
                 peer.hears_foreign = Some(is_answered(foreign));
             }
@@ -276,12 +290,7 @@ impl Prober {
 
     /// Answers the others. Returns who answered in this round, and to which datagram, as soon as
     /// there are so many answers.
-    async fn answer_until(
-        &self,
-        end: Instant,
-        round: u64,
-        all: usize,
-    ) -> BTreeSet<(Ipv4Addr, Kind)> {
+    async fn answer_until(&self, end: Instant, round: u64, all: usize) -> BTreeSet<(IpAddr, Kind)> {
         let mut answered = BTreeSet::new();
         let mut packet = [0; READ as usize];
         loop {
@@ -290,17 +299,17 @@ impl Prober {
                 () = sleep_until(end) => return answered,
             };
             let Ok((length, from)) = received else { continue };
-            let std::net::IpAddr::V4(from) = from.ip() else { continue };
+            let from = from.ip();
             // Strangers get no answer.
             let is_node = |address| self.nodes.borrow().contains_key(&address);
-            let datagram = Datagram::read(&packet[..length]).filter(|_| is_node(from));
+            let datagram = Datagram::read(&packet[..length], from).filter(|_| is_node(from));
             let Some(datagram) = datagram else { continue };
             match Probe::read(&datagram) {
                 None => (self.others)(from, &datagram),
                 Some(probe) if !probe.is_answer => {
                     if let Some(asker) = probe.asker(from).filter(|asker| is_node(*asker)) {
                         let answer = Probe { is_answer: true, ..probe };
-                        self.send(answer, Ipv4Addr::UNSPECIFIED, asker, 0).await;
+                        self.send(answer, self.own.ip(), asker, 0).await;
                     }
                 }
                 Some(probe) if probe.round == round => {
@@ -315,16 +324,16 @@ impl Prober {
     }
 
     /// What the kernel refuses to send is missed like what gets lost.
-    async fn send(&self, probe: Probe, source: Ipv4Addr, to: Ipv4Addr, mtu: usize) {
-        let packet = probe.write(source, SocketAddrV4::new(to, self.own.port()), mtu);
-        if let Err(error) = self.socket.send_to(&packet, SocketAddrV4::new(to, 0)).await {
+    async fn send(&self, probe: Probe, source: IpAddr, to: IpAddr, mtu: usize) {
+        let packet = probe.write(source, SocketAddr::new(to, self.own.port()), mtu);
+        if let Err(error) = self.socket.send_to(&packet, SocketAddr::new(to, 0)).await {
             tracing::debug!(%to, %error, "the data path refuses a datagram");
         }
     }
 
     fn say(&self) {
         let known = self.tell.borrow().clone();
-        let way = |(address, peer): (&Ipv4Addr, &Peer)| {
+        let way = |(address, peer): (&IpAddr, &Peer)| {
             // Of one that was open and missed a datagram, nothing is known to have changed.
             let before = known.ways.get(address).filter(|(node_id, _)| *node_id == peer.node_id);
             let before = before.map(|(_, state)| *state);
@@ -334,7 +343,9 @@ impl Prober {
             };
             (*address, (peer.node_id.clone(), state))
         };
-        let paths = Paths { answers: true, ways: self.peers.iter().map(way).collect() };
+        let lost = self.peers.values().filter(|it| it.is_lost && it.way() == WayState::Closed);
+        let lost = lost.map(|peer| peer.node_id.clone()).collect();
+        let paths = Paths { answers: true, ways: self.peers.iter().map(way).collect(), lost };
         // Nobody is woken for a newcomer whose way is open.
         self.tell.send_if_modified(|told| {
             let is_news = told.told() != paths.told();

@@ -13,7 +13,7 @@ mod routes;
 mod saved;
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -40,7 +40,7 @@ const QUEUE: usize = 64;
 const RESYNC: Duration = Duration::from_secs(30);
 
 /// Ids of the other nodes, by their data-path addresses.
-pub(crate) type Nodes = BTreeMap<Ipv4Addr, String>;
+pub(crate) type Nodes = BTreeMap<IpAddr, String>;
 
 /// Packets and bytes by reason.
 pub type Counters = BTreeMap<String, (u64, u64)>;

@@ -42,7 +42,7 @@ mod volumes;
 mod worker;
 
 use std::io;
-use std::net::SocketAddrV4;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -188,8 +188,8 @@ impl Agent {
         let managers = Managers::open(file.clone(), config.managers).map_err(error(&file))?;
 
         let (news, conditions) = (News::new(), Conditions::default());
-        let own = config.data_path_addr.parse().ok();
-        let own = own.map(|address| SocketAddrV4::new(address, config.data_path_port));
+        let own = config.private_addr.or_else(|| config.data_path_addr.parse().ok());
+        let own = own.map(|address| SocketAddr::new(address, config.data_path_port));
         let (kernel, peers) =
             start_routing(&config.node_id, &config.state_dir, own, lower, (&news, &conditions));
         let reporter = Reporter::default();
@@ -376,7 +376,7 @@ impl Agent {
 fn start_routing<L: Lower>(
     node_id: &str,
     state_dir: &Path,
-    own: Option<SocketAddrV4>,
+    own: Option<SocketAddr>,
     lower: L,
     (news, conditions): (&News, &Conditions),
 ) -> (Kernel, Peers) {

@@ -11,7 +11,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::OwnedFd;
 
 use ipnetwork::{IpNetwork, Ipv6Network};
-use shoal_api::{Attachment, Task};
+use shoal_api::{Attachment, Protocol, Task, single_ports};
 use shoal_routing::TaskLink;
 use shoal_routing::keys::parse_mac;
 
@@ -71,7 +71,7 @@ pub(crate) async fn attach(
         return Ok(None);
     }
     let resolver = Resolver::new(overlays(task), kernel.names(), resolver::servers(task));
-    resolver.serve_in(netns).map(Some).map_err(NetworkError::Resolver)
+    resolver.in_stack(task.stack()).serve_in(netns).map(Some).map_err(NetworkError::Resolver)
 }
 
 /// The VNIs of a task's overlay networks.
@@ -106,10 +106,17 @@ fn task_links(task: &Task) -> Result<Vec<TaskLink>, NetworkError> {
         return Ok(links);
     }
     match links.iter_mut().find(|link| link.vni == 0) {
-        Some(ingress) => ingress.outside = true,
+        Some(ingress) => (ingress.outside, ingress.published) = (true, published_udp(task)),
         None => links.push(way_out(task, outside)),
     }
     Ok(links)
+}
+
+/// A task's own UDP ports, each with the port at which it is published.
+fn published_udp(task: &Task) -> Vec<(u16, u16)> {
+    let udp = single_ports(&task.ports).filter(|port| port.protocol() == Protocol::Udp);
+    let number = |port: u32| u16::try_from(port).ok().filter(|port| *port != 0);
+    udp.filter_map(|port| number(port.target_port).zip(number(port.published_port))).collect()
 }
 
 /// Whether a task may begin flows to the outside: it is on no network, or on one that lets it.
@@ -132,6 +139,7 @@ fn way_out(task: &Task, interface: u8) -> TaskLink {
         address6: None,
         mtu: None,
         outside: true,
+        published: Vec::new(),
     }
 }
 
@@ -165,6 +173,7 @@ fn task_link(task: &Task, of: &Attachment, interface: u8) -> Result<TaskLink, Ne
             address6: of.address6.parse::<Ipv6Network>().ok().map(|network| network.ip()),
             mtu: Some(of.mtu).filter(|mtu| *mtu != 0),
             outside: false,
+            published: Vec::new(),
         })
     });
     link.ok_or_else(|| NetworkError::Attachment {

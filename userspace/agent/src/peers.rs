@@ -9,7 +9,7 @@ mod queries;
 mod watcher;
 
 use std::io;
-use std::net::SocketAddrV4;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, Weak};
@@ -51,7 +51,7 @@ pub struct Peers {
 impl Peers {
     /// Starts the thread. Without an address or a kernel that stores responses, nothing is probed.
     pub(crate) fn watch(
-        own: Option<SocketAddrV4>,
+        own: Option<SocketAddr>,
         responses: Option<ProbeResponses>,
         wiring: Wiring,
     ) -> Self {

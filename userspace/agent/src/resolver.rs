@@ -72,6 +72,8 @@ pub(crate) enum Protocol {
 pub(crate) struct Resolver {
     /// VNIs of the task's networks.
     networks: Mutex<Arc<[u32]>>,
+    /// The task's stack, or empty.
+    stack: String,
     names: watch::Receiver<Names>,
     /// Whom it asks for everything else; the host's servers if there are none.
     servers: Vec<SocketAddr>,
@@ -104,7 +106,18 @@ impl Resolver {
         let servers = servers.iter().filter_map(|server| server.parse().ok());
         let servers = servers.map(|server: IpAddr| SocketAddr::new(server, PORT)).collect();
         let networks = Mutex::new(networks.into());
-        Self { networks, names, servers, waiting: Semaphore::new(WAITING_MAX) }
+        Self {
+            networks,
+            stack: String::new(),
+            names,
+            servers,
+            waiting: Semaphore::new(WAITING_MAX),
+        }
+    }
+
+    /// The same for a task of this stack, whose own names come first.
+    pub(crate) fn in_stack(self, stack: &str) -> Self {
+        Self { stack: stack.to_owned(), ..self }
     }
 
     fn networks(&self) -> Arc<[u32]> {
@@ -188,7 +201,7 @@ impl Resolver {
         }
         // A name without an address of the kind that is asked for exists all the same. Clients that
         // hear otherwise give up.
-        let mut addresses = names.lookup(&self.networks(), &name.to_ascii())?;
+        let mut addresses = names.lookup(&self.networks(), &self.stack, &name.to_ascii())?;
         addresses.shuffle(&mut rand::rng());
         let data = addresses.into_iter().map(|address| record(name.clone(), address));
         let data = data.filter(|record| record.record_type() == of);
@@ -206,7 +219,7 @@ impl Resolver {
         if !["tcp", "udp"].contains(&protocol.as_str()) {
             return None;
         }
-        let mut addresses = names.lookup(&self.networks(), service)?;
+        let mut addresses = names.lookup(&self.networks(), &self.stack, service)?;
         addresses.shuffle(&mut rand::rng());
         let port: u16 = port.trim_start_matches('_').parse().unwrap_or_default();
         let (mut answers, mut additionals) = (Vec::new(), Vec::new());

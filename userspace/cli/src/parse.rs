@@ -156,6 +156,7 @@ pub fn host(text: &str) -> Result<String, String> {
     let bare = ip.strip_prefix('[').and_then(|ip| ip.strip_suffix(']')).unwrap_or(ip);
     match bare.parse::<IpAddr>() {
         Ok(_) => Ok(format!("{bare} {name}")),
+        Err(_) if bare == shoal_api::HOST_GATEWAY => Ok(format!("{bare} {name}")),
         Err(_) => Err(format!("invalid IP address in add-host: {bare:?}")),
     }
 }

@@ -139,6 +139,7 @@ impl Addresses {
             let wanted = Uplink {
                 address: self.source(own, held_here.address, IpAddr::is_ipv4),
                 address6: self.source(own6, held_here.address6, IpAddr::is_ipv6),
+                mtu: seen.interfaces.iter().find(|it| it.index == *index).map_or(0, |it| it.mtu),
                 flags: if direct.contains(index) { DIRECT_RETURN } else { 0 },
             };
             if held.get(index) != Some(&wanted) {
@@ -158,7 +159,8 @@ impl Addresses {
         before: Address,
         is_of_family: fn(&IpAddr) -> bool,
     ) -> Address {
-        let data_path = Some(self.data_path).filter(is_of_family).map(address_bytes);
+        let data_path = Some(self.data_path).filter(|it| is_of_family(it) && !it.is_loopback());
+        let data_path = data_path.map(address_bytes);
         let known = data_path.into_iter().chain([before]).find(|address| own.contains(address));
         known.or_else(|| own.first().copied()).or(data_path).unwrap_or_default()
     }

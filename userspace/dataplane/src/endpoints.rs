@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::BorrowedFd;
 
 use ipnetwork::IpNetwork;
-use shoal_datapath::abi::{Address, Endpoint, Mac, OUTSIDE, OVERHEAD};
+use shoal_datapath::abi::{Address, Endpoint, Mac, OUTSIDE, OVERHEAD, OVERHEAD_IPV6};
 use shoal_datapath::ip::WITHIN;
 use shoal_routing::keys::address_bytes;
 use shoal_routing::{TaskLink, TaskPort};
@@ -31,6 +31,9 @@ const WITHIN6: Ipv6Addr = {
     let [a, b, c, d, e, f, g, h, i, j, k, l] = WITHIN;
     Ipv6Addr::from_octets([a, b, c, d, e, f, g, h, i, j, k, l, 0, 0, 0, 0])
 };
+
+/// Linux turns IPv6 off on an interface with a smaller MTU.
+const IPV6_MTU_MIN: u32 = 1_280;
 
 /// What ended tasks were known by.
 #[derive(Default)]
@@ -77,7 +80,7 @@ impl Dataplane {
         self.links.lock().lead_to_names(netns)?;
         self.drop_endpoints_of(host.index, Some(link.mac))?;
         self.net.set_up(host.index).await.map_err(failed(&name, "set it up"))?;
-        let address6 = configure(&inside, link, host_mac).await?;
+        let address6 = configure(&inside, link, host_mac, self.mtus(link).1).await?;
         let endpoint = Endpoint {
             address: address_bytes(link.address),
             ifindex: host.index,
@@ -87,6 +90,7 @@ impl Dataplane {
             flags: if link.outside { OUTSIDE } else { 0 },
             ..Endpoint::default()
         };
+        self.tables.put_published(link.mac, &link.published)?;
         self.tables.put_endpoint(link.mac, endpoint.with_backend(link.backend))?;
         info!(
             task.id = %link.task_id, interface = %name, address = %link.address, vni = link.vni,
@@ -138,17 +142,29 @@ impl Dataplane {
         Ok(None)
     }
 
+    /// The MTU of a task's interface, and that of its IPv4 route where it is less.
+    fn mtus(&self, link: &TaskLink) -> (u32, Option<u32>) {
+        // What a task sends must still fit the underlay with a tunnel's headers around it, and what
+        // it answers to clients also the uplink that leads to them.
+        let carried = if link.vni == 0 { self.uplinks.least_mtu() } else { self.uplinks.mtu() };
+        let is_ipv4 = self.options.data_path_addr.is_ipv4();
+        let overhead = if is_ipv4 { OVERHEAD } else { OVERHEAD_IPV6 };
+        let fitting = link.mtu.map_or(carried, |mtu| mtu.min(carried)).saturating_sub(overhead);
+        // Over Tailscale's 1,280 bytes the task would have no IPv6. Its longest packets cross in
+        // two fragments instead, unless the network's own MTU says that the path drops those.
+        if is_ipv4 && link.mtu.is_none() && (fitting + 1..=carried).contains(&IPV6_MTU_MIN) {
+            return (IPV6_MTU_MIN, Some(fitting));
+        }
+        (fitting, None)
+    }
+
     async fn add_veth(
         &self,
         name: &str,
         link: &TaskLink,
         netns: BorrowedFd<'_>,
     ) -> Result<Interface, Error> {
-        // What a task sends must still fit the underlay with a tunnel's headers around it, and what
-        // it answers to clients also the uplink that leads to them.
-        let carried = if link.vni == 0 { self.uplinks.least_mtu() } else { self.uplinks.mtu() };
-        let underlay = link.mtu.map_or(carried, |mtu| mtu.min(carried));
-        let mtu = underlay.saturating_sub(OVERHEAD);
+        let (mtu, _) = self.mtus(link);
         let task = TaskSide { netns, name: &task_interface(link), mac: link.mac };
         self.net.add_veth(name, mtu, &task).await.map_err(failed(name, "make it"))?;
         let missing = || Error::Missing { interface: name.into() };
@@ -264,6 +280,7 @@ async fn configure(
     inside: &Net,
     link: &TaskLink,
     gateway_mac: Mac,
+    ipv4_mtu: Option<u32>,
 ) -> Result<Option<Ipv6Addr>, Error> {
     let missing = |interface: &str| Error::Missing { interface: interface.into() };
     let lo = inside.by_name(LOOPBACK).await?.ok_or_else(|| missing(LOOPBACK))?;
@@ -305,7 +322,7 @@ async fn configure(
         // Clients and the outside may have any address.
         let network = IpNetwork::new(address, prefix).ok().filter(|_| link.vni != 0);
         inside
-            .add_route(eth.index, network, gateway)
+            .add_route(eth.index, network, gateway, ipv4_mtu.filter(|_| address.is_ipv4()))
             .await
             .map_err(failed(name, "give it a route"))?;
     }

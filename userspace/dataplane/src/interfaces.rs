@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::net::{IpAddr, Ipv6Addr};
 
+use shoal_datapath::abi::UPLINKS_MAX;
 use tracing::debug;
 
 use crate::error::{Error, LoadError};
@@ -13,6 +14,11 @@ use crate::local_routes;
 use crate::loopback::LOOPBACK;
 use crate::net::{Interface, Net, errno, failed};
 use crate::options::Options;
+use crate::routes::{self, Route};
+
+const NOT_NAMED: &str = "`uplink` does not name it";
+const UNSUPPORTED: &str = "its link type is neither Ethernet nor plain IP";
+const TOO_MANY: &str = "the host has too many interfaces";
 
 /// What the host has at one moment.
 #[derive(Debug, Default)]
@@ -24,18 +30,24 @@ pub(crate) struct Seen {
     pub(crate) lasting: Vec<(u32, Ipv6Addr)>,
     /// Addresses that are the host's by a route alone.
     pub(crate) routed: Vec<IpAddr>,
-    /// Indexes of the interfaces that a default route leads out of.
-    exits: BTreeSet<u32>,
+    /// `None` where they were not read.
+    pub(crate) routes: Option<BTreeSet<Route>>,
+    /// In their place, see [`routes::defaults`].
+    pub(crate) defaults: [Vec<u32>; 2],
 }
 
 impl Seen {
     pub(crate) async fn read(net: &Net, options: &Options) -> Result<Self, Error> {
         // A host may have a million routes: whoever names the uplinks spares it their reading.
-        let exits = if options.uplinks.is_empty() { net.exits().await? } else { BTreeSet::new() };
+        let routes = if options.uplinks.is_empty() { Some(routes::read(net).await?) } else { None };
         let (interfaces, addresses) = (net.interfaces().await?, net.addresses().await?);
         let lasting = net.lasting_addresses().await?;
         let routed = local_routes::addresses().await?;
-        Ok(Self { interfaces, addresses, lasting, routed, exits })
+        let named =
+            interfaces.iter().filter(|it| options.uplinks.iter().any(|name| fits(name, &it.name)));
+        let named: Vec<u32> = named.map(|it| it.index).collect();
+        let defaults = routes::defaults(net, &named).await;
+        Ok(Self { interfaces, addresses, lasting, routed, routes, defaults })
     }
 
     /// Addresses that are on no link: balancers that let the servers answer clients themselves, and
@@ -63,68 +75,78 @@ impl Seen {
 /// The uplinks among a host's interfaces.
 #[derive(Debug)]
 pub(crate) struct Choice {
-    /// The data path's first, unless that is missing.
+    /// The main ones first.
     pub(crate) uplinks: Vec<Interface>,
-    /// Names of those that would be, were they Ethernet interfaces.
-    pub(crate) passed_over: Vec<String>,
-    /// Why the data path has none.
-    pub(crate) missing: Option<LoadError>,
+    /// Indexes of the *main* ones: the data path's, and those that have a default route or that the
+    /// user names. Only they get XDP and direct server return, and limit the tasks' MTU.
+    pub(crate) main: BTreeSet<u32>,
+    /// Names of the other interfaces with an address, each with why it is none.
+    pub(crate) passed_over: Vec<(String, &'static str)>,
+    /// The interface of the data path, or why there is none.
+    pub(crate) data_path: Result<Interface, LoadError>,
 }
 
-/// Chooses the interfaces that clients and nodes are reached through: those that the user names, or
-/// else the one that holds the data path's address and all that have an address and a default
-/// route.
+/// Chooses the interfaces that clients, nodes and outside networks are reached through: those that
+/// the user names, or else all that have an address.
 ///
-/// * `held` - indexes of those that are uplinks. They stay as long as they have an address: a route
-///   may be away for the moment of its renewal, and who lost his programs for it would lose all
-///   connections.
 /// * `awaited` - indexes of those whose addresses may be back in a moment: they count as having
 ///   one.
-pub(crate) fn choose(
-    options: &Options,
-    seen: &Seen,
-    held: &BTreeSet<u32>,
-    awaited: &BTreeSet<u32>,
-) -> Choice {
+pub(crate) fn choose(options: &Options, seen: &Seen, awaited: &BTreeSet<u32>) -> Choice {
     let holder = seen.addresses.iter().find(|(_, address)| *address == options.data_path_addr);
     let holds = |it: &Interface| holder.is_some_and(|(index, _)| *index == it.index);
     let has_address = |it: &Interface| seen.has_address(it.index) || awaited.contains(&it.index);
-    let is_wanted = |it: &&Interface| {
+    let is_link = |it: &Interface| has_address(it) && !it.is_dummy && it.name != LOOPBACK;
+    let defaults = seen.routes.iter().flatten().filter(|route| route.length == 0);
+    let exits: BTreeSet<u32> = defaults.map(|route| route.interface).collect();
+    let is_main =
+        |it: &Interface| holds(it) || exits.contains(&it.index) || !options.uplinks.is_empty();
+    let is_wanted = |it: &Interface| {
         if options.uplinks.is_empty() {
-            let leads_out = seen.exits.contains(&it.index) || held.contains(&it.index);
-            holds(it) || (leads_out && has_address(it))
+            holds(it) || is_link(it)
         } else {
             let mut named = options.uplinks.iter();
             named.any(|name| *name == it.name || (fits(name, &it.name) && has_address(it)))
         }
     };
-    let others = seen.interfaces.iter().filter(|it| !options.is_own(it));
-    let (mut uplinks, no_ethernet): (Vec<Interface>, Vec<Interface>) =
-        others.filter(is_wanted).cloned().partition(|it| it.mac.is_some());
+    let (mut uplinks, mut passed_over, mut unsupported) = (Vec::new(), Vec::new(), Vec::new());
+    for interface in seen.interfaces.iter().filter(|it| !options.is_own(it)) {
+        if !is_wanted(interface) {
+            passed_over.extend(is_link(interface).then(|| (interface.name.clone(), NOT_NAMED)));
+        } else if interface.mac.is_some() || interface.is_l3 {
+            uplinks.push(interface.clone());
+        } else {
+            passed_over.push((interface.name.clone(), UNSUPPORTED));
+            unsupported.push(interface);
+        }
+    }
     if uplinks.len() > 1 {
         // What comes by the loopback is served there.
         uplinks.retain(|it| it.name != LOOPBACK);
     }
-    uplinks.sort_by_key(|it| !holds(it));
-    let in_the_way = no_ethernet.iter().find(|it| holds(it) || uplinks.is_empty());
-    let missing = if let Some(Interface { name, .. }) = in_the_way {
-        Some(format!("interface {name} is no Ethernet interface"))
-    } else {
-        match options.uplinks.as_slice() {
-            [] if holder.is_none() => {
-                Some(format!("no interface has the address {}", options.data_path_addr))
-            }
-            [name] if uplinks.is_empty() && !name.contains('*') => {
-                Some(format!("interface {name} does not exist"))
-            }
-            names if uplinks.is_empty() => {
-                Some(format!("no interface with an address is called {}", names.join(" or ")))
-            }
-            _ => None,
+    uplinks.sort_by_key(|it| (!holds(it), !is_main(it)));
+    let surplus = uplinks.split_off(uplinks.len().min(UPLINKS_MAX as usize));
+    passed_over.extend(surplus.into_iter().map(|it| (it.name, TOO_MANY)));
+
+    let is_alone = options.data_path_addr.is_loopback();
+    let in_the_way = unsupported.iter().find(|it| holds(it) || uplinks.is_empty() && !is_alone);
+    let data_path = match (in_the_way, options.uplinks.as_slice(), uplinks.first()) {
+        (Some(Interface { name, .. }), ..) => Err(format!("interface {name}: {UNSUPPORTED}")),
+        (_, [], _) if holder.is_none() && !is_alone => {
+            Err(format!("no interface has the address {}", options.data_path_addr))
+        }
+        (.., Some(first)) => Ok(first.clone()),
+        // A host without any network: no packet ever leaves it.
+        (_, [], None) => {
+            Ok(Interface { index: 1, mtu: 1_500, name: LOOPBACK.into(), ..<_>::default() })
+        }
+        (_, [name], None) if !name.contains('*') => Err(format!("interface {name} does not exist")),
+        (_, names, None) => {
+            Err(format!("no interface with an address is called {}", names.join(" or ")))
         }
     };
-    let passed_over = no_ethernet.into_iter().map(|it| it.name).collect();
-    Choice { uplinks, passed_over, missing: missing.map(LoadError::Uplink) }
+    let main = uplinks.iter().take(1).chain(uplinks.iter().filter(|it| is_main(it)));
+    let main = main.map(|it| it.index).collect();
+    Choice { uplinks, main, passed_over, data_path: data_path.map_err(LoadError::Uplink) }
 }
 
 /// Whether a name is what a pattern says, in which `*` stands for anything.
@@ -200,29 +222,31 @@ mod tests {
     fn host(interfaces: &[(&str, Option<&str>, bool)]) -> Seen {
         let mut seen = Seen::default();
         for (index, (name, address, exit)) in (1..).zip(interfaces) {
-            let mac = (!name.starts_with("tun")).then_some([2; 6]);
+            let is_l3 = name.starts_with("tun");
+            let mac = (!is_l3 && !name.starts_with("ib")).then_some([2; 6]);
             let name = (*name).to_owned();
-            seen.interfaces.push(Interface { index, name, mac, ..Interface::default() });
+            seen.interfaces.push(Interface { index, name, mac, is_l3, ..Interface::default() });
             seen.addresses.extend(address.map(|address| (index, address.parse().unwrap())));
-            seen.exits.extend(exit.then_some(index));
+            let default = Route { interface: index, is_ipv6: false, prefix: 0, length: 0 };
+            seen.routes.get_or_insert_default().extend(exit.then_some(default));
         }
         seen
     }
 
-    fn choice(names: &[&str], seen: &Seen, held: &[u32], awaited: &[u32]) -> Choice {
+    fn choice(names: &[&str], seen: &Seen, awaited: &[u32]) -> Choice {
         let uplinks = names.iter().map(|name| (*name).to_owned()).collect();
         let options = Options { uplinks, ..Options::new("/p", [10, 0, 0, 1].into()) };
-        let [held, awaited] = [held, awaited].map(|indexes| indexes.iter().copied().collect());
-        choose(&options, seen, &held, &awaited)
+        choose(&options, seen, &awaited.iter().copied().collect())
     }
 
-    fn chosen(names: &[&str], seen: &Seen, held: &[u32]) -> Result<String, String> {
-        let choice = choice(names, seen, held, &[]);
-        let names: Vec<String> = choice.uplinks.into_iter().map(|it| it.name).collect();
-        match choice.missing {
-            Some(missing) => Err(missing.to_string()),
-            None => Ok(names.join(" ")),
-        }
+    /// The uplinks' names; in brackets those that are no main ones.
+    fn chosen(names: &[&str], seen: &Seen) -> Result<String, String> {
+        let Choice { uplinks, main, data_path, .. } = choice(names, seen, &[]);
+        data_path.map_err(|missing| missing.to_string())?;
+        let name = |it: Interface| {
+            if main.contains(&it.index) { it.name } else { format!("({})", it.name) }
+        };
+        Ok(uplinks.into_iter().map(name).collect::<Vec<_>>().join(" "))
     }
 
     #[test]
@@ -234,28 +258,38 @@ mod tests {
     }
 
     #[test]
-    fn the_data_path_s_interface_and_those_with_a_default_route_are_uplinks() {
+    fn every_interface_with_an_address_is_an_uplink() {
         let two = [("lo", None, false), ("eth0", Some("192.0.2.1"), true)];
-        let check = |more: &[(&str, Option<&str>, bool)], held: &[u32], expected: &str| {
+        let check = |more: &[(&str, Option<&str>, bool)], expected: &str| {
             let seen = host(&[&two, more].concat());
-            assert_eq!(chosen(&[], &seen, held).as_deref(), Ok(expected), "{more:?}");
+            assert_eq!(chosen(&[], &seen).as_deref(), Ok(expected), "{more:?}");
         };
-        let data_path = ("eth1", Some("10.0.0.1"), false);
-        check(&[data_path], &[], "eth1 eth0");
-        check(&[data_path, ("eth2", Some("198.51.100.1"), false)], &[], "eth1 eth0");
-        check(&[data_path, ("eth2", None, true)], &[], "eth1 eth0");
-        check(&[data_path, ("tun0", Some("198.51.100.1"), true)], &[], "eth1 eth0");
-        check(&[data_path, ("shoal-vx", Some("198.51.100.1"), true)], &[], "eth1 eth0");
-        // One whose route is away stays while it has an address.
-        check(&[data_path, ("eth2", Some("198.51.100.1"), false)], &[4], "eth1 eth0 eth2");
-        check(&[data_path, ("eth2", None, false)], &[4], "eth1 eth0");
-        let nowhere = chosen(&[], &host(&two), &[]);
+        let (data_path, other) = (("eth1", Some("10.0.0.1"), false), Some("198.51.100.1"));
+        check(&[data_path], "eth1 eth0");
+        check(&[("docker0", other, false), data_path], "eth1 eth0 (docker0)");
+        check(&[data_path, ("eth2", None, true)], "eth1 eth0");
+        check(&[data_path, ("tun0", other, true)], "eth1 eth0 tun0");
+        check(&[data_path, ("shoal-vx", other, true), ("ib0", other, true)], "eth1 eth0");
+        check(&[("tun0", Some("10.0.0.1"), false)], "tun0 eth0");
+        let nowhere = chosen(&[], &host(&two));
         assert_eq!(nowhere, Err("no uplink: no interface has the address 10.0.0.1".into()));
-        let no_ethernet = chosen(&[], &host(&[("tun0", Some("10.0.0.1"), true)]), &[]);
-        assert_eq!(no_ethernet, Err("no uplink: interface tun0 is no Ethernet interface".into()));
+        let unsupported = chosen(&[], &host(&[("ib0", Some("10.0.0.1"), true)]));
+        assert_eq!(unsupported, Err(format!("no uplink: interface ib0: {UNSUPPORTED}")));
         // A routed host has the address on its loopback.
         let routed = host(&[("lo", Some("10.0.0.1"), false), ("eth0", Some("192.0.2.1"), true)]);
-        assert_eq!(chosen(&[], &routed, &[]).as_deref(), Ok("eth0"));
+        assert_eq!(chosen(&[], &routed).as_deref(), Ok("eth0"));
+    }
+
+    #[test]
+    fn a_cluster_on_the_loopback_takes_the_default_routes_interface_or_none() {
+        let options = Options::new("/p", [127, 0, 0, 1].into());
+        let all = [
+            ("lo", None, false),
+            ("docker0", Some("172.17.0.1"), false),
+            ("eth0", Some("192.0.2.1"), true),
+        ];
+        let data_path = |of| choose(&options, &host(of), &BTreeSet::new()).data_path.unwrap().name;
+        assert_eq!([data_path(&all), data_path(&all[..1])], ["eth0", "lo"]);
     }
 
     #[test]
@@ -278,7 +312,7 @@ mod tests {
         let seen = host(&[("eth0", Some("192.0.2.1"), true), ("eth1", None, false)]);
         for names in [&[] as &[_], &["eth*"]] {
             let check = |awaited: &[u32], expected: &[&str]| {
-                let choice = choice(names, &seen, &[1, 2], awaited);
+                let choice = choice(names, &seen, awaited);
                 let names: Vec<String> = choice.uplinks.into_iter().map(|it| it.name).collect();
                 assert_eq!(names, expected, "{awaited:?}");
             };
@@ -297,7 +331,7 @@ mod tests {
         ]);
         let check = |names: &[&str], expected: Result<&str, &str>| {
             let expected = expected.map(str::to_owned).map_err(|it| format!("no uplink: {it}"));
-            assert_eq!(chosen(names, &seen, &[]), expected, "{names:?}");
+            assert_eq!(chosen(names, &seen), expected, "{names:?}");
         };
         check(&["eth0"], Ok("eth0"));
         check(&["eth0", "eth1", "eth9"], Ok("eth1 eth0"));
@@ -307,6 +341,8 @@ mod tests {
         check(&["eth2"], Ok("eth2"));
         check(&["nope"], Err("interface nope does not exist"));
         check(&["ens*", "nope"], Err("no interface with an address is called ens* or nope"));
-        check(&["tun0"], Err("interface tun0 is no Ethernet interface"));
+        check(&["tun0"], Ok("tun0"));
+        let left_out = choice(&["eth0"], &seen, &[]).passed_over;
+        assert_eq!(left_out, [("eth1".to_owned(), NOT_NAMED)]);
     }
 }

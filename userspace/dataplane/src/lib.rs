@@ -30,6 +30,7 @@ mod own_ports;
 mod pins;
 mod ports;
 mod rings;
+mod routes;
 pub mod sight;
 mod sys;
 mod tables;

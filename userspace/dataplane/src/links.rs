@@ -201,15 +201,20 @@ impl Links {
 
     /// Puts an uplink's programs on an interface.
     ///
+    /// * `mode` - `None` where XDP is not considered.
     /// * `must` - native XDP that is asked for and refused is an error. Else TC does its work.
     pub(crate) fn attach_uplink(
         &mut self,
-        mode: XdpMode,
+        mode: Option<XdpMode>,
         must: bool,
         uplink: &Interface,
     ) -> Result<Attached, LoadError> {
-        let new_tc = self.put_tc(programs::INGRESS_TC, UPLINK_TC, uplink)?;
-        let (xdp, new_xdp) = self.xdp.attach(&mut self.ebpf, (mode, must), uplink)?;
+        let program = if uplink.is_l3 { programs::L3_TC } else { programs::INGRESS_TC };
+        let new_tc = self.put_tc(program, UPLINK_TC, uplink)?;
+        let (xdp, new_xdp) = match mode.filter(|_| !uplink.is_l3) {
+            Some(mode) => self.xdp.attach(&mut self.ebpf, (mode, must), uplink)?,
+            None => ("off", false),
+        };
         Ok(Attached { xdp, new: usize::from(new_tc) + usize::from(new_xdp) })
     }
 

@@ -8,6 +8,7 @@
 //!    under the pinned links, without a gap.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use nix::sys::resource::{RLIM_INFINITY, Resource, setrlimit};
@@ -19,7 +20,7 @@ use tracing::{debug, info};
 
 use crate::addresses::Addresses;
 use crate::error::{Error, LoadError};
-use crate::interfaces::{Choice, Seen, choose, vxlan_device, vxlan_failed};
+use crate::interfaces::{Seen, choose, vxlan_device, vxlan_failed};
 use crate::kernel_release::has_gso_decap_fix;
 use crate::links::{Links, program_on, task_link};
 use crate::loopback;
@@ -29,8 +30,10 @@ use crate::net::{Interface, Net};
 use crate::nodes::Nodes;
 use crate::object;
 use crate::options::{Options, XdpMode};
+use crate::own_ports::{HostPorts, Shortage};
 use crate::pins::Pins;
 use crate::ports::Ports;
+use crate::routes::OtherRoutes;
 use crate::tables::Tables;
 use crate::takeover::{Before, make_room, put_back, undo};
 use crate::traced::Tracing;
@@ -58,6 +61,7 @@ pub struct Dataplane {
     /// How often it was compared with what the kernel holds.
     pub(crate) compared: u32,
     pub(crate) ports: Ports,
+    pub(crate) shortage: Mutex<Shortage>,
     /// Whether the plan publishes the mesh's own port: said once.
     pub(crate) own_port_wanted: bool,
     /// While the maps of another release still forward.
@@ -83,12 +87,7 @@ impl Dataplane {
         }
         let net = Net::open().map_err(Error::io("open a netlink socket"))?;
         let seen = Seen::read(&net, &options).await?;
-        let none = BTreeSet::new();
-        let Choice { uplinks, missing, .. } = choose(&options, &seen, &none, &none);
-        if let Some(missing) = missing {
-            return Err(missing);
-        }
-        let data_path = uplinks.into_iter().next().expect("one that is missing is said to be");
+        let data_path = choose(&options, &seen, &BTreeSet::new()).data_path?;
         let pins = Pins::open(&options.pin_dir)?;
         let before = Before::find(&pins)?;
         let result = Self::load_into(&pins, options.clone(), (net, data_path)).await;
@@ -120,7 +119,9 @@ impl Dataplane {
         let numbers = take(&mut ebpf, maps::NODE_NUMBERS)?;
         let hints = take(&mut ebpf, maps::NODE_HINTS)?;
         let (own, sources) = (take(&mut ebpf, maps::ADDRESSES)?, take(&mut ebpf, maps::UPLINKS)?);
-        let known = (settings, Addresses::new(own, sources, &options));
+        let other_routes = OtherRoutes::new(take(&mut ebpf, maps::OTHER_ROUTES)?);
+        let host_ports = HostPorts::new(take(&mut ebpf, maps::PORT_MARKS)?);
+        let known = (settings, Addresses::new(own, sources, &options), other_routes, host_ports);
         let links = Arc::new(Mutex::new(Links::new(ebpf, pins.clone(), &options)));
         // In an upgrade, a task that starts before the first plan gets the new programs already.
         links.lock().put_stages()?;
@@ -141,6 +142,7 @@ impl Dataplane {
             repaired: 0,
             compared: 0,
             ports: Ports::default(),
+            shortage: Mutex::default(),
             own_port_wanted: false,
             changing_over,
             vxlan,
@@ -238,8 +240,11 @@ impl Dataplane {
             ("vxlan", format!("{} port {}", self.vxlan.name, self.options.vxlan_port)),
             ("abi", ABI_VERSION.to_string()),
         ];
-        let without_xdp = ("without_xdp", self.uplinks.without_xdp());
-        let told = pairs.into_iter().chain([without_xdp]).filter(|(_, value)| !value.is_empty());
+        let faults = [
+            ("without_xdp", self.uplinks.without_xdp()),
+            ("not_served", self.uplinks.not_served()),
+        ];
+        let told = pairs.into_iter().chain(faults).filter(|(_, value)| !value.is_empty());
         told.map(|(name, value)| (name.to_owned(), value)).collect()
     }
 }
@@ -261,6 +266,23 @@ fn check_privileges() -> Result<(), LoadError> {
     }
 }
 
+/// What tasks see of a host's own IPv4 clients. Without such an address, each node has one of its
+/// own from 198.18.0.0/15 (RFC 2544), so that the clients of two nodes differ.
+fn address4(data_path: IpAddr) -> [u8; 4] {
+    match data_path {
+        IpAddr::V4(address) if !address.is_loopback() => address.octets(),
+        IpAddr::V4(_) => [198, 18, 0, 1],
+        IpAddr::V6(address) => {
+            let [high, low] = address.segments().into_iter().fold(0_u16, mix).to_be_bytes();
+            [198, 19, high, low]
+        }
+    }
+}
+
+fn mix(hash: u16, segment: u16) -> u16 {
+    hash.wrapping_mul(0x9e37).wrapping_add(segment)
+}
+
 /// * `held` - what a former process had found out stays until it is found again.
 fn config(options: &Options, uplink: &Interface, vxlan: &Interface, held: &Config) -> Config {
     let by_xdp = if options.xdp == XdpMode::Generic { 0 } else { RETURN_BY_XDP };
@@ -272,6 +294,9 @@ fn config(options: &Options, uplink: &Interface, vxlan: &Interface, held: &Confi
         vxlan_port: options.vxlan_port,
         node: held.node,
         address: address_bytes(options.data_path_addr),
+        address4: address4(options.data_path_addr),
+        overruled: held.overruled,
+        spare_ports: held.spare_ports,
         flags: by_xdp | decap_gso | held.flags & OF_UPLINKS,
     }
 }

@@ -11,8 +11,9 @@ use aya::maps::lpm_trie::{Key, LpmTrie};
 use aya::maps::{Array, ArrayOfMaps, HashMap, MapData, MapError, PerCpuArray};
 use shoal_datapath::abi::{
     Address, BACKENDS_MAX, BIG_RING_SIZE, Backend, Client, Config, Counter, Endpoint,
-    FRONTENDS_MAX, Flow, FlowKey, FragmentKey, Frontend, LEFT_TO_HOST, NODES_MAX, Node, Peer,
-    PeerKey, RING_SIZE, Request, Ring, SERVES, Slot, SnatEntry, SnatKey, Uplink, maps,
+    FRONTENDS_MAX, Flow, FlowKey, FragmentKey, Frontend, LEFT_TO_HOST, Mark, NODES_MAX, Node, Peer,
+    PeerKey, RING_SIZE, Rejection, Request, Ring, SERVES, Slot, SnatEntry, SnatFlow, SnatKey,
+    Uplink, maps,
 };
 use shoal_datapath::hash::{ALTERNATE_PORTS, alternate_port, slot};
 use shoal_datapath::ingress::{Choice, Miss, Origin, choose};
@@ -420,8 +421,40 @@ impl Tables for Live {
         None
     }
 
-    fn allocate_port(&self, _: &SnatKey, _: &SnatEntry, _: bool) -> u16 {
+    fn find_port(&self, _: &SnatKey, _: &SnatEntry, _: bool) -> u16 {
         0
+    }
+
+    fn allocate_port(&self, _: &SnatKey, _: &SnatEntry) -> u16 {
+        0
+    }
+
+    fn rank_port(&self, _: &SnatKey, _: u32) -> u32 {
+        0
+    }
+
+    fn snat_port(&self, _: &SnatFlow) -> Option<u16> {
+        None
+    }
+
+    fn remember_snat_port(&self, _: &SnatFlow, _: u16) -> bool {
+        false
+    }
+
+    fn published_port(&self, _: u64) -> Option<u16> {
+        None
+    }
+
+    fn is_marked(&self, _: Mark, _: u16) -> bool {
+        false
+    }
+
+    fn mark(&self, _: Mark, _: u16) {}
+
+    fn note_rejection(&self, _: Rejection) {}
+
+    fn rejection(&self) -> Option<Rejection> {
+        None
     }
 
     fn remember_snat(&self, _: &SnatKey, _: &SnatEntry) -> bool {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::os::fd::BorrowedFd;
 use std::time::Instant;
 
+use shoal_datapath::Reason;
 use shoal_datapath::abi::{Backend, Frontend, Slot};
 use shoal_datapath::protocol::Protocol;
 use shoal_routing::diff::{Step, diff};
@@ -100,7 +101,9 @@ impl Lower for Dataplane {
     }
 
     fn troubles(&self) -> Vec<String> {
-        self.ports.troubles().into_iter().chain(own_ports::trouble()).collect()
+        let refused = self.tables.packets(Reason::TaskNoPort).unwrap_or_default();
+        let shortage = self.shortage.lock().trouble(refused, Instant::now());
+        shortage.into_iter().chain(self.ports.troubles()).chain(own_ports::trouble()).collect()
     }
 
     fn choices(&self) -> Vec<(String, String)> {

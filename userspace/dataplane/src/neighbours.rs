@@ -25,7 +25,7 @@ use rtnetlink::packet_route::route::{
     RouteAddress, RouteAttribute, RouteMessage, RouteMetric, RouteType, RouteVia,
 };
 use rtnetlink::{MulticastGroup, RouteMessageBuilder};
-use shoal_datapath::abi::{Address, Mac};
+use shoal_datapath::abi::{Address, L3_MAC, Mac};
 use shoal_loops::{End, lasting};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
@@ -122,7 +122,7 @@ async fn follow(shared: &Shared, managed: &mut BTreeSet<(u32, IpAddr)>) -> Resul
     let net = Net::open().map_err(Error::io("open a netlink socket"))?;
     loop {
         let addresses = shared.nodes.lock().addresses();
-        let hops = resolve(&net, &addresses, managed).await?;
+        let hops = resolve(&net, &addresses, shared.uplinks.is_in_vpn(), managed).await?;
         shared.nodes.lock().learn(hops)?;
         if let Err(error) = shared.uplinks.follow(&net).await {
             // The data path's is away, or refuses: repairs say so as long as it lasts.
@@ -172,9 +172,12 @@ fn matters(
 }
 
 /// Finds the next hop of every address, and has the kernel keep those resolved.
+///
+/// * `is_in_vpn` - whether the data path is a VPN: then no NIC may stand in for it.
 async fn resolve(
     net: &Net,
     addresses: &BTreeSet<Address>,
+    is_in_vpn: bool,
     managed: &mut BTreeSet<(u32, IpAddr)>,
 ) -> Result<StdHashMap<Address, Hop>, Error> {
     let interfaces: StdHashMap<u32, Interface> =
@@ -186,14 +189,20 @@ async fn resolve(
         let node = Ipv6Addr::from(*address).to_canonical();
         let Some(way) = route(net, node).await else { continue };
         let Some(interface) = interfaces.get(&way.ifindex) else { continue };
-        let key = (way.ifindex, way.next_hop);
-        now_managed.insert(key);
-        let neighbour = known.get(&key);
-        if !neighbour.is_some_and(|known| is_managed(known) || is_permanent(known)) {
-            manage(net, key, true).await;
-        }
-        let next_hop = neighbour.and_then(resolved);
-        if let (Some(next_hop), Some(source), true) = (next_hop, interface.mac, interface.up) {
+        let macs = if interface.is_l3 {
+            Some((L3_MAC, L3_MAC))
+        } else if is_in_vpn {
+            None
+        } else {
+            let key = (way.ifindex, way.next_hop);
+            now_managed.insert(key);
+            let neighbour = known.get(&key);
+            if !neighbour.is_some_and(|known| is_managed(known) || is_permanent(known)) {
+                manage(net, key, true).await;
+            }
+            neighbour.and_then(resolved).zip(interface.mac)
+        };
+        if let Some((next_hop, source)) = macs.filter(|_| interface.up) {
             let mtu = way.mtu.unwrap_or(interface.mtu).min(interface.mtu);
             hops.insert(*address, Hop { next_hop, source, ifindex: way.ifindex, mtu });
         }

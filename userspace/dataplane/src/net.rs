@@ -1,6 +1,5 @@
 //! Interfaces, addresses and routes over rtnetlink, in the words of this crate.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv6Addr};
 use std::os::fd::{AsRawFd, BorrowedFd};
@@ -12,9 +11,9 @@ use rtnetlink::packet_route::address::{
 };
 use rtnetlink::packet_route::link::{
     AfSpecInet6, AfSpecUnspec, In6AddrGenMode, InfoData, InfoKind, InfoVeth, InfoVxlan,
-    LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
+    LinkAttribute, LinkFlags, LinkInfo, LinkLayerType, LinkMessage,
 };
-use rtnetlink::packet_route::route::{RouteAttribute, RouteType};
+use rtnetlink::packet_route::route::{RouteAttribute, RouteMetric};
 use rtnetlink::sys::AsyncSocket as _;
 use rtnetlink::{Handle, LinkMessageBuilder, LinkUnspec, LinkVeth, LinkVxlan, RouteMessageBuilder};
 use shoal_datapath::abi::Mac;
@@ -44,6 +43,8 @@ pub(crate) struct Interface {
     pub(crate) vxlan: Option<(u16, bool)>,
     /// It leads nowhere, and is there for its addresses.
     pub(crate) is_dummy: bool,
+    /// Its packets begin with their IP header, as those of most VPNs do.
+    pub(crate) is_l3: bool,
 }
 
 /// A netlink socket in one network namespace. Closed when dropped.
@@ -168,35 +169,6 @@ impl Net {
         Ok(lasting)
     }
 
-    /// Indexes of the interfaces that a default route leads out of, by either version of IP and in
-    /// any routing table.
-    pub(crate) async fn exits(&self) -> Result<BTreeSet<u32>, Error> {
-        let mut exits = BTreeSet::new();
-        let all = [
-            RouteMessageBuilder::<std::net::Ipv4Addr>::new().build(),
-            RouteMessageBuilder::<Ipv6Addr>::new().build(),
-        ];
-        for question in all {
-            let mut routes = self.handle.route().get(question).execute().boxed();
-            while let Some(route) = routes.try_next().await.map_err(failed("*", "list routes"))? {
-                let header = &route.header;
-                if header.destination_prefix_length != 0 || header.kind != RouteType::Unicast {
-                    continue;
-                }
-                for attribute in route.attributes {
-                    match attribute {
-                        RouteAttribute::Oif(index) => exits.extend([index]),
-                        RouteAttribute::MultiPath(hops) => {
-                            exits.extend(hops.iter().map(|hop| hop.interface_index));
-                        }
-                        _ => {}
-                    }
-                }
-            }
-        }
-        Ok(exits)
-    }
-
     /// Makes a VXLAN device that takes tunnel keys from programs. It is not up yet.
     pub(crate) async fn add_vxlan(&self, name: &str, port: u16) -> Result<(), rtnetlink::Error> {
         // Metadata mode: remote, VNI and checksum come with each packet. No device below it, so
@@ -278,14 +250,17 @@ impl Net {
     }
 
     /// Sends what is for a network, or everything, to a gateway that no prefix covers.
+    ///
+    /// * `mtu` - the route's, if it is less than the interface's.
     pub(crate) async fn add_route(
         &self,
         index: u32,
         network: Option<IpNetwork>,
         gateway: IpAddr,
+        mtu: Option<u32>,
     ) -> Result<(), rtnetlink::Error> {
         let (base, prefix) = network.map_or((None, 0), |it| (Some(it.network()), it.prefix()));
-        let message = match gateway {
+        let mut message = match gateway {
             IpAddr::V4(gateway) => {
                 let route = RouteMessageBuilder::<std::net::Ipv4Addr>::new();
                 let route = match base {
@@ -303,6 +278,9 @@ impl Net {
                 route.output_interface(index).gateway(gateway).onlink().build()
             }
         };
+        message
+            .attributes
+            .extend(mtu.map(|mtu| RouteAttribute::Metrics(vec![RouteMetric::Mtu(mtu)])));
         self.handle.route().add(message).replace().execute().await
     }
 
@@ -369,6 +347,10 @@ impl From<LinkMessage> for Interface {
         let mut interface = Self {
             index: message.header.index,
             up: message.header.flags.contains(LinkFlags::Up),
+            is_l3: {
+                use LinkLayerType::{None, Ppp, Rawip, Sit, Tunnel};
+                matches!(message.header.link_layer_type, None | Ppp | Rawip | Sit | Tunnel)
+            },
             ..Self::default()
         };
         for attribute in message.attributes {

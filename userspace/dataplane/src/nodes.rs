@@ -8,7 +8,7 @@ use std::net::Ipv6Addr;
 
 use aya::maps::{Array, HashMap, MapData};
 use ipnetwork::IpNetwork;
-use shoal_datapath::abi::{ANY_WAY, Address, Mac, NODES_MAX, Node, maps, node_hint};
+use shoal_datapath::abi::{ANY_WAY, Address, Mac, NODES_MAX, Node, OVERHEAD_IPV6, maps, node_hint};
 use tracing::debug;
 
 use crate::error::Error;
@@ -78,7 +78,8 @@ impl Nodes {
 
     fn read_hops(&self) -> Result<StdHashMap<Address, Hop>, Error> {
         let known = |(_, node): (u16, Node)| {
-            let Node { address, next_hop, source, ifindex, mtu, .. } = node;
+            let Node { address, next_hop, source, ifindex, mtu, inner_mtu, .. } = node;
+            let mtu = if inner_mtu == 0 { mtu } else { inner_mtu + OVERHEAD_IPV6 };
             (ifindex != 0).then_some((address, Hop { next_hop, source, ifindex, mtu }))
         };
         Ok(self.read_entries()?.into_iter().filter_map(known).collect())
@@ -140,7 +141,9 @@ impl Nodes {
         let ip = Ipv6Addr::from(address).to_canonical();
         let has_it = |networks: &Vec<IpNetwork>| networks.iter().any(|it| it.contains(ip));
         let flags = if self.allowed.as_ref().is_none_or(has_it) { ANY_WAY } else { 0 };
-        let node = Node { address, next_hop, source, ifindex, mtu, flags };
+        let (mtu, inner_mtu) =
+            if ip.is_ipv4() { (mtu, 0) } else { (0, mtu.saturating_sub(OVERHEAD_IPV6)) };
+        let node = Node { address, next_hop, source, ifindex, mtu, inner_mtu, flags };
         self.map.set(number.into(), node, 0).map_err(failed(maps::NODES))
     }
 

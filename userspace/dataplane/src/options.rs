@@ -15,10 +15,9 @@ pub struct Options {
     /// process only if its mount namespace does.
     pub pin_dir: PathBuf,
     /// Interfaces that clients and nodes are reached through, by name; in a name, `*` stands for
-    /// anything, and what it fits must have an address. By default the one that holds
-    /// `data_path_addr`, and all that have an address and a default route.
+    /// anything, and what it fits must have an address. By default all that have an address.
     pub uplinks: Vec<String>,
-    /// This node's address on the underlay.
+    /// This node's address on the underlay, as its host has it: behind NAT the private one.
     pub data_path_addr: IpAddr,
     /// Networks whose nodes' packets may come by any interface and from any MAC; `None` for all.
     pub data_path_allow: Option<Vec<IpNetwork>>,

@@ -8,6 +8,8 @@
 //! bound UDP socket would swallow what it should refuse, so UDP's are not.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{BufRead as _, BufReader};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::time::{Duration, Instant};
@@ -184,29 +186,40 @@ fn name(key: u32) -> String {
 /// The ports that processes of this network namespace listen on, as frontends, each with the bits
 /// of the addresses where the programs would take what is for them.
 fn listening(serving: &BTreeMap<IpAddr, u32>) -> BTreeSet<(u32, u32)> {
+    let single = |address: &IpAddr| {
+        let bits = serving.get(address).map(|bits| bits & !(ANY_IPV4 | ANY_IPV6));
+        bits.filter(|bits| *bits != 0)
+    };
+    let mut found = BTreeSet::new();
+    for (protocol, address, port) in servers() {
+        let key = protocol.index() << 16 | u32::from(port);
+        match address {
+            IpAddr::V4(Ipv4Addr::UNSPECIFIED) => found.extend([(key, ANY_IPV4)]),
+            // It takes IPv4's clients, too, unless it says otherwise, which nobody tells.
+            IpAddr::V6(Ipv6Addr::UNSPECIFIED) => found.extend([(key, ANY_IPV4), (key, ANY_IPV6)]),
+            address => found.extend(single(&address).map(|bit| (key, bit))),
+        }
+    }
+    found
+}
+
+/// The sockets of this network namespace that take new clients.
+pub(crate) fn servers() -> Vec<(Protocol, IpAddr, u16)> {
     let tables = [
         ("tcp", Protocol::Tcp, LISTENS),
         ("tcp6", Protocol::Tcp, LISTENS),
         ("udp", Protocol::Udp, TAKES_ALL),
         ("udp6", Protocol::Udp, TAKES_ALL),
     ];
-    let single = |address: &IpAddr| {
-        let bits = serving.get(address).map(|bits| bits & !(ANY_IPV4 | ANY_IPV6));
-        bits.filter(|bits| *bits != 0)
-    };
-    let mut found = BTreeSet::new();
+    let mut found = Vec::new();
     for (table, protocol, state) in tables {
-        let text = std::fs::read_to_string(format!("/proc/thread-self/net/{table}"));
-        for line in text.iter().flat_map(|text| text.lines().skip(1)) {
-            let Some((address, port)) = local_end(line, state) else { continue };
-            let key = protocol.index() << 16 | u32::from(port);
-            match address {
-                IpAddr::V4(Ipv4Addr::UNSPECIFIED) => found.extend([(key, ANY_IPV4)]),
-                // It takes IPv4's clients, too, unless it says otherwise, which nobody tells.
-                IpAddr::V6(Ipv6Addr::UNSPECIFIED) => {
-                    found.extend([(key, ANY_IPV4), (key, ANY_IPV6)]);
-                }
-                address => found.extend(single(&address).map(|bit| (key, bit))),
+        let Ok(file) = File::open(format!("/proc/thread-self/net/{table}")) else { continue };
+        for line in BufReader::new(file).lines().map_while(Result::ok).skip(1) {
+            match local_end(&line, state) {
+                Some((address, port)) => found.push((protocol, address, port)),
+                // Listeners come first, and a million connections may follow.
+                None if protocol == Protocol::Tcp => break,
+                None => {}
             }
         }
     }

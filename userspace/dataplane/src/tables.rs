@@ -49,6 +49,7 @@ pub(crate) struct Tables {
     /// Of the same kind.
     outside_flows: HashMap<MapData, SnatKey, SnatEntry>,
     outside_beginnings: HashMap<MapData, SnatKey, SnatEntry>,
+    published: HashMap<MapData, u64, u16>,
     pub(crate) settings: Settings,
     counters: PerCpuArray<MapData, Counter>,
     services: PerCpuArray<MapData, Counter>,
@@ -98,6 +99,7 @@ impl Tables {
             beginnings: take(ebpf, maps::FLOWS_UNCONFIRMED)?,
             outside_flows: take(ebpf, maps::SNAT)?,
             outside_beginnings: take(ebpf, maps::SNAT_UNANSWERED)?,
+            published: take(ebpf, maps::PUBLISHED)?,
             settings: Settings(Arc::new(Mutex::new(take(ebpf, maps::CONFIG)?))),
             counters: take(ebpf, maps::COUNTERS)?,
             services: take(ebpf, maps::SERVICES)?,
@@ -218,7 +220,20 @@ impl Tables {
     }
 
     pub(crate) fn drop_endpoint(&mut self, mac: Mac) -> Result<(), Error> {
-        remove(&mut self.endpoints, &endpoint_key(mac), maps::ENDPOINTS)
+        remove(&mut self.endpoints, &endpoint_key(mac), maps::ENDPOINTS)?;
+        let is_its =
+            |owner: &u64| SnatEntry { owner: *owner, ..SnatEntry::default() }.task().0 == mac;
+        let own: Vec<u64> = self.published.keys().filter_map(Result::ok).filter(is_its).collect();
+        own.iter().try_for_each(|owner| remove(&mut self.published, owner, maps::PUBLISHED))
+    }
+
+    /// * `ports` - as in [`TaskLink::published`](shoal_routing::TaskLink::published).
+    pub(crate) fn put_published(&mut self, task: Mac, ports: &[(u16, u16)]) -> Result<(), Error> {
+        // Of several for one port, the first counts.
+        ports.iter().rev().try_for_each(|(own, published)| {
+            let owner = SnatEntry::owner(task, own.to_be());
+            self.published.insert(owner, published.to_be(), 0).map_err(failed(maps::PUBLISHED))
+        })
     }
 
     pub(crate) fn put_peer(&mut self, key: PeerKey, peer: Peer) -> Result<(), Error> {
@@ -304,6 +319,11 @@ impl Tables {
         let probes = Arc::clone(&self.probes);
         // Only a number that no node can have is an error.
         Arc::new(move |node| probes.get(&node.into(), 0).unwrap_or(0))
+    }
+
+    /// Packets that were counted for a reason.
+    pub(crate) fn packets(&self, reason: Reason) -> Result<u64, Error> {
+        Ok(sum(&self.counters, reason.index(), maps::COUNTERS)?.0)
     }
 
     /// Packets and bytes by reason, for the reasons that occurred.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use shoal_datapath::abi::{DIRECT_BY_UPLINK, DIRECT_RETURN, SEVERAL_UPLINKS};
+use shoal_datapath::abi::{DIRECT_BY_UPLINK, DIRECT_RETURN, SEVERAL_UPLINKS, TUNNEL_IN_VPN};
 use tracing::{info, warn};
 
 use crate::addresses::Addresses;
@@ -19,6 +19,8 @@ use crate::links::Links;
 use crate::loopback::LOOPBACK;
 use crate::net::{Interface, Net};
 use crate::options::{Options, ReplyMode, XdpMode};
+use crate::own_ports::{self, HostPorts};
+use crate::routes::{OtherRoutes, overruled};
 use crate::tables::Settings;
 
 /// How long an uplink with native XDP may be without an address before it is let go.
@@ -29,8 +31,12 @@ use crate::tables::Settings;
 /// nothing through for up to 50 s, and DHCP's fifth question comes after 60 s.
 const PATIENCE: Duration = Duration::from_secs(120);
 
+/// Interfaces that do not serve and are named in reports.
+const NAMED_MAX: usize = 16;
+
 /// The flags of the node's configuration that follow from its uplinks.
-pub(crate) const OF_UPLINKS: u32 = SEVERAL_UPLINKS | DIRECT_RETURN | DIRECT_BY_UPLINK;
+pub(crate) const OF_UPLINKS: u32 =
+    SEVERAL_UPLINKS | DIRECT_RETURN | DIRECT_BY_UPLINK | TUNNEL_IN_VPN;
 
 /// The uplinks, shared by who loads the data plane and the task in the background.
 pub(crate) struct Uplinks {
@@ -44,6 +50,8 @@ struct Held {
     links: Arc<Mutex<Links>>,
     settings: Settings,
     addresses: Addresses,
+    other_routes: OtherRoutes,
+    host_ports: HostPorts,
     /// The data path's first, while it is there.
     all: Vec<Uplink>,
     /// The data path's as it was last.
@@ -54,8 +62,8 @@ struct Held {
     /// Whether programs may be attached: not before those of the tasks and the tunnel, nor after
     /// the end.
     may_attach: bool,
-    /// What was said to be no uplink.
-    passed_over: Vec<String>,
+    /// As in [`Choice`].
+    passed_over: Vec<(String, &'static str)>,
     absent: Absent,
     /// Whether the data path's network was found to carry packets with other nodes' addresses.
     carries_foreign: bool,
@@ -68,6 +76,9 @@ struct Absent(BTreeMap<u32, Instant>);
 /// One of them.
 struct Uplink {
     interface: Interface,
+    /// Whether it has been one of [`Choice::main`]. It stays so: a default route may be away for
+    /// the moment of its renewal.
+    is_main: bool,
     /// How XDP runs there; `None` until its programs are attached.
     xdp: Option<&'static str>,
     /// Why they could not be.
@@ -79,13 +90,20 @@ impl Uplinks {
     pub(crate) fn new(
         options: Options,
         links: Arc<Mutex<Links>>,
-        (settings, addresses): (Settings, Addresses),
+        (settings, addresses, other_routes, host_ports): (
+            Settings,
+            Addresses,
+            OtherRoutes,
+            HostPorts,
+        ),
         data_path: Interface,
     ) -> Self {
         let held = Held {
             links,
             settings,
             addresses,
+            other_routes,
+            host_ports,
             all: Vec::new(),
             data_path,
             attached: None,
@@ -105,6 +123,11 @@ impl Uplinks {
     pub(crate) async fn follow(&self, net: &Net) -> Result<usize, LoadError> {
         let _turn = self.turn.lock().await;
         self.follow_in_turn(net).await
+    }
+
+    /// Whether the data path's interface is one without Ethernet headers, or was when last seen.
+    pub(crate) fn is_in_vpn(&self) -> bool {
+        self.held.lock().data_path.is_l3
     }
 
     async fn follow_in_turn(&self, net: &Net) -> Result<usize, LoadError> {
@@ -145,22 +168,35 @@ impl Uplinks {
         self.held.lock().data_path.mtu
     }
 
-    /// The same of whichever uplink carries least: by which one a client is answered is not known
-    /// before.
+    /// The same of whichever main uplink carries least: by which one a client is answered is not
+    /// known before.
     pub(crate) fn least_mtu(&self) -> u32 {
         let held = self.held.lock();
-        let each = held.all.iter().map(|uplink| uplink.interface.mtu);
+        let each = held.main().map(|uplink| uplink.interface.mtu);
         each.chain([held.data_path.mtu]).min().unwrap_or_default()
     }
 
     /// Their names, how XDP runs there, and how replies leave.
     pub(crate) fn chosen(&self) -> [String; 3] {
         let held = self.held.lock();
-        let names: Vec<&str> = held.all.iter().map(|it| it.interface.name.as_str()).collect();
+        let serving = held.all.iter().filter(|it| it.refusal.is_none());
+        let names: Vec<&str> = serving.map(|it| it.interface.name.as_str()).collect();
         let xdp = held.in_words(|uplink| uplink.xdp.unwrap_or("off"));
         let replies =
             held.in_words(|it| if held.is_direct(&self.options, it) { "dsr" } else { "tunnel" });
         [names.join(","), xdp, replies]
+    }
+
+    /// The interfaces with an address that serve no published ports, each with the reason.
+    pub(crate) fn not_served(&self) -> String {
+        let held = self.held.lock();
+        let refused =
+            held.all.iter().filter_map(|it| Some((&it.interface.name, it.refusal.as_deref()?)));
+        let all = held.passed_over.iter().map(|(name, why)| (name, *why)).chain(refused);
+        all.take(NAMED_MAX)
+            .map(|(name, why)| format!("{name} ({why})"))
+            .collect::<Vec<_>>()
+            .join(", ")
     }
 
     /// Why XDP runs on some of them not; empty where it does on all.
@@ -176,23 +212,28 @@ impl Uplinks {
 }
 
 impl Held {
-    /// One word where it is the same for all uplinks, else each one's.
+    fn main(&self) -> impl Iterator<Item = &Uplink> {
+        self.all.iter().filter(|uplink| uplink.is_main)
+    }
+
+    /// One word where it is the same for all main uplinks, else each one's.
     fn in_words(&self, word: impl Fn(&Uplink) -> &'static str) -> String {
-        let words: BTreeSet<&str> = self.all.iter().map(&word).collect();
+        let words: BTreeSet<&str> = self.main().map(&word).collect();
         match words.first() {
             Some(word) if words.len() == 1 => (*word).to_owned(),
             _ => {
-                let each = self.all.iter().map(|it| format!("{}:{}", it.interface.name, word(it)));
+                let each = self.main().map(|it| format!("{}:{}", it.interface.name, word(it)));
                 each.collect::<Vec<_>>().join(",")
             }
         }
     }
 
     /// Whether replies leave by an uplink straight to their clients.
-    fn is_direct(&self, options: &Options, Uplink { interface, .. }: &Uplink) -> bool {
+    fn is_direct(&self, options: &Options, Uplink { interface, is_main, .. }: &Uplink) -> bool {
         let by_mode = match options.replies {
             ReplyMode::Tunnel => false,
-            ReplyMode::Dsr => true,
+            // Other interfaces may lead to clients that only this host has.
+            ReplyMode::Dsr => *is_main,
             // The probe says nothing of other uplinks' networks.
             ReplyMode::Auto => self.carries_foreign && interface.index == self.data_path.index,
         };
@@ -207,17 +248,13 @@ impl Held {
     fn follow(&mut self, options: &Options, seen: &Seen) -> Result<usize, LoadError> {
         let held = self.addresses.uplinks();
         let awaited = self.await_addresses(seen, &held);
-        let Choice { uplinks, passed_over, missing } = choose(options, seen, &held, &awaited);
-        if self.passed_over != passed_over {
-            if !passed_over.is_empty() {
-                info!(interfaces = ?passed_over, "no uplinks: they are no Ethernet interfaces");
-            }
-            self.passed_over = passed_over;
+        let Choice { uplinks, main, passed_over, data_path } = choose(options, seen, &awaited);
+        for (interface, why) in passed_over.iter().filter(|it| !self.passed_over.contains(it)) {
+            info!(interface, why, "no uplink");
         }
-        if let (Some(first), None) = (uplinks.first(), &missing) {
-            self.data_path = first.clone();
-        }
-        self.replace(uplinks);
+        self.passed_over = passed_over;
+        let missing = data_path.map(|found| self.data_path = found);
+        self.replace(uplinks, &main);
         let indexes: Vec<u32> = self.all.iter().map(|uplink| uplink.interface.index).collect();
         // What leaves by a new one is answered there, so its programs come first, and those of one
         // that is let go go last.
@@ -228,11 +265,19 @@ impl Held {
         let direct: Vec<u32> = direct.map(|uplink| uplink.interface.index).collect();
         let serving: Vec<u32> = serving.map(|uplink| uplink.interface.index).collect();
         self.addresses.refresh(seen, &serving, &direct)?;
+        self.other_routes.refresh(seen.routes.as_ref(), self.data_path.index)?;
+        let spare_ports = own_ports::spare();
+        self.host_ports.refresh()?;
+        let overruled =
+            seen.defaults.each_ref().map(|it| overruled(it, self.data_path.index, &indexes));
         self.settings.change(|config| {
+            config.overruled = overruled;
             config.uplink = self.data_path.index;
+            config.spare_ports = spare_ports;
             config.set_address_flags(self.addresses.of_data_path());
             config.flags &= !OF_UPLINKS;
             config.flags |= if serving.len() > 1 { SEVERAL_UPLINKS } else { 0 };
+            config.flags |= if self.data_path.is_l3 { TUNNEL_IN_VPN } else { 0 };
             config.flags |= match direct.len() {
                 0 => 0,
                 all if all == serving.len() => DIRECT_RETURN,
@@ -248,7 +293,7 @@ impl Held {
             self.links.lock().leave_uplinks(&indexes, others)?;
             self.attached = Some(indexes);
         }
-        missing.map_or(Ok(new), Err)
+        missing.map(|()| new)
     }
 
     /// The uplinks that have no address for now. Only native XDP is worth waiting for: TC's
@@ -260,17 +305,22 @@ impl Held {
         self.absent.wait(absent.filter(|it| links.xdp().is_native(*it)).collect(), Instant::now())
     }
 
-    fn replace(&mut self, uplinks: Vec<Interface>) {
+    fn replace(&mut self, uplinks: Vec<Interface>, main: &BTreeSet<u32>) {
         let mut before = std::mem::take(&mut self.all);
         for interface in uplinks {
             let known = before.iter().position(|it| it.interface.index == interface.index);
-            let uplink = match known {
+            let mut uplink = match known {
                 Some(at) => Uplink { interface, ..before.swap_remove(at) },
                 None => {
                     info!(interface = %interface.name, "an uplink");
-                    Uplink { interface, xdp: None, refusal: None }
+                    // The last daemon found it to be a main one.
+                    let is_main = self.links.lock().xdp().is_native(interface.index);
+                    Uplink { interface, is_main, xdp: None, refusal: None }
                 }
             };
+            if !uplink.is_main && main.contains(&uplink.interface.index) {
+                (uplink.is_main, uplink.xdp) = (true, None);
+            }
             self.all.push(uplink);
         }
         for Uplink { interface, .. } in before {
@@ -287,6 +337,7 @@ impl Held {
         let mut new = Ok(0);
         for uplink in self.all.iter_mut().filter(|uplink| uplink.xdp.is_none()) {
             let must = uplink.interface.index == self.data_path.index;
+            let mode = uplink.is_main.then_some(mode);
             match links.attach_uplink(mode, must, &uplink.interface) {
                 Ok(attached) => {
                     uplink.xdp = Some(attached.xdp);

@@ -1,7 +1,7 @@
 //! What the objects of a stack are called, and the labels that tell whose they are.
 
 /// Docker's label for the stack that an object belongs to.
-pub const NAMESPACE_LABEL: &str = "com.docker.stack.namespace";
+pub const NAMESPACE_LABEL: &str = shoal_api::labels::STACK;
 /// Docker's label for the image as the file names it, without the digest that was found for it.
 pub const IMAGE_LABEL: &str = "com.docker.stack.image";
 

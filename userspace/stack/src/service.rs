@@ -278,7 +278,7 @@ fn hosts(fields: &mut Fields<'_>) -> Result<Vec<String>, Error> {
         let text = node.as_text().unwrap_or_default();
         let (name, address) = text.split_once(':').unwrap_or((text, ""));
         let bare = address.trim_start_matches('[').trim_end_matches(']');
-        if bare.parse::<IpAddr>().is_err() {
+        if bare.parse::<IpAddr>().is_err() && bare != shoal_api::HOST_GATEWAY {
             let why = format!("'{address}' is no address: write NAME:ADDRESS");
             return Err(fields.fault("extra_hosts", node, why));
         }

@@ -135,7 +135,7 @@ pub(crate) fn for_underlay(underlay: Underlay) -> Result<()> {
     let more: &[Tool] = match underlay {
         Underlay::Nat => &[NFT],
         Underlay::Vpn => &WIREGUARD,
-        Underlay::Lan | Underlay::Ipv6Only | Underlay::SecondNic => &[],
+        Underlay::Lan | Underlay::Ipv6Only | Underlay::SecondNic | Underlay::TwoSubnets => &[],
     };
     packages(&[&LAB, more].concat())
 }

@@ -31,8 +31,12 @@ pub struct Node {
     /// Interface index of that uplink, in the daemon's namespace; 0 means that the next hop is
     /// not known yet, so that XDP leaves the packet to TC.
     pub ifindex: u32,
-    /// Largest IP packet that the path carries, in bytes.
+    /// Largest outer IPv4 packet that the path carries, in bytes. 0 for an IPv6 address: the VXLAN
+    /// device writes those headers.
     pub mtu: u32,
+    /// Largest inner packet, where the VXLAN device would drop a larger one instead of fragmenting
+    /// it, as with IPv6. 0 for no limit.
+    pub inner_mtu: u32,
     /// [`ANY_WAY`], or zero.
     pub flags: u32,
 }
@@ -106,12 +110,21 @@ pub struct PeerKey {
 #[repr(C)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Peer {
-    /// The task's backend number; 0 for a virtual address.
+    /// The task's backend number; 0 for a virtual address, and once the task has ended.
     pub backend: u32,
-    /// Number of a virtual address's ring; 0 for a task's own.
+    /// Number of the ring of the virtual address, or of the task's service; 0 if that has none.
     pub ring: u16,
-    /// Zero.
-    pub pad: u16,
+    /// Zero, or for a task [`Peer::DRAINING`], [`Peer::ENDED`] or [`Peer::EXPIRED`].
+    pub state: u16,
+}
+
+impl Peer {
+    /// The task is about to stop: new TCP connections go to the ring.
+    pub const DRAINING: u16 = 1;
+    /// The task has ended: its address works like the virtual one, if it has a ring.
+    pub const ENDED: u16 = 2;
+    /// That was long ago: only open TCP connections go on.
+    pub const EXPIRED: u16 = 3;
 }
 
 /// Key of `ENDPOINTS`.

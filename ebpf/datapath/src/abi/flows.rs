@@ -53,7 +53,7 @@ pub struct Flow {
     /// [`ASKED_AGAIN`]. A byte of its own, because both ends may be written at once.
     pub client_end: u8,
     /// The same by the task, and above that the lowest six bits of the number by which the client
-    /// acknowledges the end.
+    /// acknowledges the end. With UDP, those bits tell when the client's last datagram came.
     pub task_end: u8,
 }
 
@@ -102,8 +102,9 @@ pub struct SnatEntry {
     pub remote_end: u8,
     /// 1 once the outside has answered.
     pub answered: u8,
-    /// Zero.
-    pub pad: u8,
+    /// 1 if its route was last found to lead to the host or by [`Config::uplink`](super::Config),
+    /// so that its packets need no look-up.
+    pub by_default_uplink: u8,
     /// As the outside's, by the task. The last, so that what a new flow has zero lies together.
     pub task_end: u8,
 }
@@ -125,5 +126,59 @@ impl SnatEntry {
     pub const fn task(&self) -> (Mac, u16) {
         let [a, b, c, d, e, f, g, h] = self.owner.to_ne_bytes();
         ([a, b, c, d, e, f], u16::from_ne_bytes([g, h]))
+    }
+}
+
+/// Key of `SNAT_PORTS`, whose value is the flow's port in network order: a flow to the outside as
+/// its task sees it. Only for flows whose port no hash names.
+#[repr(C, align(8))]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct SnatFlow {
+    /// As [`SnatKey::remote`].
+    pub remote: Address,
+    /// As [`SnatEntry::owner`].
+    pub owner: u64,
+    /// As [`SnatKey::remote_port`].
+    pub remote_port: u32,
+    /// As [`SnatKey::protocol`].
+    pub protocol: u32,
+}
+
+impl SnatFlow {
+    /// The flow of this entry.
+    #[inline(always)]
+    #[must_use]
+    pub const fn of(key: &SnatKey, entry: &SnatEntry) -> Self {
+        let SnatKey { remote, remote_port, protocol, .. } = *key;
+        Self { remote, owner: entry.owner, remote_port: remote_port as u32, protocol }
+    }
+}
+
+/// A rare use of a port. `PORT_MARKS` has a byte for each use and port, which spares the packets of
+/// all other ports a hash look-up. Nobody clears those that programs set.
+#[repr(u32)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Mark {
+    /// SNAT has used this port, though it is below [`SNAT_PORT_MIN`](super::SNAT_PORT_MIN).
+    Snat,
+    /// A connection from this port to a task's own address has got an alternate port.
+    Alternate,
+    /// A TCP server of the host has this port. The daemon sets and clears it.
+    HostTcp,
+    /// The same for UDP.
+    HostUdp,
+}
+
+impl Mark {
+    /// Entries of `PORT_MARKS`, of eight bytes each.
+    pub const ENTRIES: usize = (4 << 16) / 8;
+
+    /// The entry, and the byte in it.
+    ///
+    /// * `port` - host order.
+    #[inline(always)]
+    #[must_use]
+    pub const fn place(self, port: u16) -> (u32, usize) {
+        ((self as u32) << 13 | port as u32 >> 3, port as usize & 7)
     }
 }

@@ -42,6 +42,15 @@ pub mod maps {
     pub const SNAT: &str = "OUTSIDE_FLOWS";
     /// Those that nobody has answered yet.
     pub const SNAT_UNANSWERED: &str = "OUTSIDE_BEGINNINGS";
+    /// The ports of those whose port no hash names.
+    pub const SNAT_PORTS: &str = "SNAT_PORTS";
+    /// Published UDP ports, by [`SnatEntry::owner`](crate::abi::SnatEntry::owner) of a local task
+    /// and its own port; network order.
+    pub const PUBLISHED: &str = "PUBLISHED";
+    /// See [`Mark`](crate::abi::Mark).
+    pub const PORT_MARKS: &str = "PORT_MARKS";
+    /// See [`other_routes_bit`](crate::abi::other_routes_bit).
+    pub const OTHER_ROUTES: &str = "OTHER_ROUTES";
     /// The node's configuration.
     pub const CONFIG: &str = "CONFIG";
     /// Counters by reason.
@@ -54,8 +63,10 @@ pub mod maps {
     pub const STAGES: &str = "STAGES";
     /// What a hook tells a stage, per CPU.
     pub const HANDOVER: &str = "HANDOVER";
+    /// Why a packet is rejected, per CPU.
+    pub const REJECTION: &str = "REJECTION";
     /// All of them.
-    pub const ALL: [&str; 24] = [
+    pub const ALL: [&str; 29] = [
         FRONTENDS,
         ADDRESSES,
         UPLINKS,
@@ -74,12 +85,17 @@ pub mod maps {
         FRAGMENTS,
         SNAT,
         SNAT_UNANSWERED,
+        SNAT_PORTS,
+        PUBLISHED,
+        PORT_MARKS,
+        OTHER_ROUTES,
         CONFIG,
         COUNTERS,
         SERVICES,
         PROBES,
         STAGES,
         HANDOVER,
+        REJECTION,
     ];
 }
 
@@ -105,4 +121,10 @@ pub mod programs {
     pub const BEGIN_TC: &str = "begin_tc";
     /// The stage for tasks' new flows to the outside.
     pub const OUTSIDE_TC: &str = "outside_tc";
+    /// The stage that tells a sender why its packet goes no further.
+    pub const REJECT_TC: &str = "reject_tc";
+    /// The stage for new flows to tasks' own addresses.
+    pub const DIRECT_TC: &str = "direct_tc";
+    /// TC ingress at an uplink without Ethernet headers.
+    pub const L3_TC: &str = "l3_tc";
 }

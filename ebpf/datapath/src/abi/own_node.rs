@@ -18,10 +18,19 @@ pub struct Config {
     pub vxlan_port: u16,
     /// This node's own number.
     pub node: u16,
-    /// This node's data-path address: the outer source.
+    /// This node's data-path address as the host has it, so behind NAT the private one: the outer
+    /// source.
     pub address: Address,
-    /// [`DIRECT_RETURN`], [`SEVERAL_UPLINKS`], [`RETURN_BY_XDP`], [`DIRECT_BY_UPLINK`] and
-    /// [`DECAP_GSO`], or zero; and see [`Config::address_flags`].
+    /// The same if it is an IPv4 address that a task could respond to, else one that stands in.
+    pub address4: [u8; 4],
+    /// The first and the number of the source ports for tasks' flows that find their five
+    /// candidates taken.
+    pub spare_ports: [u16; 2],
+    /// For IPv4 and IPv6, the interface of the host's default route if it is no uplink while
+    /// [`Config::uplink`] has a default route too: then that one is taken. Else 0.
+    pub overruled: [u32; 2],
+    /// [`DIRECT_RETURN`], [`SEVERAL_UPLINKS`], [`RETURN_BY_XDP`], [`DIRECT_BY_UPLINK`],
+    /// [`DECAP_GSO`] and [`TUNNEL_IN_VPN`], or zero; and see [`Config::address_flags`].
     pub flags: u32,
 }
 
@@ -49,6 +58,18 @@ impl Config {
     }
 }
 
+/// Entries of `OTHER_ROUTES`, of 64 bits each.
+pub const OTHER_ROUTES_ENTRIES: u32 = (2 << 16) / 64;
+
+/// Entry and bit of the addresses that begin with these 16 bits in `OTHER_ROUTES`. The bit is set
+/// if any route may lead one of them by another interface than [`Config::uplink`]. Replies to other
+/// clients need no look-up in the routes.
+#[inline(always)]
+#[must_use]
+pub const fn other_routes_bit(is_ipv6: bool, prefix: u16) -> (u32, u64) {
+    ((is_ipv6 as u32) << 10 | prefix as u32 >> 6, 1 << (prefix & 63))
+}
+
 /// Flag of a node's configuration: replies leave straight to their clients, though the address that
 /// they come from is another node's.
 pub const DIRECT_RETURN: u32 = 1;
@@ -65,6 +86,9 @@ pub const DIRECT_BY_UPLINK: u32 = 8;
 /// Flag of a node's configuration: the kernel is known to keep the transport header right when a
 /// program decapsulates a GRO or GSO packet. Without it, those go to the VXLAN device.
 pub const DECAP_GSO: u32 = 32;
+/// Flag of a node's configuration: [`Config::uplink`] is a VPN, and the tunnel must not leave by
+/// another interface, as the kernel's routes would have it while the VPN is down.
+pub const TUNNEL_IN_VPN: u32 = 64;
 
 /// One counter; per CPU in the kernel.
 #[repr(C)]
@@ -91,4 +115,6 @@ pub struct Uplink {
     pub address6: Address,
     /// [`DIRECT_RETURN`] where replies may leave by it straight to their clients, or zero.
     pub flags: u32,
+    /// Its MTU.
+    pub mtu: u32,
 }

@@ -29,7 +29,7 @@ pub const ENDPOINTS_MAX: u32 = 4_096;
 /// The node's own addresses.
 pub const ADDRESSES_MAX: u32 = 1_024;
 /// Interfaces by which a node reaches clients and the outside.
-pub const UPLINKS_MAX: u32 = 64;
+pub const UPLINKS_MAX: u32 = 256;
 /// Networks that services allow, 256 for each: the kernel takes memory only for those that are
 /// there.
 pub const ALLOWED_MAX: u32 = SERVICES_MAX << 8;
@@ -50,6 +50,10 @@ pub const UNCONFIRMED_MAX: u32 = 65_536;
 pub const FLOWS_MAX: u32 = 524_288;
 
 /// Flows to the outside that were answered.
-pub const SNAT_MAX: u32 = 65_536;
+pub const SNAT_MAX: u32 = 131_072;
+/// Those of them whose port no hash names.
+pub const SNAT_PORTS_MAX: u32 = 65_536;
+/// UDP ports that this node's tasks publish: the kernel takes memory only for those that are there.
+pub const PUBLISHED_MAX: u32 = 262_144;
 /// Those that were not. A task that begins many pushes out nobody but their like.
 pub const SNAT_UNANSWERED_MAX: u32 = 65_536;

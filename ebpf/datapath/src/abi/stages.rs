@@ -1,6 +1,7 @@
 //! The programs that a hook ends in by a tail call.
 
 use super::{names::programs, sizes::PREVIOUS_OWNERS};
+use crate::Reason;
 
 /// Index into `STAGES`. Each stage has its own 512 bytes of stack.
 ///
@@ -18,11 +19,26 @@ pub enum Stage {
     /// Gets unchanged what a task may send to outside networks, unless its flow is known and up to
     /// date.
     Outside,
+    /// Gets unchanged what its sender must be told the loss of, with a [`Rejection`].
+    Reject,
+    /// Gets a packet for a task's own address on an overlay network, with the task's MACs, if its
+    /// port may be another flow's.
+    Direct,
+    /// Gets what `l3_tc` has given an Ethernet header.
+    Uplink,
 }
 
 impl Stage {
     /// All of them, by number.
-    pub const ALL: [Self; 4] = [Self::Mesh, Self::Answer, Self::Begin, Self::Outside];
+    pub const ALL: [Self; 7] = [
+        Self::Mesh,
+        Self::Answer,
+        Self::Begin,
+        Self::Outside,
+        Self::Reject,
+        Self::Direct,
+        Self::Uplink,
+    ];
 
     /// Name of its program.
     #[must_use]
@@ -32,6 +48,9 @@ impl Stage {
             Self::Answer => programs::ANSWER_TC,
             Self::Begin => programs::BEGIN_TC,
             Self::Outside => programs::OUTSIDE_TC,
+            Self::Reject => programs::REJECT_TC,
+            Self::Direct => programs::DIRECT_TC,
+            Self::Uplink => programs::INGRESS_TC,
         }
     }
 }
@@ -65,6 +84,16 @@ pub struct Request {
     pub open_only: bool,
     /// Zero.
     pub pad: u8,
+}
+
+/// `REJECTION[0]`, per CPU, for [`Stage::Reject`]. Only programs write it, and all zero is a value.
+#[repr(C)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rejection {
+    /// Why the packet goes no further.
+    pub reason: Reason,
+    /// If it is too big, the size that would have passed; else 0.
+    pub mtu: u32,
 }
 
 /// A hook that takes requests to tasks.

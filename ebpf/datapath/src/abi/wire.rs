@@ -5,8 +5,8 @@ pub type Address = [u8; 16];
 /// An Ethernet address.
 pub type Mac = [u8; 6];
 
-/// First source port of tasks' flows to the outside; 65535 is the last. Linux gives its own clients
-/// 32768 to 60999, so that a host's connection and a task's do not meet.
+/// First of the source ports that tasks' flows to the outside try first; 65535 is the last. Linux
+/// gives its own clients 32768 to 60999, so that a host's connection and a task's do not meet.
 pub const SNAT_PORT_MIN: u16 = 61_000;
 
 /// Where a task asks for names, at port 53: `127.0.0.11`, as in Docker.
@@ -30,6 +30,10 @@ pub const VNI_DAISY_CHAIN: u32 = 0xF1_0000;
 
 /// Bytes that the mesh puts before a packet: Ethernet, IPv4, UDP and VXLAN.
 pub const OVERHEAD: u32 = 14 + 20 + 8 + 8;
+/// The same between nodes with IPv6 addresses.
+pub const OVERHEAD_IPV6: u32 = OVERHEAD + 20;
+/// Both MACs of the Ethernet header that packets of a layer-3 interface are given.
+pub const L3_MAC: Mac = [0x02, 0, 0, 0, 0, 3];
 /// First byte of the inner source MAC of a packet on its way to a task: of local use, to one
 /// station. Linux 6.10 and later drop VXLAN packets whose inner source is no valid unicast address.
 ///

@@ -254,7 +254,7 @@ pub trait Family: Copy {
     /// routers, and who listens to them. IPv4 has ARP for that.
     fn is_for_neighbours(destination: Self::Bits) -> bool;
 
-    /// The data-path address. In IPv6, an address that ends in it and leads nowhere.
+    /// [`Config::address4`]. In IPv6, an address that ends in it and leads nowhere.
     fn node_address(config: &Config) -> Self::Bits;
 
     /// The source address of tasks' flows that leave by an interface; all zero where it has none of
@@ -320,4 +320,11 @@ pub const fn mapped(address: [u8; 4]) -> Address {
 #[must_use]
 pub const fn unmapped(address: &Address) -> [u8; 4] {
     [address[12], address[13], address[14], address[15]]
+}
+
+/// Whether 16 bytes hold an IPv4 address.
+#[inline(always)]
+#[must_use]
+pub const fn is_mapped(address: &Address) -> bool {
+    u128::from_le_bytes(*address) << 32 == 0xffff << 112
 }

@@ -280,7 +280,7 @@ impl Family for V4 {
 
     #[inline(always)]
     fn node_address(config: &Config) -> u32 {
-        Self::narrow(&config.address)
+        u32::from_be_bytes(config.address4)
     }
 
     #[inline(always)]

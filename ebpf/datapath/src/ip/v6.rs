@@ -285,7 +285,6 @@ impl Family for V6 {
         (a != 0).then(|| u128::from_ne_bytes([a, b, c, d, e, f, g, h, i, j, k, l, m, n, o, p]))
     }
 
-    /// The underlay is IPv4.
     #[inline(always)]
     fn node_address(config: &Config) -> u128 {
         const START: u128 = {
@@ -293,7 +292,7 @@ impl Family for V6 {
             u128::from_le_bytes([a, b, c, d, e, f, g, h, i, j, k, l, 0, 0, 0, 0])
         };
         // As one number: single bytes would each take eight of the stack.
-        let end = u32::from_le_bytes(take(&config.address, 12));
+        let end = u32::from_le_bytes(config.address4);
         u128::from_le(START | u128::from(end) << 96)
     }
 

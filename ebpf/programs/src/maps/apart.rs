@@ -50,20 +50,45 @@ pub unsafe extern "C" fn find_client_port(
     shoal_datapath::find_client_port(&Maps, key, flow, begins).0
 }
 
+/// See [`find_port`](shoal_datapath::find_port).
+///
+/// # Safety
+/// As above.
+#[unsafe(no_mangle)]
+#[inline(never)]
+pub unsafe extern "C" fn find_port(
+    key: *const SnatKey,
+    entry: *const SnatEntry,
+    is_open: bool,
+) -> u16 {
+    // SAFETY: as the caller promises.
+    let (Some(key), Some(entry)) = (unsafe { (key.as_ref(), entry.as_ref()) }) else {
+        return 0;
+    };
+    shoal_datapath::find_port(&Maps, key, entry, is_open)
+}
+
 /// See [`allocate_port`](shoal_datapath::allocate_port).
 ///
 /// # Safety
 /// As above.
 #[unsafe(no_mangle)]
 #[inline(never)]
-pub unsafe extern "C" fn allocate_port(
-    key: *const SnatKey,
-    entry: *const SnatEntry,
-    may_begin: bool,
-) -> u16 {
+pub unsafe extern "C" fn allocate_port(key: *const SnatKey, entry: *const SnatEntry) -> u16 {
     // SAFETY: as the caller promises.
     let (Some(key), Some(entry)) = (unsafe { (key.as_ref(), entry.as_ref()) }) else {
         return 0;
     };
-    shoal_datapath::allocate_port(&Maps, key, entry, may_begin)
+    shoal_datapath::allocate_port(&Maps, key, entry)
+}
+
+/// See [`rank_port`](shoal_datapath::rank_port).
+///
+/// # Safety
+/// `key` is a reference or null.
+#[unsafe(no_mangle)]
+#[inline(never)]
+pub unsafe extern "C" fn rank_port(key: *const SnatKey, now: u32) -> u32 {
+    // SAFETY: as the caller promises.
+    unsafe { key.as_ref() }.map_or(0, |key| shoal_datapath::rank_port(&Maps, key, now))
 }

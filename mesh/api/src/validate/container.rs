@@ -234,6 +234,7 @@ fn host(line: &str) -> Result<(), InvalidContainer> {
     };
     match addr.parse::<IpAddr>() {
         Ok(_) => Ok(()),
+        Err(_) if addr == crate::HOST_GATEWAY => Ok(()),
         Err(_) => Err(InvalidContainer::HostAddress { addr: addr.to_owned() }),
     }
 }
@@ -300,7 +301,11 @@ mod tests {
                 spec.groups = vec!["adm".into(), "1000".into()];
                 spec.hostname = "{{.Node.Hostname}}-{{.Task.Slot}}".into();
                 spec.stop_signal = "SIGQUIT".into();
-                spec.hosts = vec!["10.0.0.1 db db.local".into(), "::1\tme".into()];
+                spec.hosts = vec![
+                    "10.0.0.1 db db.local".into(),
+                    "::1\tme".into(),
+                    "host-gateway host".into(),
+                ];
                 spec.dns = Some(DnsConfig {
                     nameservers: vec!["9.9.9.9".into(), "2620:fe::fe".into()],
                     search: vec!["example.com".into()],

@@ -450,6 +450,7 @@ fn names(
             .collect(),
         task: template::task_name(task),
         hostname: template::hostname(task, || facts(node)).unwrap_or_default(),
+        stack: task.stack().to_owned(),
     }
 }
 

@@ -172,9 +172,9 @@ fn check_clients(now: &Plan, held: &Plan, want: &Plan) {
 fn check(now: &Plan, held: &Plan, want: &Plan) {
     check_clients(now, held, want);
     for peer in now.peers.values() {
-        let leads = match peer.ring {
-            0 => now.backends.contains_key(&peer.backend),
-            ring => now.rings.contains_key(&ring),
+        let leads = match peer.backend {
+            0 => now.rings.contains_key(&peer.ring),
+            backend => now.backends.contains_key(&backend),
         };
         assert!(leads, "an address leads nowhere: {peer:?}");
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use shoal_api::assignment_change::Item;
 use shoal_api::{AssignmentChange, Assignments, AssignmentsType};
-use shoal_datapath::abi::{BY_CLIENT_ADDRESS, Frontend, RESTRICTED};
+use shoal_datapath::abi::{BY_CLIENT_ADDRESS, Frontend, Peer, RESTRICTED};
 
 use super::{Plan, State};
 
@@ -36,7 +36,8 @@ impl State {
         let plan = state.plan(node_id);
         let is_held = plan.node != 0
             && (plan.node, &plan.nodes, &plan.backends) == (held.node, &held.nodes, &held.backends)
-            && (&plan.allowed, &plan.peers) == (&held.allowed, &held.peers)
+            && plan.allowed == held.allowed
+            && plan.peers.iter().eq(held.peers.iter().filter(|(_, it)| it.state < Peer::ENDED))
             && assigned(&plan) == assigned(held);
         // The kernel's rings know the previous owners.
         (state.rings, state.named) = (BTreeMap::new(), BTreeMap::new());

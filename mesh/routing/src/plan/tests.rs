@@ -527,8 +527,8 @@ fn addresses_of_an_overlay_stand_for_tasks_and_services() {
     let plan = state.plan("n1");
     let expected = [
         (peer(2), Peer { ring: 9, ..Peer::default() }),
-        (peer(7), Peer { backend: 7, ..Peer::default() }),
-        (peer(8), Peer { backend: 8, ..Peer::default() }),
+        (peer(7), Peer { backend: 7, ring: 9, ..Peer::default() }),
+        (peer(8), Peer { backend: 8, ring: 9, ..Peer::default() }),
     ];
     assert_eq!(plan.peers, expected.into());
     let both = db().into_iter().map(|item| match item {
@@ -550,8 +550,46 @@ fn a_services_address_goes_with_its_last_task() {
     let gone = |number| (true, Item::Backend(RouteBackend { number, ..Default::default() }));
     then(&mut state, vec![gone(7), gone(8)]);
     let plan = state.plan("n1");
-    assert_eq!((plan.peers.len(), plan.rings.len()), (0, 0));
+    let ended = Peer { state: Peer::ENDED, ..Peer::default() };
+    assert_eq!((plan.peers, plan.rings.len()), ([(peer(7), ended), (peer(8), ended)].into(), 0));
     assert_eq!(state.problems(), []);
+}
+
+#[test]
+fn a_former_tasks_address_leads_to_its_service_for_a_minute_also_after_a_restart() {
+    let mut items = db();
+    let Item::Backend(first) = &mut items[3] else { unreachable!("it is a task") };
+    first.names = Some(shoal_api::BackendNames { service: vec!["db".into()], ..<_>::default() });
+    let mut first = first.clone();
+    let mut state = State::default();
+    state.apply(&complete(items.clone())).unwrap();
+    let with = |backend, state| Some(Peer { backend, ring: 9, state });
+    let planned = |state: &mut State| state.plan("n1").peers.get(&peer(7)).copied();
+
+    first.set_state(BackendState::Draining);
+    then(&mut state, vec![(false, Item::Backend(first.clone()))]);
+    let draining = state.plan("n1");
+    assert_eq!(planned(&mut state), with(7, Peer::DRAINING));
+    then(&mut state, vec![(true, Item::Backend(first))]);
+    assert!(!state.age(Duration::from_secs(100)) && !state.age(Duration::from_secs(159)));
+    let ended = state.plan("n1");
+    assert_eq!(planned(&mut state), with(0, Peer::ENDED));
+    let steps = crate::diff::diff(&draining, &ended);
+    assert!(!steps.contains(&Step::DropPeer(peer(7))), "it never has a gap");
+
+    let mut restarted = State::restore(&state.save(), &ended, "n1").unwrap();
+    assert_eq!(planned(&mut restarted), with(0, Peer::ENDED));
+    let Item::VirtualIp(other) = items[2].clone() else { unreachable!("it is the address") };
+    then(
+        &mut restarted,
+        vec![(false, Item::VirtualIp(RouteVirtualIp { name: "web".into(), ..other }))],
+    );
+    assert_eq!(planned(&mut restarted).map(|it| it.ring), Some(0), "the ring is another service's");
+
+    assert!(state.age(Duration::from_secs(160)));
+    assert_eq!(planned(&mut state), with(0, Peer::EXPIRED));
+    assert!(state.age(Duration::from_hours(25)));
+    assert_eq!(planned(&mut state), None);
 }
 
 #[test]

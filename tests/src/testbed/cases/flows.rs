@@ -116,7 +116,7 @@ fn unconfirmed((key, flow): Entry) -> Entry {
 }
 
 pub fn cases() -> Vec<Case> {
-    [ports_and_ends(), later_alternates()].concat()
+    [ports_and_ends(), later_alternates(), datagrams()].concat()
 }
 
 /// The first alternate port is another flow's, too.
@@ -313,15 +313,6 @@ fn ports_and_ends() -> Vec<Case> {
                 moved_aside((key, Flow { frontend_port: 9091_u16.to_be(), ..flow }))
             })
             .counts(Reason::FlowAlternate),
-        {
-            let udp = |address, node| flow(Protocol::Udp, 53, address, 9053, node);
-            let asked = frame(TASK_MAC, NO_PREVIOUS_OWNERS).ipv4(CLIENT, THERE).udp(40_000, 9053);
-            with("a datagram takes the port over", &[udp(ELDER, 3)], &asked)
-                .is(Verdict::peer(INTERFACE), Reason::MeshDelivered)
-                .becomes(&frame(TASK_MAC, GATEWAY_MAC).ipv4(CLIENT, TASK).udp(40_000, 53))
-                .remembers(udp(THERE, 2))
-                .counts(Reason::FlowMoved)
-        },
         // What would make a task's answer a packet of the mesh.
         with(
             "a datagram from the tunnels' port is refused",
@@ -449,4 +440,49 @@ fn ports_and_ends() -> Vec<Case> {
             .is(Verdict::DROP, Reason::FlowClash),
     );
     cases
+}
+
+/// One socket that asks two nodes.
+fn datagrams() -> Vec<Case> {
+    let udp = |address, node| flow(Protocol::Udp, 53, address, 9053, node);
+    let at_port = |port: u16, (key, flow): (FlowKey, Flow)| {
+        (FlowKey { client_port: port.to_be(), ..key }, flow)
+    };
+    let alternate = |turn| alternate_port(40_000, &bytes(THERE), 9053, turn);
+    // The stamp counts steps of eight seconds, in its upper six bits.
+    let silent = |steps: u8, (key, flow): (FlowKey, Flow)| {
+        (key, Flow { task_end: 0_u8.wrapping_sub(4 * steps), ..flow })
+    };
+    let asked = frame(TASK_MAC, NO_PREVIOUS_OWNERS).ipv4(CLIENT, THERE).udp(40_000, 9053);
+    let arrives = |name, known: Vec<(FlowKey, Flow)>, port| {
+        Case::new(Hook::MeshTc, name, &asked)
+            .through(VNI_INGRESS, THERE)
+            .when(|world| world.flows.extend(known))
+            .is(Verdict::peer(INTERFACE), Reason::MeshDelivered)
+            .becomes(&frame(TASK_MAC, GATEWAY_MAC).ipv4(CLIENT, TASK).udp(port, 53))
+    };
+    let (first, second) = (udp(ELDER, 3), udp(THERE, 2));
+    let all = (0..ALTERNATE_PORTS).map(|turn| at_port(alternate(turn), first));
+    vec![
+        arrives(
+            "a datagram to a second node gets an alternate port",
+            vec![silent(3, first)],
+            alternate(0),
+        )
+        .remembers(at_port(alternate(0), second))
+        .counts(Reason::FlowAlternate),
+        arrives(
+            "and keeps it when the first flow has gone idle",
+            vec![silent(9, first), at_port(alternate(0), second)],
+            alternate(0),
+        ),
+        arrives("a datagram takes the port of an idle flow over", vec![silent(4, first)], 40_000)
+            .remembers(second)
+            .counts(Reason::FlowMoved),
+        arrives("and that of a busy one if no other is left", all.chain([first]).collect(), 40_000)
+            .remembers(second)
+            .counts(Reason::FlowMoved),
+        arrives("each datagram renews its flow's stamp", vec![silent(2, second)], 40_000)
+            .keeps(second),
+    ]
 }

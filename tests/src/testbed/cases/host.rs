@@ -44,7 +44,13 @@ fn question_at(address: Ipv4Addr, protocol: u8, port: u16) -> (SnatKey, SnatEntr
     let remote = mapped(address.octets());
     let mut key = SnatKey { remote, remote_port: port.to_be(), port: 0, protocol: protocol.into() };
     let owner = SnatEntry::owner(LEAVER_MAC, 40_000_u16.to_be());
-    let flow = SnatEntry { address: remote, owner, seen: NOW, ..SnatEntry::default() };
+    let flow = SnatEntry {
+        address: remote,
+        owner,
+        seen: NOW,
+        by_default_uplink: 1,
+        ..SnatEntry::default()
+    };
     key.port = PortProbe::of(&key, &flow).next().to_be();
     (key, flow)
 }

@@ -3,23 +3,30 @@
 mod allowed;
 mod errors;
 mod flows;
+mod former_tasks;
 mod fragments;
 mod health;
 mod host;
 mod ingress_tc;
 mod ingress_xdp;
+mod ipv6_underlay;
 mod known;
+mod l3;
 mod malformed;
 mod mesh_tc;
 mod names;
 mod overlay;
 mod previous_owners;
 mod probes;
+mod rejections;
 mod reply_xdp;
 mod snat;
+mod snat_ports;
 mod task_tc;
 mod tunnel;
 mod unreachable;
+
+use std::net::IpAddr;
 
 use shoal_datapath::protocol::Protocol;
 
@@ -47,15 +54,26 @@ pub fn all() -> Vec<Case> {
         probes::cases(),
         health::cases(),
         unreachable::cases(),
+        rejections::cases(),
+        snat_ports::cases(),
+        former_tasks::cases(),
     ]
     .concat();
     let twins: Vec<Case> = cases.iter().filter_map(twin::of).collect();
-    [cases, twins, names::cases()].concat()
+    [cases, twins, names::cases(), l3::cases(), ipv6_underlay::cases()].concat()
 }
 
 /// A process of this host has a TCP port that a service publishes, at the addresses of these bits.
 fn leave_to_host(world: &mut World, port: u16, bits: u32) {
     world.frontends.get_mut(&(Protocol::Tcp, port)).expect("it is published").flags = bits;
+}
+
+/// The ICMP error about a packet, from its destination and without MACs.
+///
+/// * `ends` - that packet's source and destination.
+fn error_about(packet: &Packet, ends: [IpAddr; 2], (kind, code, word): (u8, u8, u32)) -> Packet {
+    let error = frame([0; 6], [0; 6]).ip(ends[1], ends[0]).id(0);
+    error.icmp(kind, code, word).quotes(packet, 8)
 }
 
 /// A client's TCP segment to this node.

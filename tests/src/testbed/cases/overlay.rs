@@ -3,11 +3,12 @@
 use std::net::Ipv4Addr;
 
 use shoal_datapath::abi::{
-    CLOSED, DAISY_CHAINED, FINISHED, Flow, FlowKey, Mac, NO_PREVIOUS_OWNERS, Peer, VNI_INGRESS,
+    CLOSED, DAISY_CHAINED, FINISHED, Flow, FlowKey, Mac, Mark, NO_PREVIOUS_OWNERS, Peer,
+    VNI_INGRESS,
 };
 use shoal_datapath::ip::mapped;
 use shoal_datapath::protocol::{ACK, Protocol, SYN};
-use shoal_datapath::{PreviousOwners, Reason, Verdict};
+use shoal_datapath::{PreviousOwners, Reason, Verdict, hash};
 
 use super::super::packet::{Packet, checksum, frame};
 use super::super::{Case, Hook, world::*};
@@ -343,6 +344,11 @@ fn by_both_addresses() -> Vec<Case> {
             .is(Verdict::peer(INTERFACE), Reason::TaskDelivered)
             .becomes(&from_here.clone().between(LOCAL_PEER_MAC, GATEWAY_MAC))
     };
+    let port = |turn| hash::alternate_port(40_000, &bytes(LOCAL_PEER), 80, turn);
+    let alternate = port(0);
+    let aside =
+        |(key, flow): (FlowKey, Flow)| (FlowKey { client_port: alternate.to_be(), ..key }, flow);
+    let at_task = |client| frame(LOCAL_PEER_MAC, GATEWAY_MAC).ipv4(client, LOCAL_PEER);
     let late = from(LOCAL_PEER_MAC, LOCAL_PEER, ASKER).tcp_with(ACK, 80, 40_000);
     vec![
         arrives(
@@ -351,18 +357,56 @@ fn by_both_addresses() -> Vec<Case> {
         )
         .keeps(direct(REMOTE_PEER)),
         arrives(
-            "a new connection to the task itself leaves the translation of one that lives",
+            "a new connection to the task itself gets an alternate port beside one that lives",
             ended(REMOTE_PEER, [FINISHED, 0]),
-        ),
+        )
+        .keeps(aside(direct(REMOTE_PEER)))
+        .marks(Mark::Alternate, 40_000)
+        .counts(Reason::FlowAlternate)
+        .becomes(&at_task(REMOTE_PEER).tcp_with(SYN, alternate, 80)),
         leaves_for(
             "a new connection from the same node ends the translation of one that is over",
             ended(ASKER, [CLOSED, 0]),
         )
         .keeps(direct(ASKER)),
-        leaves_for(
-            "a new connection from the same node leaves the translation of one that lives",
-            ended(ASKER, [0; 2]),
-        ),
+        leaves("a connection to the task itself is remembered when it begins", &from_here)
+            .is(Verdict::peer(INTERFACE), Reason::TaskDelivered)
+            .remembers(direct(ASKER))
+            .becomes(&at_task(ASKER).tcp_with(SYN, 40_000, 80)),
+        leaves("not where the task has no service's address", &from_here)
+            .when(|world| world.backends.get_mut(&LOCAL_PEER_BACKEND).expect("it").service = 0)
+            .is(Verdict::peer(INTERFACE), Reason::TaskDelivered)
+            .becomes(&at_task(ASKER).tcp_with(SYN, 40_000, 80)),
+        leaves("its later segments keep the alternate port", &from_here.clone().tcp(40_000, 80))
+            .when(|world| {
+                world.flows.extend([ended(ASKER, [0; 2]), aside(direct(ASKER))]);
+                world.marks.insert((Mark::Alternate, 40_000));
+            })
+            .is(Verdict::peer(INTERFACE), Reason::TaskDelivered)
+            .becomes(&at_task(ASKER).tcp(alternate, 80)),
+        leaves("others from that port stay as they are", &from_here.clone().tcp(40_000, 80))
+            .when(|world| world.marks.extend([(Mark::Alternate, 40_000)]))
+            .is(Verdict::peer(INTERFACE), Reason::TaskDelivered)
+            .becomes(&at_task(ASKER).tcp(40_000, 80)),
+        leaves("without any port left, the SYN is dropped", &from_here)
+            .when(|world| {
+                let (key, taken) = ended(ASKER, [0; 2]);
+                let ports = (0..hash::ALTERNATE_PORTS).map(port).chain([40_000]);
+                world
+                    .flows
+                    .extend(ports.map(|it| (FlowKey { client_port: it.to_be(), ..key }, taken)));
+            })
+            .is(Verdict::DROP, Reason::FlowClash)
+            .becomes(&at_task(ASKER).tcp_with(SYN, 40_000, 80)),
+        leaves(
+            "a datagram to the task itself gets an alternate port, too",
+            &from_here.clone().udp(40_000, 80),
+        )
+        .when(|world| world.flows.extend([flow(ASKER, LOCAL_PEER, LOCAL_VIP, Protocol::Udp)]))
+        .is(Verdict::peer(INTERFACE), Reason::TaskDelivered)
+        .counts(Reason::FlowAlternate)
+        .keeps(aside(flow(ASKER, LOCAL_PEER, LOCAL_PEER, Protocol::Udp)))
+        .becomes(&at_task(ASKER).udp(alternate, 80)),
         leaves("what the task still says of a connection that is over comes from itself", &late)
             .when(|world| world.flows.extend([direct(ASKER)]))
             .is(Verdict::peer(INTERFACE), Reason::TaskDelivered)

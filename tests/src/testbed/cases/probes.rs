@@ -6,12 +6,12 @@ use shoal_datapath::{Reason, Verdict};
 
 use super::super::{Case, Hook, packet::Packet, packet::frame, world::*};
 
-const ROUND: u64 = 0x0102_0304_0506_0708;
+pub(super) const ROUND: u64 = 0x0102_0304_0506_0708;
 const REQUEST: u16 = 49_152;
 const RESPONSE: u16 = 49_153;
 
 /// Spelled out, so that a change of the format fails here.
-fn payload(is_response: u8, kind: u8, node: u16) -> Vec<u8> {
+pub(super) fn payload(is_response: u8, kind: u8, node: u16) -> Vec<u8> {
     [&[0; 8], &b"way?"[..], &[is_response, kind], &ROUND.to_be_bytes(), &node.to_be_bytes()]
         .concat()
 }

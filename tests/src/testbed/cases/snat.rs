@@ -8,16 +8,17 @@ use shoal_datapath::protocol::{ACK, FIN, Protocol, RST, SYN};
 use shoal_datapath::{PortProbe, Reason, Verdict};
 
 use super::super::{Case, Hook, packet::Packet, packet::frame, world::*};
+use super::error_about;
 
 /// Somebody's server.
-const SERVER: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 7);
+pub(super) const SERVER: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 7);
 /// The port that `LEAVER` asks from.
-const OWN_PORT: u16 = 40_000;
+pub(super) const OWN_PORT: u16 = 40_000;
 /// The identifier that it sends echo requests with.
 const OWN_ID: u16 = 77;
 
 /// A flow from `LEAVER` to the server, by the n-th port that it may get.
-fn flow(protocol: u8, own_port: u16, port: u16, nth: usize) -> (SnatKey, SnatEntry) {
+pub(super) fn flow(protocol: u8, own_port: u16, port: u16, nth: usize) -> (SnatKey, SnatEntry) {
     flow_of(LEAVER_MAC, protocol, (own_port, port), nth)
 }
 
@@ -35,7 +36,7 @@ fn flow_of(
     };
     let owner = SnatEntry::owner(task, own_port.to_be());
     let address = mapped(HERE.octets());
-    let flow = SnatEntry { address, owner, seen: NOW, ..Default::default() };
+    let flow = SnatEntry { address, owner, seen: NOW, by_default_uplink: 1, ..Default::default() };
     let mut probe = PortProbe::of(&key, &flow);
     for _ in 0..=nth {
         key.port = probe.next().to_be();
@@ -44,37 +45,37 @@ fn flow_of(
 }
 
 /// The connection from `OWN_PORT` to the server's port 443.
-fn connection(nth: usize) -> (SnatKey, SnatEntry) {
+pub(super) fn connection(nth: usize) -> (SnatKey, SnatEntry) {
     flow(6, OWN_PORT, 443, nth)
 }
 
-fn port((key, _): (SnatKey, SnatEntry)) -> u16 {
+pub(super) fn port((key, _): (SnatKey, SnatEntry)) -> u16 {
     u16::from_be(key.port)
 }
 
 /// The same flow, of another task.
-fn others((key, flow): (SnatKey, SnatEntry)) -> (SnatKey, SnatEntry) {
+pub(super) fn others((key, flow): (SnatKey, SnatEntry)) -> (SnatKey, SnatEntry) {
     let owner = SnatEntry::owner(TASK_MAC, OWN_PORT.to_be());
     (key, SnatEntry { owner, answered: 1, ..flow })
 }
 
-fn from_leaver() -> Packet {
+pub(super) fn from_leaver() -> Packet {
     frame(GATEWAY_MAC, LEAVER_MAC).ipv4(LEAVER, SERVER)
 }
 
-fn from_node() -> Packet {
+pub(super) fn from_node() -> Packet {
     frame(GATEWAY_MAC, LEAVER_MAC).ipv4(HERE, SERVER)
 }
 
-fn to_node() -> Packet {
+pub(super) fn to_node() -> Packet {
     frame(UPLINK_MAC, ROUTER_MAC).ipv4(SERVER, HERE)
 }
 
-fn to_leaver() -> Packet {
+pub(super) fn to_leaver() -> Packet {
     frame(LEAVER_MAC, GATEWAY_MAC).ipv4(SERVER, LEAVER)
 }
 
-fn syn() -> Packet {
+pub(super) fn syn() -> Packet {
     from_leaver().tcp_with(SYN, OWN_PORT, 443)
 }
 
@@ -82,7 +83,7 @@ fn echo(packet: Packet, kind: u8, id: u16) -> Packet {
     packet.icmp(kind, 0, u32::from(id) << 16 | 1).payload(b"abcdefgh")
 }
 
-fn leaves(name: &'static str, packet: &Packet) -> Case {
+pub(super) fn leaves(name: &'static str, packet: &Packet) -> Case {
     Case::new(Hook::TaskTc, name, packet).is(Verdict::neighbour(UPLINK), Reason::TaskLeft)
 }
 
@@ -90,11 +91,28 @@ fn stays(name: &'static str, packet: &Packet, reason: Reason) -> Case {
     Case::new(Hook::TaskTc, name, packet).is(Verdict::DROP, reason)
 }
 
-fn returns(name: &'static str, packet: &Packet) -> Case {
+pub(super) fn rejected(
+    name: &'static str,
+    packet: &Packet,
+    reason: Reason,
+    response: &Packet,
+) -> Case {
+    Case::new(Hook::TaskTc, name, packet)
+        .is(Verdict::peer(INTERFACE), reason)
+        .becomes(&response.clone().between(LEAVER_MAC, GATEWAY_MAC))
+}
+
+/// A SYN that finds no port.
+fn no_port(name: &'static str) -> Case {
+    let reset = to_leaver().id(0).tcp_with(RST | ACK, 443, OWN_PORT).numbers(0, 0x0102_0305);
+    rejected(name, &syn(), Reason::TaskNoPort, &reset)
+}
+
+pub(super) fn returns(name: &'static str, packet: &Packet) -> Case {
     Case::new(Hook::IngressTc, name, packet).is(Verdict::peer(INTERFACE), Reason::TcAnswered)
 }
 
-fn passes(name: &'static str, packet: &Packet) -> Case {
+pub(super) fn passes(name: &'static str, packet: &Packet) -> Case {
     Case::new(Hook::IngressTc, name, packet).is(Verdict::PASS, Reason::TcForeign)
 }
 
@@ -172,10 +190,15 @@ fn by_ipv6() -> Vec<Case> {
             &asks(Ipv4Addr::LOCALHOST.to_ipv6_mapped()),
             Reason::TaskForbidden,
         ),
-        stays(
+        rejected(
             "without an IPv6 address nothing leaves by it",
             &asks(beside(SERVER)),
-            Reason::TaskNoFlow,
+            Reason::TaskNoRoute,
+            &error_about(
+                &asks(beside(SERVER)),
+                [LEAVER, SERVER].map(|it| beside(it).into()),
+                (1, 0, 0),
+            ),
         )
         .when(|world| world.uplinks.values_mut().for_each(|it| it.address6 = [0; 16])),
     ]
@@ -183,7 +206,8 @@ fn by_ipv6() -> Vec<Case> {
 
 fn by_several_ways() -> Vec<Case> {
     let (key, flow) = connection(0);
-    let second = (key, SnatEntry { address: mapped(SECOND_HERE.octets()), ..flow });
+    let second =
+        (key, SnatEntry { address: mapped(SECOND_HERE.octets()), by_default_uplink: 0, ..flow });
     let older = |(key, flow)| (key, SnatEntry { seen: NOW - 1, ..flow });
     let udp = self::flow(17, OWN_PORT, 53, 0);
     let from = |address| frame(GATEWAY_MAC, LEAVER_MAC).ipv4(address, SERVER);
@@ -207,7 +231,7 @@ fn by_several_ways() -> Vec<Case> {
         leaves_by(SECOND_UPLINK, "and keeps it when another uplink leads there", &goes_on)
             .when(|world| world.snat.extend([older(connection(0))]))
             .becomes(&segment(HERE))
-            .translates(connection(0)),
+            .translates((key, SnatEntry { by_default_uplink: 0, ..flow })),
         leaves_by(SECOND_UPLINK, "but one whose address is gone gets another", &goes_on)
             .when(|world| {
                 world.snat.extend([older(connection(0))]);
@@ -218,14 +242,17 @@ fn by_several_ways() -> Vec<Case> {
         leaves_by(SECOND_UPLINK, "and so do datagrams", &question(LEAVER, OWN_PORT))
             .when(|world| world.snat.extend([older(udp)]))
             .becomes(&question(SECOND_HERE, port(udp)))
-            .translates((udp.0, SnatEntry { address: second.1.address, ..udp.1 })),
-        leaves_by(SECOND_UPLINK, "once a second", &question(LEAVER, OWN_PORT))
+            .translates((
+                udp.0,
+                SnatEntry { address: second.1.address, by_default_uplink: 0, ..udp.1 },
+            )),
+        leaves("the routes are asked once a second", &question(LEAVER, OWN_PORT))
+            .routed_to(SECOND_UPLINK)
             .when(|world| world.snat.extend([udp]))
             .becomes(&question(HERE, port(udp))),
-        leaves("what no uplink leads to goes the data path's way", &syn())
-            .routed_to(99)
-            .becomes(&from(HERE).tcp_with(SYN, port(connection(0)), 443))
-            .translates(connection(0)),
+        leaves_by(SECOND_UPLINK, "but for each packet that leaves by another uplink", &goes_on)
+            .when(|world| world.snat.extend([second]))
+            .becomes(&segment(SECOND_HERE)),
         returns("an answer comes back by any uplink", &answer(SECOND_HERE))
             .when(|world| world.snat.extend([second]))
             .becomes(&to_leaver().tcp(443, OWN_PORT))
@@ -286,12 +313,13 @@ fn datagrams() -> Vec<Case> {
             .when(taken(53, 10))
             .becomes(&from_node().udp_without_checksum(port((key, flow)), 53))
             .translates((key, flow)),
-        stays(
-            "others that were answered keep theirs for longer",
+        rejected(
+            "in a shortage, others that were answered keep theirs for ten seconds",
             &datagram(443),
             Reason::TaskNoPort,
+            &error_about(&datagram(443), [LEAVER.into(), SERVER.into()], (3, 3, 0)),
         )
-        .when(taken(443, 179)),
+        .when(taken(443, 9)),
     ]
 }
 
@@ -343,8 +371,7 @@ fn searching() -> Vec<Case> {
             })
             .becomes(&from_node().tcp_with(SYN, port(connection(1)), 443))
             .translates(connection(1)),
-        stays("with all its ports taken, nothing leaves", &syn(), Reason::TaskNoPort)
-            .when(full(|_| {})),
+        no_port("with all its ports taken, a connection is refused").when(full(|_| {})),
         leaves("the port of a connection that ended is free after a minute", &syn())
             .when(full(ended))
             .when(|world| {
@@ -358,7 +385,7 @@ fn searching() -> Vec<Case> {
             .when(full(ended))
             .becomes(&from_node().tcp_with(SYN, port(connection(0)), 443))
             .translates(connection(0)),
-        stays("a silent connection keeps its port for two hours", &syn(), Reason::TaskNoPort)
+        no_port("a silent connection keeps its port for two hours")
             .when(full(|flow| flow.seen = NOW - 7_439)),
         leaves("a silent connection loses its port after two hours", &syn())
             .when(full(|flow| flow.seen = NOW - 7_440))

@@ -1,7 +1,7 @@
 //! The datagrams by which nodes try the way between them, and the raw socket for these.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket as StdSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket as StdSocket};
 use std::os::fd::OwnedFd;
 
 use shoal_routing::lower::probe::{MAGIC, REQUEST_PORT, RESPONSE_PORT};
@@ -12,7 +12,10 @@ use tokio::net::UdpSocket;
 const LONGEST: usize = 65_515;
 /// Bytes of a packet that are read.
 pub(super) const READ: u16 = 1_280;
-const IP_HEADER: usize = 20;
+const IPV4_HEADER: usize = 20;
+const IPV6_HEADER: usize = 40;
+const UDP: u8 = 17;
+const HOPS: u8 = 64;
 const UDP_HEADER: usize = 8;
 /// Without padding: the UDP header, the magic, whether it answers, its kind, and the round.
 const SHORT: usize = UDP_HEADER + MAGIC.len() + 2 + 8;
@@ -25,7 +28,7 @@ pub(super) enum Kind {
     /// Whether packets as long as the uplink carries do.
     Long,
     /// Whether one with a third node's address as its source does. So it names who asks.
-    Foreign { asker: Ipv4Addr },
+    Foreign { asker: IpAddr },
 }
 
 /// One datagram.
@@ -39,7 +42,7 @@ pub(super) struct Probe {
 
 impl Probe {
     /// Who waits for the answer to a question that came from an address.
-    pub(super) fn asker(self, from: Ipv4Addr) -> Option<Ipv4Addr> {
+    pub(super) fn asker(self, from: IpAddr) -> Option<IpAddr> {
         match self.kind {
             // Its host has masqueraded it, as it would no reply: it shows nothing.
             Kind::Foreign { asker } if asker == from => None,
@@ -48,15 +51,16 @@ impl Probe {
         }
     }
 
-    /// The whole IP packet. Routers may cut it, as they may tasks' packets in the tunnel.
+    /// The whole IP packet. IPv4 routers may cut it, as they may tasks' packets in the tunnel.
     ///
     /// * `mtu` - how long a long question is.
-    pub(super) fn write(self, source: Ipv4Addr, to: SocketAddrV4, mtu: usize) -> Vec<u8> {
+    pub(super) fn write(self, source: IpAddr, to: SocketAddr, mtu: usize) -> Vec<u8> {
+        let header = if to.is_ipv4() { IPV4_HEADER } else { IPV6_HEADER };
         let (kind, behind) = match self.kind {
             Kind::Short => (0, Vec::new()),
             Kind::Long if self.is_answer => (1, Vec::new()),
-            Kind::Long => (1, vec![0; mtu.saturating_sub(IP_HEADER).clamp(SHORT, LONGEST) - SHORT]),
-            Kind::Foreign { asker } => (2, asker.octets().to_vec()),
+            Kind::Long => (1, vec![0; mtu.saturating_sub(header).clamp(SHORT, LONGEST) - SHORT]),
+            Kind::Foreign { asker } => (2, octets(asker)),
         };
         Datagram { is_response: self.is_answer, kind, round: self.round, body: &behind }
             .write(source, to)
@@ -66,7 +70,10 @@ impl Probe {
         let kind = match datagram.kind {
             0 => Kind::Short,
             1 => Kind::Long,
-            2 => Kind::Foreign { asker: Ipv4Addr::from(*datagram.body.first_chunk::<4>()?) },
+            2 => match datagram.body.first_chunk::<16>() {
+                Some(asker) => Kind::Foreign { asker: IpAddr::from(*asker) },
+                None => Kind::Foreign { asker: IpAddr::from(*datagram.body.first_chunk::<4>()?) },
+            },
             _ => return None,
         };
         Some(Self { is_answer: datagram.is_response, kind, round: datagram.round })
@@ -83,15 +90,18 @@ pub(crate) struct Datagram<'a> {
 }
 
 impl<'a> Datagram<'a> {
-    /// The whole IP packet. The kernel fills in its length and checksum, and a source that is
-    /// unspecified.
-    pub(crate) fn write(self, source: Ipv4Addr, to: SocketAddrV4) -> Vec<u8> {
+    /// The whole IP packet. With IPv4, the kernel fills in its length and checksum.
+    pub(crate) fn write(self, source: IpAddr, to: SocketAddr) -> Vec<u8> {
         let length = u16::try_from(SHORT + self.body.len());
         let length = length.expect("it is no longer than the longest");
-        let mut packet = Vec::with_capacity(IP_HEADER + usize::from(length));
-        packet.extend_from_slice(&[0x45, 0, 0, 0, 0, 0, 0, 0, 64, 17, 0, 0]);
-        packet.extend_from_slice(&source.octets());
-        packet.extend_from_slice(&to.ip().octets());
+        let mut packet = Vec::with_capacity(IPV6_HEADER + usize::from(length));
+        let [high, low] = length.to_be_bytes();
+        packet.extend_from_slice(match to {
+            SocketAddr::V4(_) => &[0x45, 0, 0, 0, 0, 0, 0, 0, HOPS, UDP, 0, 0],
+            SocketAddr::V6(_) => &[0x60, 0, 0, 0, 0, 0, UDP, HOPS],
+        });
+        packet.extend(octets(source));
+        packet.extend(octets(to.ip()));
         let from = if self.is_response { RESPONSE_PORT } else { REQUEST_PORT };
         for word in [from, to.port(), length, 0] {
             packet.extend_from_slice(&word.to_be_bytes());
@@ -100,12 +110,19 @@ impl<'a> Datagram<'a> {
         packet.extend_from_slice(&[u8::from(self.is_response), self.kind]);
         packet.extend_from_slice(&self.round.to_be_bytes());
         packet.extend_from_slice(self.body);
+        if to.is_ipv6() {
+            packet[4..6].copy_from_slice(&[high, low]);
+            // Both addresses lie right before the datagram.
+            let sum = checksum(u32::from(length) + u32::from(UDP), &packet[8..]);
+            packet[IPV6_HEADER + 6..][..2].copy_from_slice(&sum.to_be_bytes());
+        }
         packet
     }
 
-    /// * `packet` - from its IP header on.
-    pub(crate) fn read(packet: &'a [u8]) -> Option<Self> {
-        let header = usize::from(packet.first()? & 0xf) * 4;
+    /// * `packet` - as a raw socket gives it: with IPv4 from its IP header on, with IPv6 without.
+    /// * `from` - its sender.
+    pub(crate) fn read(packet: &'a [u8], from: IpAddr) -> Option<Self> {
+        let header = if from.is_ipv4() { usize::from(packet.first()? & 0xf) * 4 } else { 0 };
         let rest = packet.get(header + UDP_HEADER..)?.strip_prefix(&MAGIC)?;
         let (&[is_response, kind], rest) = rest.split_first_chunk()?;
         let (round, body) = rest.split_first_chunk()?;
@@ -113,20 +130,38 @@ impl<'a> Datagram<'a> {
     }
 }
 
+fn octets(address: IpAddr) -> Vec<u8> {
+    match address {
+        IpAddr::V4(address) => address.octets().into(),
+        IpAddr::V6(address) => address.octets().into(),
+    }
+}
+
+/// The Internet checksum of these bytes and a number; never zero, which to UDP means "none".
+pub(super) fn checksum(start: u32, bytes: &[u8]) -> u16 {
+    let word = |pair: &[u8]| u64::from(pair[0]) << 8 | u64::from(pair.get(1).copied().unwrap_or(0));
+    let sum = bytes.chunks(2).map(word).sum::<u64>() + u64::from(start);
+    u16::try_from(0xffff - sum % 0xffff).expect("it is a remainder")
+}
+
 /// A socket that gets the datagrams of this module and no others.
-pub(super) fn open(own: SocketAddrV4) -> io::Result<UdpSocket> {
-    let socket = Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::UDP))?;
-    socket.attach_filter(&filter(own.port()))?;
-    socket.set_header_included_v4(true)?;
-    socket.bind(&SocketAddrV4::new(*own.ip(), 0).into())?;
+pub(super) fn open(own: SocketAddr) -> io::Result<UdpSocket> {
+    let socket = Socket::new(Domain::for_address(own), Type::RAW, Some(Protocol::UDP))?;
+    socket.attach_filter(&filter(own))?;
+    match own {
+        SocketAddr::V4(_) => socket.set_header_included_v4(true)?,
+        SocketAddr::V6(_) => socket.set_header_included_v6(true)?,
+    }
+    socket.bind(&SocketAddr::new(own.ip(), 0).into())?;
     socket.set_nonblocking(true)?;
     // What the standard library does with a UDP socket can be done with this one.
     UdpSocket::from_std(StdSocket::from(OwnedFd::from(socket)))
 }
 
 /// Takes the beginning of what goes to the port and has the magic.
-fn filter(port: u16) -> [SockFilter; 7] {
+fn filter(own: SocketAddr) -> [SockFilter; 7] {
     const LENGTH_OF_IP_HEADER: u16 = 0xb1;
+    const CONSTANT_OFFSET: u16 = 0x01;
     const HALF_WORD_BEHIND: u16 = 0x48;
     const WORD_BEHIND: u16 = 0x40;
     const JUMP_IF_EQUAL: u16 = 0x15;
@@ -135,9 +170,9 @@ fn filter(port: u16) -> [SockFilter; 7] {
     const MAGIC_AT: u32 = 16;
     let magic = u32::from_be_bytes([MAGIC[8], MAGIC[9], MAGIC[10], MAGIC[11]]);
     [
-        SockFilter::new(LENGTH_OF_IP_HEADER, 0, 0, 0),
+        SockFilter::new(if own.is_ipv4() { LENGTH_OF_IP_HEADER } else { CONSTANT_OFFSET }, 0, 0, 0),
         SockFilter::new(HALF_WORD_BEHIND, 0, 0, 2),
-        SockFilter::new(JUMP_IF_EQUAL, 0, 3, port.into()),
+        SockFilter::new(JUMP_IF_EQUAL, 0, 3, own.port().into()),
         SockFilter::new(WORD_BEHIND, 0, 0, MAGIC_AT),
         SockFilter::new(JUMP_IF_EQUAL, 0, 1, magic),
         SockFilter::new(RETURN, 0, 0, READ.into()),
@@ -149,30 +184,45 @@ fn filter(port: u16) -> [SockFilter; 7] {
 mod tests {
     use super::*;
 
-    const TO: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(10, 0, 0, 2), 4_789);
+    const OWN: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 1));
+    const TO: SocketAddr = SocketAddr::new(IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 2)), 4_789);
+
+    #[test]
+    fn by_ipv6_a_datagram_has_a_checksum_and_is_read_without_its_ip_header() {
+        let [own, to]: [IpAddr; 2] = ["fd88::1", "fd88::2"].map(|it| it.parse().unwrap());
+        let probe = Probe { is_answer: false, kind: Kind::Foreign { asker: own }, round: 7 };
+        let packet = probe.write(own, SocketAddr::new(to, 4_789), 1_500);
+        assert_eq!(packet[4..8], [0, 46, UDP, HOPS]);
+        assert_eq!(checksum(46 + 17, &packet[8..]), 0xffff);
+        let read = Datagram::read(&packet[IPV6_HEADER..], own);
+        assert_eq!(read.and_then(|it| Probe::read(&it)), Some(probe));
+    }
 
     #[test]
     fn a_datagram_is_read_as_it_was_written_and_is_no_vxlan() {
         for kind in [Kind::Short, Kind::Long, Kind::Foreign { asker: [10, 0, 0, 1].into() }] {
             let probe = Probe { is_answer: true, kind, round: 0x0102_0304_0506_0708 };
-            let written = probe.write(Ipv4Addr::UNSPECIFIED, TO, 1_500);
-            let datagram = &written[IP_HEADER..];
+            let written = probe.write(OWN, TO, 1_500);
+            let datagram = &written[IPV4_HEADER..];
             assert_eq!(datagram[2..4], TO.port().to_be_bytes());
             assert_eq!(datagram[UDP_HEADER] & 0x08, 0, "VXLAN's flag for a valid network number");
             for words in [5, 15] {
                 let mut packet = vec![0; usize::from(words) * 4];
                 packet[0] = 0x40 | words;
                 packet.extend(datagram);
-                assert_eq!(Datagram::read(&packet).and_then(|it| Probe::read(&it)), Some(probe));
+                assert_eq!(
+                    Datagram::read(&packet, OWN).and_then(|it| Probe::read(&it)),
+                    Some(probe)
+                );
                 packet.pop();
-                assert_eq!(Datagram::read(&packet).and_then(|it| Probe::read(&it)), None);
+                assert_eq!(Datagram::read(&packet, OWN).and_then(|it| Probe::read(&it)), None);
             }
         }
     }
 
     #[test]
     fn a_question_that_was_to_come_under_a_third_address_counts_only_if_it_did() {
-        let [asker, third] = [1, 3].map(|last| Ipv4Addr::new(10, 0, 0, last));
+        let [asker, third] = [1, 3].map(|last| IpAddr::from([10, 0, 0, last]));
         let probe = Probe { is_answer: false, kind: Kind::Foreign { asker }, round: 1 };
         assert_eq!([probe.asker(third), probe.asker(asker)], [Some(asker), None]);
     }
@@ -181,9 +231,9 @@ mod tests {
     fn a_long_question_fills_the_uplink_and_its_answer_is_short() {
         let length = |is_answer, mtu| {
             let probe = Probe { is_answer, kind: Kind::Long, round: 1 };
-            probe.write(Ipv4Addr::UNSPECIFIED, TO, mtu).len()
+            probe.write(OWN, TO, mtu).len()
         };
         assert_eq!([length(false, 1_500), length(false, 65_536)], [1_500, 65_535]);
-        assert_eq!([length(false, 0), length(true, 1_500)], [IP_HEADER + SHORT; 2]);
+        assert_eq!([length(false, 0), length(true, 1_500)], [IPV4_HEADER + SHORT; 2]);
     }
 }

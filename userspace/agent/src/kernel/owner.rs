@@ -25,6 +25,10 @@ const RETRY_MOST: Duration = Duration::from_secs(5);
 /// How long a new daemon needs to suspect a dead host.
 const FIRST_PROBES: Duration = Duration::from_millis(400);
 
+/// Between two looks at what changes without an event: the lower half's troubles, and the age of
+/// former tasks' addresses.
+const LOOK: Duration = Duration::from_secs(2);
+
 /// Troubles that the managers are told of: the first ones say enough.
 const TROUBLES_MAX: usize = 10;
 
@@ -87,6 +91,8 @@ impl<L: Lower> Owner<L> {
     pub(super) async fn run(mut self, mut inbox: mpsc::Receiver<Command>) -> End {
         self.tell();
         self.restore().await;
+        let start = Instant::now();
+        let mut look_at = start + LOOK;
         loop {
             let (retry_at, resync_at, save_at) = (self.retry_at, self.resync_at, self.saved.due());
             tokio::select! {
@@ -105,6 +111,13 @@ impl<L: Lower> Owner<L> {
                     if resync_at.is_some() && retry_at.is_none() =>
                 {
                     self.resync().await;
+                }
+                () = sleep_until(look_at) => {
+                    if self.state.age(start.elapsed()) && self.retry_at.is_none() {
+                        self.apply().await;
+                    }
+                    self.tell();
+                    look_at = Instant::now() + LOOK;
                 }
                 command = inbox.recv() => match command {
                     Some(Command::Stop(done)) => {

@@ -1,7 +1,7 @@
 //! What probes and queries between nodes need to know of the routes.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use shoal_api::BackendState;
 use shoal_routing::{Condition, State};
@@ -18,7 +18,7 @@ pub(crate) struct Routes {
     /// The other nodes whose kernels answer probes, by number.
     pub(crate) peers: BTreeMap<u16, Peer>,
     /// Their numbers, by address.
-    pub(crate) numbers: BTreeMap<Ipv4Addr, u16>,
+    pub(crate) numbers: BTreeMap<IpAddr, u16>,
     /// This node's backends by number, with the ids of their tasks.
     own_backends: BTreeMap<u32, (String, BackendState)>,
 }
@@ -26,7 +26,7 @@ pub(crate) struct Routes {
 /// Another node.
 #[derive(Debug)]
 pub(crate) struct Peer {
-    pub(crate) address: Ipv4Addr,
+    pub(crate) address: IpAddr,
     pub(crate) name: String,
     /// Its backends that are in a ring, in rising order.
     pub(crate) backends: Vec<u32>,

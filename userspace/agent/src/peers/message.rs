@@ -3,7 +3,7 @@
 //! A node is believed only about itself, and only in response to a request with a random round. So
 //! no message needs a key, and a compromised node can take no other out of the rings.
 
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 
 use shoal_routing::Condition;
 use shoal_routing::lower::probe::KIND_REACHABILITY;
@@ -35,7 +35,7 @@ pub(super) enum Message {
 
 impl Message {
     /// The whole IP packet.
-    pub(super) fn write(&self, to: SocketAddrV4) -> Vec<u8> {
+    pub(super) fn write(&self, source: IpAddr, to: SocketAddr) -> Vec<u8> {
         let (is_response, kind, round, body) = match self {
             Self::Probe { round, node } => {
                 (false, KIND_REACHABILITY, *round, node.to_be_bytes().into())
@@ -60,7 +60,7 @@ impl Message {
                 (true, BACKENDS, *round, body)
             }
         };
-        Datagram { is_response, kind, round, body: &body }.write(Ipv4Addr::UNSPECIFIED, to)
+        Datagram { is_response, kind, round, body: &body }.write(source, to)
     }
 
     pub(super) fn read(datagram: &Datagram<'_>) -> Option<Self> {
@@ -111,8 +111,9 @@ mod tests {
             Message::Query { round: 2, index: 9, backends: vec![524_287; QUERIED_MAX] },
             Message::Report { round: 2, is_ahead: true, conditions },
         ] {
-            let packet = message.write(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 4_789));
-            let read = |bytes| Message::read(&Datagram::read(&packet[..bytes])?);
+            let own = IpAddr::from([127, 0, 0, 1]);
+            let packet = message.write(own, SocketAddr::new(own, 4_789));
+            let read = |bytes| Message::read(&Datagram::read(&packet[..bytes], own)?);
             assert!(packet.len() <= 1_200);
             assert!((0..packet.len()).all(|bytes| read(bytes).as_ref() != Some(&message)));
             assert_eq!(read(packet.len()), Some(message));

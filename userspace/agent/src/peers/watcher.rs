@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
@@ -34,7 +34,7 @@ const SEND_BUFFER: usize = 8 << 20;
 /// What wakes the thread early.
 #[derive(Debug)]
 pub(super) enum Event {
-    Received(Ipv4Addr, Message),
+    Received(IpAddr, Message),
     Wake,
 }
 
@@ -51,7 +51,7 @@ pub(super) struct Findings {
 
 pub(super) struct Watcher {
     socket: Socket,
-    port: u16,
+    own: SocketAddr,
     responses: ProbeResponses,
     /// Responses that came by an interface without the programs, so that the kernel stored nothing:
     /// each with the round that it held then.
@@ -70,21 +70,25 @@ pub(super) struct Watcher {
 
 impl Watcher {
     pub(super) fn open(
-        own: SocketAddrV4,
+        own: SocketAddr,
         responses: ProbeResponses,
         wiring: Wiring,
         findings: Arc<Findings>,
     ) -> io::Result<Self> {
         // It only sends.
-        let socket = Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::from(libc::IPPROTO_RAW)))?;
-        socket.bind(&SocketAddrV4::new(*own.ip(), 0).into())?;
+        let socket = Socket::new(
+            Domain::for_address(own),
+            Type::RAW,
+            Some(Protocol::from(libc::IPPROTO_RAW)),
+        )?;
+        socket.bind(&SocketAddr::new(own.ip(), 0).into())?;
         socket.set_nonblocking(true)?;
         if setsockopt(&socket, sockopt::SndBufForce, &SEND_BUFFER).is_err() {
             socket.set_send_buffer_size(SEND_BUFFER)?;
         }
         Ok(Self {
             socket,
-            port: own.port(),
+            own,
             responses,
             passed: HashMap::new(),
             wiring,
@@ -134,7 +138,7 @@ impl Watcher {
                         warn!(
                             "this host's firewall refuses probes of other nodes, so it cannot tell \
                              when one dies: allow outgoing packets to port {}/udp",
-                            self.port
+                            self.own.port()
                         );
                     }
                 }
@@ -181,7 +185,7 @@ impl Watcher {
         }
     }
 
-    fn receive(&mut self, from: Ipv4Addr, message: Message) {
+    fn receive(&mut self, from: IpAddr, message: Message) {
         self.follow_routes();
         let Some(sender) = self.routes.numbers.get(&from).copied() else { return };
         let response = match message {
@@ -285,7 +289,7 @@ impl Watcher {
     /// What the kernel refuses to send is missed like what gets lost.
     fn send(&self, node: u16, message: &Message) -> io::Result<()> {
         let Some(peer) = self.routes.peers.get(&node) else { return Ok(()) };
-        let packet = message.write(SocketAddrV4::new(peer.address, self.port));
-        self.socket.send_to(&packet, &SocketAddrV4::new(peer.address, 0).into()).map(drop)
+        let packet = message.write(self.own.ip(), SocketAddr::new(peer.address, self.own.port()));
+        self.socket.send_to(&packet, &SocketAddr::new(peer.address, 0).into()).map(drop)
     }
 }

@@ -71,6 +71,13 @@ pub fn pool(text: &str) -> Result<String, String> {
     Ok(format!("{}/{prefix}", network.network()))
 }
 
+/// Says that the daemon took an address for a public one, which a typo would look like too.
+pub(super) fn tell_of_nat(addr: &str, private_addr: &str) {
+    if !private_addr.is_empty() {
+        eprintln!("{addr} is not on this host: assuming that NAT translates it to {private_addr}");
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -62,6 +62,7 @@ pub struct Args {
 pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     let request = request(args)?;
     let answer = client.local().await?.init(request).await?.into_inner();
+    addrs::tell_of_nat(&answer.addr, &answer.private_addr);
     say(&text(&answer));
     Ok(())
 }
@@ -119,6 +120,9 @@ fn text(answer: &InitResponse) -> String {
          instructions.\n",
         super::join_token::text("worker", worker_token, addr),
     );
+    if addr.parse().is_ok_and(|addr: std::net::SocketAddr| addr.ip().is_loopback()) {
+        text += "\nThis node advertises a loopback address, so no other host can join it.\n";
+    }
     if !unlock_key.is_empty() {
         text += &key::unlock_text(unlock_key);
     }

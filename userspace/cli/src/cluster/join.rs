@@ -46,6 +46,7 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
         }
         (answer, _) => answer?.into_inner(),
     };
+    addrs::tell_of_nat(&answer.addr, &answer.private_addr);
     say(text(answer.role()));
     ways::check(client).await;
     Ok(())

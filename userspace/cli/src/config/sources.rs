@@ -173,9 +173,9 @@ settings! {{
     /// Those of other nodes must come the way that leads to them.
     data_path_allow: "data-path-allow", "SHOAL_DATA_PATH_ALLOW", "CIDR|none", "all networks",
         parse::network_or_none;
-    /// Interface that clients come in by, or several as in 'eth*'.
+    /// Interface that clients come in by and tasks leave by, or several as in 'eth*'.
     uplink: "uplink", "SHOAL_UPLINK", "INTERFACE",
-        "the one with the data path address, and all with a default route", parse::interface;
+        "all with an address", parse::interface;
     /// Uplink by which answers leave straight to their clients, whatever replies says, or several
     /// as in 'eth*'.
     dsr_uplink: "dsr-uplink", "SHOAL_DSR_UPLINK", "INTERFACE", "", parse::interface;

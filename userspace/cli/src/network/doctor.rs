@@ -124,8 +124,13 @@ fn examine(nodes: &[Node], progress: &[NodeProgress]) -> Vec<Vec<Finding>> {
     examine_paths(nodes, &progress, &mut all);
     for (node, findings) in nodes.iter().zip(&mut all).filter(|(_, it)| it.is_empty()) {
         let kernel = progress.get(node.id.as_str()).and_then(|it| it.kernel.as_ref());
-        let without_xdp = kernel.and_then(|kernel| value(kernel, "without_xdp"));
-        let note = without_xdp.map(|why| format!("; without XDP ({why})")).unwrap_or_default();
+        let of = |key| kernel.and_then(|kernel| value(kernel, key));
+        let notes = [
+            of("uplink").map(|names| format!("; serves on {}", names.replace(',', ", "))),
+            of("not_served").map(|why| format!("; not on {why}")),
+            of("without_xdp").map(|why| format!("; without XDP ({why})")),
+        ];
+        let note: String = notes.into_iter().flatten().collect();
         findings.push((State::Ok, format!("holds what the managers say{note}")));
     }
     all
@@ -223,7 +228,17 @@ fn examine_paths(
         let kernel = progress.get(node.id.as_str()).and_then(|it| it.kernel.as_ref());
         let Some(kernel) = kernel.filter(|_| node.state() == NodeState::Ready) else { continue };
         let names = |ids: &[String]| ids.iter().filter_map(answers).collect::<Vec<_>>().join(", ");
-        let (silent, narrow) = (names(&kernel.silent_nodes), names(&kernel.narrow_nodes));
+        let (lost, closed): (Vec<_>, Vec<_>) =
+            kernel.silent_nodes.iter().cloned().partition(|id| kernel.lost_nodes.contains(id));
+        let (lost, silent, narrow) = (names(&lost), names(&closed), names(&kernel.narrow_nodes));
+        if !lost.is_empty() {
+            let finding = format!(
+                "it has no path to {lost}: their data path addresses respond neither on port \
+                 {}/udp nor to ping or TCP. Check routes, VPN and NAT, or a firewall that drops all",
+                node.data_path_port()
+            );
+            findings.push((State::Late, finding));
+        }
         if !silent.is_empty() {
             let port = node.data_path_port();
             let finding = format!(
@@ -356,6 +371,26 @@ mod tests {
         };
         let told = "say; without XDP (eth0: its driver restarts the card)";
         check(without, &[(State::Ok, told)]);
+    }
+
+    #[test]
+    fn each_interface_is_named_as_served_or_not() {
+        let edit = |_: &mut Node, it: &mut NodeProgress| {
+            let pairs = ["uplink=eth0,wg0", "not_served=ib0 (its link type is not supported)"];
+            it.kernel.as_mut().unwrap().dataplane.extend(pairs.map(str::to_owned));
+        };
+        check(edit, &[(State::Ok, "; serves on eth0, wg0; not on ib0 (its link type")]);
+    }
+
+    #[test]
+    fn a_lost_path_is_not_called_a_closed_port() {
+        let edit = |_: &mut Node, it: &mut NodeProgress| {
+            let kernel = it.kernel.as_mut().unwrap();
+            kernel.silent_nodes = vec!["n2".into(), "n3".into()];
+            kernel.lost_nodes = vec!["n3".into()];
+        };
+        let closed = (State::Closed(4789, "udp"), "packets to host-n2 are not");
+        check(edit, &[(State::Late, "no path to host-n3:"), closed]);
     }
 
     #[test]

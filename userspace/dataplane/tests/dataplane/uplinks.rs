@@ -239,7 +239,8 @@ fn who_names_the_uplinks_gets_those_and_the_next_start_may_name_others() {
         for (names, wanted) in [
             (&["eth*"] as &[_], [on, on, [0; 3]]),
             (&["eth0", "eth2"], [on, [0; 3], on]),
-            (&[], [on, [0; 3], [0; 3]]),
+            (&["eth0"], [on, [0; 3], [0; 3]]),
+            (&[], [on, on, [0; 3]]),
         ] {
             host.options.uplinks = names.iter().map(|name| (*name).to_owned()).collect();
             host.ns.block_on(|| async { drop(load(&host.options).await) });

@@ -20,8 +20,12 @@ impl Kernels {
     /// A node said how its kernel is. Passed over where it says more than anybody needs to.
     pub fn heard(&mut self, node_id: &str, mut report: KernelReport) {
         if report.encoded_len() <= REPORT_BYTES {
-            let KernelReport { dataplane, troubles, silent_nodes, narrow_nodes, .. } = &mut report;
-            for text in [dataplane, troubles, silent_nodes, narrow_nodes].into_iter().flatten() {
+            let KernelReport {
+                dataplane, troubles, silent_nodes, narrow_nodes, lost_nodes, ..
+            } = &mut report;
+            for text in
+                [dataplane, troubles, silent_nodes, narrow_nodes, lost_nodes].into_iter().flatten()
+            {
                 *text = terminal(text).into_owned();
             }
             self.0.insert(node_id.to_owned(), report);

@@ -63,10 +63,11 @@ fn list(found: &[String]) -> String {
 /// An interface's address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
-    interface: String,
-    address: IpAddr,
+    pub(super) interface: String,
+    pub(super) address: IpAddr,
+    subnet: IpNetwork,
     kind: Kind,
-    /// It is [secondary](is_secondary), or its interface has no carrier.
+    /// It is [secondary](is_secondary) or temporary, or its interface has no carrier.
     is_spare: bool,
 }
 
@@ -89,9 +90,9 @@ fn is_routable(address: IpAddr) -> bool {
 }
 
 /// Whether a member's new address is probably just the first that its interface got at a boot:
-/// link-local and IPv6 addresses come before DHCP has answered.
+/// link-local addresses and those of the other family may come before DHCP has answered.
 pub fn is_premature(had: IpAddr, new: IpAddr, addresses: &[Address]) -> bool {
-    let is_worse = is_routable(had) && (!is_routable(new) || had.is_ipv4() && new.is_ipv6());
+    let is_worse = is_routable(had) && (!is_routable(new) || had.is_ipv4() != new.is_ipv4());
     is_worse && here(had, addresses).is_err()
 }
 
@@ -101,6 +102,7 @@ pub fn is_premature(had: IpAddr, new: IpAddr, addresses: &[Address]) -> bool {
 /// The system refuses to list them.
 pub fn addresses() -> anyhow::Result<Vec<Address>> {
     let (kinds, mut listed) = (interfaces::kinds()?, Vec::new());
+    let is_passing = interfaces::addresses()?;
     for entry in getifaddrs()? {
         let up = entry.flags.contains(InterfaceFlags::IFF_UP);
         let Some(address) = entry.address.filter(|_| up).and_then(ip_of) else { continue };
@@ -115,8 +117,11 @@ pub fn addresses() -> anyhow::Result<Vec<Address>> {
         Address {
             interface: interface.clone(),
             address: subnet.ip(),
+            subnet: *subnet,
             kind: kinds.get(link_of(interface)).copied().unwrap_or_default(),
-            is_spare: !has_carrier || is_secondary(*subnet, &siblings),
+            is_spare: !has_carrier
+                || is_secondary(*subnet, &siblings)
+                || is_passing.get(&subnet.ip()) == Some(&true),
         }
     };
     Ok(listed.iter().map(address).collect())
@@ -181,6 +186,12 @@ pub fn advertise(
     addresses: &[Address],
 ) -> Result<SocketAddr, AddressError> {
     let port = wanted.and_then(|wanted| wanted.port).unwrap_or_else(|| listen.port());
+    // The other nodes are of a member's family.
+    let is_of_family = |it: &&Address| match hint {
+        Hint::Member(had, _) if is_routable(had) => it.address.is_ipv4() == had.is_ipv4(),
+        _ => true,
+    };
+    let addresses: &[Address] = &addresses.iter().filter(is_of_family).cloned().collect::<Vec<_>>();
     let address = match wanted {
         Some(wanted) => match (&wanted.host, hint) {
             // The order of an interface's addresses may have changed.
@@ -199,7 +210,6 @@ pub fn advertise(
     if address.is_unspecified() {
         return Err(AddressError::Unspecified { address });
     }
-    here(address, addresses)?;
     Ok(SocketAddr::new(address, port))
 }
 
@@ -226,9 +236,42 @@ pub fn data_path(
     addresses: &[Address],
 ) -> Result<IpAddr, AddressError> {
     let Some(wanted) = wanted else { return Ok(advertised.ip()) };
-    let address = lookup(wanted, addresses)?;
-    here(address, addresses)?;
-    Ok(address)
+    // Of an interface, the advertised address's family if it has both.
+    let alike = addresses
+        .iter()
+        .filter(|it| it.is_usable() && it.address.is_ipv4() == advertised.is_ipv4());
+    match advertised {
+        SocketAddr::V6(_) => lookup(wanted, &alike.cloned().collect::<Vec<_>>())
+            .or_else(|_| lookup(wanted, addresses)),
+        SocketAddr::V4(_) => lookup(wanted, addresses),
+    }
+}
+
+/// The host's own address behind one that it does not have, as with 1:1 NAT in clouds; `None` if it
+/// has the address itself.
+///
+/// * `source` - what the host sends from towards the address; `None` where NAT is out of question.
+///
+/// # Errors
+/// The address is a neighbour's, or nothing leads to it.
+pub fn behind_nat(
+    address: IpAddr,
+    source: Option<IpAddr>,
+    addresses: &[Address],
+) -> Result<Option<IpAddr>, AddressError> {
+    let is_on_link = addresses.iter().any(|it| it.subnet.contains(address));
+    match source {
+        Some(source) if !is_on_link && is_routable(address) && is_routable(source) => {
+            Ok(Some(source))
+        }
+        _ => here(address, addresses).map(|()| None),
+    }
+}
+
+/// The address that a new node would take in the other IP family than this one's.
+pub fn of_other_family(than: IpAddr, sources: &[IpAddr], addresses: &[Address]) -> Option<IpAddr> {
+    let others = addresses.iter().filter(|it| it.address.is_ipv4() != than.is_ipv4());
+    choose(sources, &others.cloned().collect::<Vec<_>>()).ok()
 }
 
 /// Others would be sent to a machine that does not know this cluster.
@@ -269,7 +312,10 @@ fn detect(hint: Hint<'_>, addresses: &[Address]) -> Result<IpAddr, AddressError>
                 None => it.kind != Kind::LocalBridge || it.address == had,
             };
             // Without its own address, a floating one may be the primary by now.
-            let as_equals = |it: &Address| Address { is_spare: false, ..it.clone() };
+            let as_equals = |it: &Address| Address {
+                is_spare: it.is_spare && it.address.is_ipv6() && it.address != had,
+                ..it.clone()
+            };
             choose(&[had], &addresses.iter().filter(may_be).map(as_equals).collect::<Vec<_>>())
         }
     }
@@ -282,11 +328,10 @@ fn choose(preferred: &[IpAddr], addresses: &[Address]) -> Result<IpAddr, Address
     let rank =
         |it: &Address| (it.kind == Kind::LocalBridge, it.address.is_ipv6(), it.kind, it.is_spare);
     let best = usable().min_by_key(|it| rank(it)).ok_or(AddressError::None)?;
-    // A manager's name may lead to IPv6 first, and the data path needs IPv4.
-    let may_be = |ip: &&IpAddr| {
-        usable().any(|it| it.address == **ip) && (ip.is_ipv4() || best.address.is_ipv6())
-    };
-    if let Some(address) = preferred.iter().find(may_be) {
+    // A manager's name may lead to both families. The kernel prefers temporary IPv6 addresses.
+    let may_be =
+        |ip: &&IpAddr| usable().any(|it| it.address == **ip && (ip.is_ipv4() || !it.is_spare));
+    if let Some(address) = preferred.iter().filter(may_be).min_by_key(|ip| ip.is_ipv6()) {
         return Ok(*address);
     }
     let mut equals: Vec<_> =
@@ -304,6 +349,7 @@ mod tests {
         let address = |&(interface, address): &(&str, &str)| Address {
             interface: interface.to_owned(),
             address: address.parse().unwrap(),
+            subnet: IpNetwork::new(address.parse().unwrap(), 24).unwrap(),
             kind: match interface {
                 "docker0" | "virbr0" => Kind::LocalBridge,
                 "lo" | "wg0" => Kind::Virtual,
@@ -322,6 +368,7 @@ mod tests {
     ) {
         let wanted = wanted.map(|wanted| wanted.parse().unwrap());
         let got = advertise(wanted.as_ref(), listen.parse().unwrap(), Hint::New(&[]), &machine(on));
+        let got = got.and_then(|got| behind_nat(got.ip(), None, &machine(on)).map(|_| got));
         let got = got.map(|got| got.to_string()).map_err(|error| error.to_string());
         assert_eq!(got, expected.map(str::to_owned).map_err(str::to_owned));
     }
@@ -485,6 +532,27 @@ mod tests {
             data_path(Some(&wanted.parse().unwrap()), advertised, &on)
         };
         assert_eq!(data_path("eth1"), Ok("10.1.0.1".parse().unwrap()));
-        assert!(matches!(data_path("10.9.9.9"), Err(AddressError::NotHere { .. })));
+    }
+
+    #[test]
+    fn an_address_beyond_a_router_is_taken_for_nat_and_a_neighbours_is_not() {
+        let on = machine(&[("eth0", "10.0.0.1")]);
+        let own = Some(on[0].address);
+        let behind = |address: &str, source| behind_nat(address.parse().unwrap(), source, &on).ok();
+        assert_eq!(behind("10.0.0.1", own), Some(None));
+        assert_eq!(behind("198.51.100.1", own), Some(own));
+        assert_eq!([behind("198.51.100.1", None), behind("10.0.0.2", own)], [None, None]);
+    }
+
+    #[test]
+    fn an_ipv6_node_takes_no_temporary_address_and_stays_in_its_family() {
+        let mut on = machine(&[("eth0", "fd88::99"), ("eth0", "fd88::1"), ("eth0", "10.0.0.1")]);
+        on[0].is_spare = true;
+        let [temporary, lasting, ipv4] = [0, 1, 2].map(|at| on[at].address);
+        assert_eq!(choose(&[temporary], &on[..2]), Ok(lasting));
+        assert_eq!(choose(&[lasting], &on), Ok(lasting));
+        assert_eq!(of_other_family(ipv4, &[ipv4], &on), Some(lasting));
+        let moved = Hint::Member("fd77::1".parse().unwrap(), None);
+        assert_eq!(advertise(None, ANY.parse().unwrap(), moved, &on).unwrap().ip(), lasting);
     }
 }

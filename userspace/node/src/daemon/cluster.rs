@@ -12,6 +12,7 @@ mod joining;
 mod keeper;
 mod leaving;
 mod member;
+mod moving;
 mod roles;
 mod unlocking;
 

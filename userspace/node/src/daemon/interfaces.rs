@@ -1,8 +1,10 @@
 //! Interfaces of this host, by how likely other nodes reach it through them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use rtnetlink::packet_route::RouteNetlinkMessage;
+use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
 use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkInfo, LinkMessage};
 
 use super::netlink;
@@ -29,6 +31,31 @@ pub fn kinds() -> std::io::Result<BTreeMap<String, Kind>> {
         _ => None,
     });
     Ok(classify(&links.collect::<Vec<_>>()))
+}
+
+/// All addresses of this host, each with whether it is an IPv6 address that will not last:
+/// temporary (RFC 8981), deprecated, or not known to be unique yet.
+pub fn addresses() -> std::io::Result<BTreeMap<IpAddr, bool>> {
+    const PASSING: AddressHeaderFlags =
+        AddressHeaderFlags::Secondary.union(AddressHeaderFlags::Deprecated);
+    const UNUSABLE: AddressHeaderFlags =
+        AddressHeaderFlags::Tentative.union(AddressHeaderFlags::Dadfailed);
+    let messages = netlink::dump(RouteNetlinkMessage::GetAddress(AddressMessage::default()))?;
+    let address = |message| {
+        let RouteNetlinkMessage::NewAddress(AddressMessage { header, attributes, .. }) = message
+        else {
+            return None;
+        };
+        // With a peer, `Local` is the own address; without, IPv6 has only `Address`.
+        let own = attributes.iter().filter_map(|attribute| match attribute {
+            AddressAttribute::Local(address) => Some((0, *address)),
+            AddressAttribute::Address(address) => Some((1, *address)),
+            _ => None,
+        });
+        let (_, own) = own.min()?;
+        Some((own, own.is_ipv6() && header.flags.intersects(PASSING | UNUSABLE)))
+    };
+    Ok(messages.into_iter().filter_map(address).collect())
 }
 
 #[derive(Default)]

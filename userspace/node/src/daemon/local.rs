@@ -103,6 +103,8 @@ impl Service for Local {
         Ok(Response::new(JoinClusterResponse {
             node_id: record.node_id,
             role: role(record.role).into(),
+            addr: record.advertise_addr,
+            private_addr: record.advertise_private.map(|ip| ip.to_string()).unwrap_or_default(),
         }))
     }
 

@@ -98,6 +98,7 @@ async fn run(config: Config) -> anyhow::Result<()> {
     let serving = socket.serve(services.clone());
     let engine_api = engine_api.map(|api| api.serve(services));
     info!(socket = %socket.path().display(), version = env!("CARGO_PKG_VERSION"), "daemon serves");
+    let moving = tokio::spawn(lasting("address", cluster.clone().follow_address()));
     service_manager.ready();
     let reason = tokio::select! {
         _ = terminate.recv() => None,
@@ -107,6 +108,8 @@ async fn run(config: Config) -> anyhow::Result<()> {
     info!("daemon ends; tasks and forwarding stay");
     service_manager.stopping();
     tidying.abort();
+    moving.abort();
+    let _ = moving.await;
     if reason.is_none() {
         cluster.announce_stop(service_manager.shuts_down().await).await;
         cluster.stop().await;

@@ -91,8 +91,14 @@ pub struct Record {
     /// address never moves to one of those.
     #[serde(default)]
     pub advertise_interface: Option<String>,
+    /// What NAT translates the advertised address to, if this host does not have that.
+    #[serde(default)]
+    pub advertise_private: Option<IpAddr>,
     /// Address that carries packets between nodes.
     pub data_path_addr: IpAddr,
+    /// What NAT translates that one to.
+    #[serde(default)]
+    pub data_path_private: Option<IpAddr>,
     /// Address or interface that was to carry them; empty means the advertised address.
     #[serde(default)]
     pub data_path_wish: String,
@@ -119,6 +125,12 @@ pub struct Record {
 }
 
 impl Record {
+    /// Where a manager's port is reached from its own host: not every NAT leads back there.
+    pub fn own_manager_addr(&self) -> String {
+        let private = self.advertise_private.map(|ip| SocketAddr::new(ip, self.listen_addr.port()));
+        private.map_or_else(|| self.advertise_addr.clone(), |addr| addr.to_string())
+    }
+
     /// Every manager's address that the node was told.
     pub fn known(&self) -> Vec<String> {
         let mut known = self.managers.clone();
@@ -347,6 +359,8 @@ mod tests {
             advertise_addr: "10.0.0.1:2377".into(),
             advertise_wish: "eth0".into(),
             advertise_interface: None,
+            advertise_private: None,
+            data_path_private: None,
             data_path_addr: "10.0.0.1".parse().unwrap(),
             data_path_wish: String::new(),
             data_path_port: 4789,

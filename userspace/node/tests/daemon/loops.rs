@@ -11,7 +11,8 @@ use shoal_tests::needs_root;
 use crate::hosts::{Hosts, until};
 
 /// All that a manager with a task runs for as long as it lives.
-const LOOPS: [&str; 24] = [
+const LOOPS: [&str; 25] = [
+    "address",
     "announcer",
     "attached-containers",
     "certificates",

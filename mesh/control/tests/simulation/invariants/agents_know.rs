@@ -116,6 +116,7 @@ fn backends(store: &Store) -> BTreeMap<u32, RouteBackend> {
             let own = service.virtual_ips.iter().find(|it| it.network_id == attachment.network_id);
             let host_ports = task.ports.iter().filter(|port| port.is_host() && ingress && !starts);
             let names = BackendNames {
+                stack: task.stack().to_owned(),
                 service: vec![service.name().to_owned()],
                 task: shoal_api::template::task_name(task),
                 ..BackendNames::default()

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use shoal_api::{ContainerSpec, DnsConfig, Task};
 
+use super::host_gateway;
 use super::is_on_host;
 use crate::host_dns::{self, HostDns};
 use crate::resolver;
@@ -91,6 +92,10 @@ fn hosts(begin: String, task: &Task, container: &ContainerSpec, hostname: &str) 
     }
     for line in &container.hosts {
         let (address, names) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
+        let address = match address {
+            shoal_api::HOST_GATEWAY => host_gateway::address(is_on_host(task)).to_string(),
+            address => address.to_owned(),
+        };
         writeln!(text, "{address}\t{}", names.trim()).expect("a string takes all");
     }
     let own = task.attachments.iter().flat_map(|it| [&it.address, &it.address6]);

@@ -5,6 +5,7 @@
 
 pub(super) mod etc;
 pub(super) mod files;
+mod host_gateway;
 pub(super) mod image;
 
 use shoal_api::{ContainerSpec, Predefined, Task};

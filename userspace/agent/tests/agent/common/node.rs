@@ -77,6 +77,7 @@ impl Node {
             addr: "192.0.2.1:2377".into(),
             instance: "i1".into(),
             data_path_addr: "192.0.2.1".into(),
+            private_addr: None,
             data_path_port: 4789,
             cgroup_root: self.cgroup.clone(),
             images: self.images.clone(),

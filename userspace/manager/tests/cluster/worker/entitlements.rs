@@ -43,7 +43,11 @@ const DECISIONS: &[(&str, Decision, &str)] = &[
     ("HeartbeatRequest", Stated, "held_index obstacle restarts"),
     ("HeartbeatRequest", Nested, "kernel reachability"),
     ("Reachability", Stated, "reached unreachable"),
-    ("KernelReport", Stated, "dataplane repairs troubles answers_probes silent_nodes narrow_nodes"),
+    (
+        "KernelReport",
+        Stated,
+        "dataplane repairs troubles answers_probes silent_nodes narrow_nodes lost_nodes",
+    ),
     ("UpdateTaskStatusRequest", Checked, "session_id"),
     ("UpdateTaskStatusRequest", Nested, "updates"),
     ("TaskStatusUpdate", Checked, "task_id"),

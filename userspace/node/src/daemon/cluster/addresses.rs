@@ -1,6 +1,6 @@
 //! The addresses of a new membership, and of an old one on a machine whose addresses changed.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use anyhow::Context as _;
 use shoal_api::NodeAvailability;
@@ -30,6 +30,8 @@ pub struct Wishes {
     pub availability: Availability,
     /// Where the managers are that the node is to join.
     pub managers: Vec<SocketAddr>,
+    /// The address to take if none is named, in the place of the best one.
+    pub preferred: Option<IpAddr>,
 }
 
 /// What the wire says, in ours.
@@ -67,10 +69,15 @@ impl Cluster {
             role,
             listen_addr: config.listen_addr,
             listen_wish: wishes.listen_addr.clone(),
-            advertise_addr: String::new(),
+            advertise_addr: wishes
+                .preferred
+                .map(|ip| SocketAddr::new(ip, 0).to_string())
+                .unwrap_or_default(),
             advertise_wish: wishes.advertise_addr.clone(),
             advertise_interface: None,
+            advertise_private: None,
             data_path_addr: config.listen_addr.ip(),
+            data_path_private: None,
             data_path_wish: wishes.data_path_addr.clone(),
             data_path_port: self.data_path_port(wishes)?,
             availability: wishes.availability,
@@ -102,7 +109,7 @@ impl Cluster {
     pub(super) fn addressed(&self, record: Record) -> anyhow::Result<Record> {
         let config = &self.0.config;
         let addresses = advertise::addresses()?;
-        let listen_addr = match parsed::<Advertise>(&record.listen_wish, "ListenAddr")? {
+        let mut listen_addr = match parsed::<Advertise>(&record.listen_wish, "ListenAddr")? {
             None => config.listen_addr,
             Some(wanted) => advertise::listen(&wanted, config.listen_addr.port(), &addresses)?,
         };
@@ -119,16 +126,44 @@ impl Cluster {
         let data_path = parsed::<IpOrInterface>(&record.data_path_wish, "data path address")?;
         let data_path = data_path.as_ref().or(config.data_path_addr.as_ref());
         let data_path_addr = advertise::data_path(data_path, advertised, &addresses)?;
-        if let Hint::Member(had, _) = hint {
-            for (had, new) in [(had, advertised.ip()), (record.data_path_addr, data_path_addr)] {
+        let had = match hint {
+            Hint::Member(had, _) => [Some(had), Some(record.data_path_addr)],
+            Hint::New(_) => [None; 2],
+        };
+        let is_named = |wish: Option<&IpOrInterface>| matches!(wish, Some(IpOrInterface::Ip(_)));
+        let private = |new: IpAddr, had: Option<IpAddr>, was_behind_nat: bool, is_named: bool| {
+            if let Some(had) = had.filter(|_| !is_named) {
                 anyhow::ensure!(
                     !advertise::is_premature(had, new, &addresses),
                     "{had} is not configured yet, and {new} cannot take its place"
                 );
             }
+            // An address that the host had itself is not public now: its interface is late.
+            let may_be_public = is_named && (was_behind_nat || had != Some(new));
+            let source = match listen_addr.ip() {
+                own if !own.is_unspecified() && own.is_ipv4() == new.is_ipv4() => Some(own),
+                _ => advertise::source_towards(SocketAddr::new(new, advertised.port())),
+            };
+            Ok(advertise::behind_nat(new, source.filter(|_| may_be_public), &addresses)?)
+        };
+        let host = wanted.map(|wanted| &wanted.host);
+        let advertise_private =
+            private(advertised.ip(), had[0], record.advertise_private.is_some(), is_named(host))?;
+        let was_behind_nat = record.data_path_private.is_some();
+        let data_path_private =
+            private(data_path_addr, had[1], was_behind_nat, is_named(data_path.or(host)))?;
+        if advertised.is_ipv6() && listen_addr.ip() == Ipv4Addr::UNSPECIFIED {
+            listen_addr.set_ip(Ipv6Addr::UNSPECIFIED.into());
         }
-        let advertise_addr = advertised.to_string();
-        Ok(Record { listen_addr, advertise_addr, advertise_interface, data_path_addr, ..record })
+        Ok(Record {
+            listen_addr,
+            advertise_addr: advertised.to_string(),
+            advertise_interface,
+            advertise_private,
+            data_path_addr,
+            data_path_private,
+            ..record
+        })
     }
 
     /// The membership of a daemon that starts again: its machine may have other addresses by now.

@@ -35,7 +35,7 @@ impl Cluster {
             listen_addr: request.listen_addr.clone(),
             data_path_addr: request.data_path_addr.clone(),
             data_path_port: request.data_path_port,
-            managers: Vec::new(),
+            ..Wishes::default()
         };
         let there = self.look();
         match there.record {
@@ -84,6 +84,7 @@ impl Cluster {
             node_id: record.node_id.clone(),
             cluster_id: founding.cluster_id().to_owned(),
             addr: record.advertise_addr.clone(),
+            private_addr: record.advertise_private.map(|ip| ip.to_string()).unwrap_or_default(),
             worker_token: founding.tokens().worker,
             unlock_key: founding.unlock_key().map(|key| key.to_string()).unwrap_or_default(),
         };
@@ -257,6 +258,7 @@ impl Cluster {
             node_id: record.node_id.clone(),
             cluster_id: cluster.id,
             addr: record.advertise_addr.clone(),
+            private_addr: record.advertise_private.map(|ip| ip.to_string()).unwrap_or_default(),
             worker_token: tokens.worker,
             unlock_key: unlock.unlock_key,
         })

@@ -21,6 +21,7 @@ use tracing::{info, warn};
 
 use super::addresses::Wishes;
 use super::{Cluster, own_role};
+use crate::daemon::advertise;
 use crate::daemon::certificates::Held;
 use crate::daemon::gate::Behind;
 use crate::daemon::membership::{self, AskError};
@@ -77,17 +78,52 @@ impl Cluster {
         let _changing = self.change().await?;
         self.ensure_inactive()?;
         anyhow::ensure!(!addrs.is_empty(), "at least 1 RemoteAddr is required to join");
-        let parsed = JoinToken::parse(token)?;
-        let late = tokio::time::Instant::now() + JOIN;
-        let key = Key::from_seed(&rand::random());
+        JoinToken::parse(token)?;
         let managers: Vec<_> =
             addrs.iter().map(|addr| membership::with_port(addr.trim())).collect();
         let wishes = Wishes { managers: resolved(&managers).await, ..wishes };
+        let error = match self.join_once(managers.clone(), token, &wishes).await {
+            Ok(record) => return Ok(record),
+            Err(error) => error,
+        };
+        // A host with both families cannot know the cluster's before it has asked.
+        let is_about_family = matches!(
+            error.downcast_ref(),
+            Some(AskError::Refused { reason }) if reason.starts_with(shoal_api::OTHER_FAMILY)
+        );
+        match is_about_family.then(|| self.in_other_family(&wishes)).flatten() {
+            Some(wishes) => self.join_once(managers, token, &wishes).await,
+            None => Err(error),
+        }
+    }
+
+    /// The wishes that give this node a data path of the other IP family, if any do.
+    fn in_other_family(&self, wishes: &Wishes) -> Option<Wishes> {
+        let data_path =
+            |wishes| Some(self.record(Phase::Joining, Role::Worker, wishes).ok()?.data_path_addr);
+        let refused = data_path(wishes)?;
+        let sources: Vec<_> =
+            wishes.managers.iter().copied().filter_map(advertise::source_towards).collect();
+        let preferred =
+            advertise::of_other_family(refused, &sources, &advertise::addresses().ok()?);
+        let other = Wishes { preferred, ..wishes.clone() };
+        (data_path(&other)?.is_ipv4() != refused.is_ipv4()).then_some(other)
+    }
+
+    async fn join_once(
+        &self,
+        managers: Vec<String>,
+        token: &str,
+        wishes: &Wishes,
+    ) -> anyhow::Result<Record> {
+        let parsed = JoinToken::parse(token)?;
+        let late = tokio::time::Instant::now() + JOIN;
+        let key = Key::from_seed(&rand::random());
         let record = Record {
             node_id: key.node_id(),
             managers,
             token: Token(token.to_owned()),
-            ..self.record(Phase::Joining, Role::Worker, &wishes)?
+            ..self.record(Phase::Joining, Role::Worker, wishes)?
         };
         let listener = sockets::listen(record.listen_addr).await;
         let dataplane = self.fresh_dataplane(&record).await?;

@@ -59,7 +59,10 @@ impl Cluster {
             dsr_uplinks: config.dsr_uplinks.clone(),
             data_path_allow: config.data_path_allow.clone(),
             publish_on: config.publish_on.clone(),
-            ..Options::new(&config.pin_dir, record.data_path_addr)
+            ..Options::new(
+                &config.pin_dir,
+                record.data_path_private.unwrap_or(record.data_path_addr),
+            )
         }
     }
 
@@ -204,13 +207,14 @@ impl Cluster {
 
     fn agent_config(&self, record: &Record, credentials: &Credentials) -> shoal_agent::Config {
         // Its own manager first: no other host need be up for the tasks of this one.
-        let own = (record.role == Role::Manager).then(|| record.advertise_addr.clone());
+        let own = (record.role == Role::Manager).then(|| record.own_manager_addr());
         shoal_agent::Config {
             node_id: record.node_id.clone(),
             state_dir: self.0.state.path().to_owned(),
             managers: own.into_iter().chain(record.known()).collect(),
             description: self.description(),
             data_path_addr: record.data_path_addr.to_string(),
+            private_addr: record.data_path_private,
             data_path_port: record.data_path_port,
             cgroup_root: host::cgroup_root(&self.0.config),
             images: self.0.images.clone(),

@@ -1,0 +1,63 @@
+//! TC at an uplink without Ethernet headers, such as WireGuard's, Tailscale's or a TUN device.
+//!
+//! All other programs read frames. So what may be for them gets an Ethernet header and goes on to
+//! [`ingress_tc`](crate::ingress_tc). The kernel takes the header off again when a packet is passed
+//! to the stack or leaves by such an interface. Other packets stay untouched and uncounted.
+
+use crate::{
+    Skb, Tables, Verdict,
+    abi::{L3_MAC, Stage},
+    bytes::{mac_words, take},
+    ip::{Family as _, V4, V6},
+    packet::Packet,
+    protocol::{Protocol, frontend_index},
+    snat_port::may_be_snat,
+    tunnel::put_frame,
+};
+
+/// Number of IPv6's fragment header.
+const FRAGMENT: u8 = 44;
+
+/// Decides on a packet that begins with its IP header.
+#[inline(always)] // the program's body: a call would cost and gain nothing
+pub fn l3_tc<P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
+    let ethertype = match packet.head::<20>().map(|head| head[0] >> 4) {
+        Some(4) if may_be_ours_v4(packet, tables) == Some(true) => V4::ETHERTYPE,
+        Some(6) if may_be_ours_v6(packet, tables) == Some(true) => V6::ETHERTYPE,
+        _ => return Verdict::PASS,
+    };
+    if packet.push_ethernet() && put_frame(packet, [mac_words(&L3_MAC); 2], ethertype) {
+        Verdict::stage(Stage::Uplink)
+    } else {
+        Verdict::PASS
+    }
+}
+
+#[inline(always)]
+fn may_be_ours_v4<P: Packet, T: Tables>(packet: &P, tables: &T) -> Option<bool> {
+    let head = packet.head::<20>().filter(|head| head[0] == 0x45)?;
+    let is_later_fragment = u16::from_be_bytes(take(head, 6)) & 0x1fff != 0;
+    let is_first_fragment = head[6] & 0x20 != 0;
+    if head[9] == V4::ICMP || is_later_fragment || is_first_fragment {
+        return Some(true);
+    }
+    let protocol = Protocol::of(head[9])?;
+    Some(is_ours(protocol, u16::from_be_bytes(take(packet.head::<24>()?, 22)), tables))
+}
+
+#[inline(always)]
+fn may_be_ours_v6<P: Packet, T: Tables>(packet: &P, tables: &T) -> Option<bool> {
+    let head = packet.head::<44>()?;
+    if head[6] == V6::ICMP || head[6] == FRAGMENT {
+        return Some(true);
+    }
+    Some(is_ours(Protocol::of(head[6])?, u16::from_be_bytes(take(head, 42)), tables))
+}
+
+/// Whether a port is a service's, a task's or the tunnel's.
+#[inline(always)]
+fn is_ours<T: Tables>(protocol: Protocol, port: u16, tables: &T) -> bool {
+    tables.frontend(frontend_index(protocol, port)).is_some_and(|frontend| frontend.service != 0)
+        || may_be_snat(port, tables)
+        || tables.config().is_some_and(|config| config.vxlan_port == port)
+}

@@ -1,0 +1,154 @@
+//! Flows to the outside that leave by a spare port, or by a published one.
+
+use shoal_datapath::abi::{
+    ANY_IPV4, ANY_IPV6, Mark, NO_PREVIOUS_OWNERS, SnatEntry, SnatFlow, SnatKey, VNI_INGRESS,
+};
+use shoal_datapath::protocol::{Protocol, SYN};
+use shoal_datapath::{Reason, Verdict};
+
+use super::super::{Case, Hook, world::*};
+use super::snat::{
+    OWN_PORT, connection, flow, from_leaver, from_node, leaves, others, passes, port, returns, syn,
+    to_leaver, to_node,
+};
+
+/// The node's only spare port.
+const SPARE: u16 = 2_000;
+/// A UDP port of a service whose ring leads to another node.
+const PUBLISHED: u16 = 5_353;
+
+type Snat = (SnatKey, SnatEntry);
+
+fn at(port: u16, (key, entry): Snat) -> Snat {
+    (SnatKey { port: port.to_be(), ..key }, entry)
+}
+
+fn known(snat: Snat) -> impl FnOnce(&mut World) {
+    move |world| {
+        world.snat.extend([snat]);
+        world.snat_ports.insert(SnatFlow::of(&snat.0, &snat.1), snat.0.port);
+        world.marks.insert((Mark::Snat, port(snat)));
+    }
+}
+
+fn answered((key, entry): Snat) -> Snat {
+    (key, SnatEntry { answered: 1, ..entry })
+}
+
+pub fn cases() -> Vec<Case> {
+    [spare(), published()].concat()
+}
+
+fn spare() -> Vec<Case> {
+    let spare = at(SPARE, connection(0));
+    let crowded = |world: &mut World| {
+        world.snat.extend((0..5).map(|nth| others(connection(nth))));
+        world.config.spare_ports = [SPARE, 1];
+    };
+    let statsd = |nth| flow(17, OWN_PORT, 8_125, nth);
+    let metric = |packet: super::Packet, port| packet.udp_without_checksum(port, 8_125);
+    vec![
+        leaves("a connection whose candidates are taken gets a spare port", &syn())
+            .when(crowded)
+            .becomes(&from_node().tcp_with(SYN, SPARE, 443))
+            .translates_apart(spare),
+        leaves("a named uplink's default route goes before the host's", &syn())
+            .routed_to(77)
+            .when(|world| world.config.overruled = [77; 2])
+            .becomes(&from_node().tcp_with(SYN, port(connection(0)), 443))
+            .translates(connection(0)),
+        leaves("a connection keeps its spare port", &from_leaver().tcp(OWN_PORT, 443))
+            .when(known(spare))
+            .becomes(&from_node().tcp(SPARE, 443)),
+        leaves(
+            "an evicted connection returns to its spare port",
+            &from_leaver().tcp(OWN_PORT, 443),
+        )
+        .when(known(spare))
+        .when(|world| world.snat.clear())
+        .becomes(&from_node().tcp(SPARE, 443))
+        .translates(spare),
+        leaves("so does one whose record was evicted", &from_leaver().tcp(OWN_PORT, 443))
+            .when(crowded)
+            .when(move |world| world.snat.extend([spare]))
+            .becomes(&from_node().tcp(SPARE, 443))
+            .translates_apart(spare),
+        leaves("a server of the host keeps its port", &syn())
+            .when(crowded)
+            .when(|world| {
+                world.config.spare_ports = [SPARE - 1, 2];
+                world.marks.insert((Mark::HostTcp, SPARE - 1));
+                world.marks.insert((Mark::HostUdp, SPARE));
+            })
+            .becomes(&from_node().tcp_with(SYN, SPARE, 443))
+            .translates_apart(spare),
+        returns("an answer at a spare port reaches its task", &to_node().tcp(443, SPARE))
+            .when(known(spare))
+            .becomes(&to_leaver().tcp(443, OWN_PORT))
+            .translates(answered(spare)),
+        passes("the host's server at that port keeps its clients", &to_node().tcp(50_000, SPARE))
+            .when(known(spare)),
+        leaves(
+            "in a shortage, the oldest unanswered flow gives way",
+            &metric(from_leaver(), OWN_PORT),
+        )
+        .when(|world| {
+            for (nth, idle) in [1, 2, 3, 2, 0].into_iter().enumerate() {
+                let (key, entry) = others(statsd(nth));
+                world.snat.insert(key, SnatEntry { answered: 0, seen: NOW - idle, ..entry });
+            }
+        })
+        .becomes(&metric(from_node(), port(statsd(2))))
+        .translates(statsd(2)),
+    ]
+}
+
+fn published() -> Vec<Case> {
+    let usual = flow(17, OWN_PORT, 5_060, 0);
+    let own = at(PUBLISHED, usual);
+    let publish = move |world: &mut World| {
+        world.published.insert(own.1.owner, PUBLISHED.to_be());
+    };
+    let (hello, response) = (from_leaver().udp(OWN_PORT, 5_060), to_node().udp(5_060, PUBLISHED));
+    vec![
+        leaves("a datagram from a published port leaves from there", &hello)
+            .when(publish)
+            .becomes(&from_node().udp(PUBLISHED, 5_060))
+            .translates_apart(own),
+        leaves("unless another task has it towards that peer", &hello)
+            .when(publish)
+            .when(|world| world.snat.extend([others(own)]))
+            .becomes(&from_node().udp(port(usual), 5_060))
+            .translates(usual),
+        leaves("or a process of the host has it", &hello)
+            .when(publish)
+            .when(|world| {
+                let frontend = world.frontends.get_mut(&(Protocol::Udp, PUBLISHED));
+                frontend.expect("it is published").flags = ANY_IPV4 | ANY_IPV6;
+            })
+            .becomes(&from_node().udp(port(usual), 5_060))
+            .translates(usual),
+        leaves("also before the port is served", &hello)
+            .when(publish)
+            .when(|world| world.marks.extend([(Mark::HostUdp, PUBLISHED)]))
+            .becomes(&from_node().udp(port(usual), 5_060))
+            .translates(usual),
+        returns("the response at a published port reaches the task that asked", &response)
+            .when(known(own))
+            .becomes(&to_leaver().udp(5_060, OWN_PORT))
+            .translates(answered(own)),
+        Case::new(Hook::IngressXdp, "a response at a published port is left to TC", &response)
+            .when(known(own))
+            .is(Verdict::PASS, Reason::XdpForeign),
+        Case::new(
+            Hook::IngressTc,
+            "its other clients go by the ring",
+            &to_node().udp(9, PUBLISHED),
+        )
+        .when(known(own))
+        .is(Verdict::redirect(VXLAN), Reason::TcForwarded)
+        .serves(REMOTE_SERVICE)
+        .leaves_through(VNI_INGRESS, THERE)
+        .becomes(&to_node().udp(9, PUBLISHED).between(REMOTE_MAC, NO_PREVIOUS_OWNERS)),
+    ]
+}

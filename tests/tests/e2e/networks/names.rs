@@ -1,0 +1,61 @@
+//! Names within a stack, before a task is healthy, and of its host.
+
+use std::net::TcpListener;
+
+use shoal_tests::cluster::Cluster;
+use shoal_tests::needs_root;
+
+use super::{FAMILIES, addresses, at, tasks};
+
+#[test]
+fn a_short_name_stays_in_its_stack_and_host_gateway_leads_to_the_host() {
+    needs_root!();
+    let cluster = Cluster::up("nk", 1);
+    let lab = &cluster.lab;
+    cluster.shoal(&["network", "create", "proxy"]);
+    let (image, binary) = cluster.must(lab.image());
+    let stack = format!(
+        "services:
+  api: {{image: '{image}', command: ['{binary}', responder], networks: [default, proxy]}}
+  front:
+    image: '{}'
+    command: [sleep, 1d]
+    networks: [default, proxy]
+    extra_hosts: ['host.docker.internal:host-gateway']
+networks:
+  proxy: {{external: true}}
+",
+        lab.image_of_tools()
+    );
+    for name in ["shop", "test"] {
+        let deploy = ["stack", "deploy", "--detach=false", "-c", "-", name];
+        cluster.must(lab.shoal_with_input("n1", &deploy, &stack));
+    }
+    let host = cluster.must(lab.inside("n1", || Ok(TcpListener::bind("0.0.0.0:9000")?)).flatten());
+    let flagged =
+        cluster.shells("flagged", &["--host", "host.docker.internal:host-gateway"]).remove(0);
+    let fronts = ["shop", "test"].map(|name| tasks(&cluster, &format!("{name}_front")).remove(0));
+    for (name, front) in ["shop", "test"].iter().zip(&fronts) {
+        let found = cluster.must(addresses(&cluster, front, "api", FAMILIES[0]));
+        let answering = found.iter().flat_map(|address| cluster.must(at(front, *address, 1)));
+        assert_eq!(answering.collect::<Vec<_>>(), [format!("{name}_api.1")]);
+    }
+    for task in [&fronts[0], &flagged] {
+        cluster.must(lab.run_in(
+            task,
+            &["timeout", "3", "bash", "-c", ": </dev/tcp/host.docker.internal/9000"],
+        ));
+        host.accept().unwrap();
+    }
+}
+
+#[test]
+fn members_find_each_other_by_their_host_names_before_they_are_healthy() {
+    needs_root!();
+    let cluster = Cluster::up_with("np", 1, 1);
+    cluster.shoal(&["network", "create", "back"]);
+    let flags = "--network back --replicas 2 --hostname kv-{{.Task.Slot}} --timeout 30s \
+                 --health-interval 1s --health-start-period 60s --health-cmd";
+    let flags = flags.split_whitespace().chain(["getent hosts kv-1 && getent hosts kv-2"]);
+    assert_eq!(cluster.shells("kv", &flags.collect::<Vec<_>>()).len(), 2);
+}
