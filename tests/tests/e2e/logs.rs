@@ -95,7 +95,7 @@ impl Following {
             .arg(socket)
             .args(args)
             .stdout(output)
-            .stderr(Stdio::null())
+            .stderr(Stdio::inherit())
             .spawn()
             .unwrap();
         Self { child, file }
@@ -130,8 +130,8 @@ fn a_followed_service_shows_tasks_that_come_and_survives_its_leader() {
     });
     cluster.shoal(&["service", "scale", "--detach", "web=3"]);
     cluster.wait("the other tasks' lines, from their beginning", 20, || {
-        let ones = with(&following.lines(), "| one").len();
-        ensure!(ones == 3, "{ones} tasks began");
+        let lines = following.lines();
+        ensure!(with(&lines, "| one").len() == 3, "{lines:?}");
         Ok(())
     });
 

@@ -116,7 +116,10 @@ impl Following {
         let state = found.as_ref().and_then(|container| container.state.clone());
         let state = state.unwrap_or_default();
         let id = found.and_then(|container| container.id);
-        let Some(id) = id.filter(|_| state.status != Some(Status::CREATED)) else {
+        // One that is being removed may be replaced, as a daemon's first is for its log settings.
+        let has_output =
+            !matches!(state.status, Some(Status::CREATED | Status::REMOVING | Status::DEAD));
+        let Some(id) = id.filter(|_| has_output) else {
             let may_come = self.options.follow && self.dir.exists();
             if may_come {
                 sleep(POLL).await;
