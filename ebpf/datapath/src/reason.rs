@@ -198,7 +198,7 @@ reasons! {
 
     /// TC at a task sent it to the outside.
     TaskLeft = 60, "task_left", Sent;
-    /// TC at a task rejected it: every source port that its flow to the outside may get is taken.
+    /// TC at a task rejected it: every SNAT port that its egress flow may get is taken.
     TaskNoPort = 61, "task_no_port", Rejected;
     /// TC at a task dropped it: it addresses the host's loopback or the mesh's own tunnel.
     TaskForbidden = 62, "task_forbidden", Dropped;

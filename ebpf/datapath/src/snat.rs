@@ -73,7 +73,7 @@ impl Exit {
     }
 }
 
-/// Index of the interface by which the host's routes lead a task's packet to the outside. It need
+/// Index of the interface by which the host's routes lead a task's egress packet. It need
 /// not be an uplink, and is [`NO_ROUTE`](crate::NO_ROUTE) where they lead nowhere.
 #[inline(always)]
 pub(crate) fn uplink<F: Family, P: Skb, T: Tables>(packet: &P, tables: &T) -> u32 {

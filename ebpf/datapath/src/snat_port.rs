@@ -305,13 +305,13 @@ pub(crate) fn has_ended(entry: &SnatEntry) -> bool {
     entry.task_end + entry.remote_end >= FINISHED + FINISHED
 }
 
-/// Whether a flow to the outside may have this port, in host order.
+/// Whether an egress flow may have this port, in host order.
 #[inline(always)]
 pub(crate) fn may_be_snat<T: Tables>(port: u16, tables: &T) -> bool {
     port >= SNAT_PORT_MIN || tables.is_marked(Mark::Snat, port)
 }
 
-/// Key of the flow that a packet from the outside would respond to.
+/// Key of the flow that an inbound packet would respond to.
 #[inline(always)]
 pub(crate) fn response_key<F: Family>(ip: &Ip<F>) -> SnatKey {
     SnatKey {

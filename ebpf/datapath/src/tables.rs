@@ -156,7 +156,7 @@ pub trait Tables {
     /// Remembers them; false when there is no room.
     fn remember_ports(&self, key: &FragmentKey, ports: u32) -> bool;
 
-    /// Seconds of the node's clock, from any beginning. Only datagrams and flows to the outside
+    /// Seconds of the node's clock, from any beginning. Only datagrams and egress flows
     /// ask.
     fn now(&self) -> u32;
 
@@ -173,7 +173,7 @@ pub trait Tables {
     /// The same for [`rank_port`](crate::rank_port).
     fn rank_port(&self, key: &SnatKey, now: u32) -> u32;
 
-    /// The port that a flow to the outside was given, if no hash names it; network order.
+    /// The port that an egress flow was given, if no hash names it; network order.
     fn snat_port(&self, flow: &SnatFlow) -> Option<u16>;
 
     /// Remembers that; false when there is no room.

@@ -1,4 +1,4 @@
-//! The source ports that the host leaves to its tasks, and whether they suffice.
+//! The source ports that the host leaves to SNAT, those that it keeps, and shortages.
 //!
 //! Linux takes the ports from 32768 to 60999 for its own connections. Tasks have those above, and
 //! as spare ones those below. Both limits are settings of the host: where the ranges overlap, an

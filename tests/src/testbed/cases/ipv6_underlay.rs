@@ -89,7 +89,7 @@ pub fn cases() -> Vec<Case> {
         ),
         case(
             Hook::HostTc,
-            "a client on a host without IPv4 gets a stand-in address",
+            "a client on a host without IPv4 gets a fallback address",
             &on_host([127, 0, 0, 1]),
         )
         .when(|world| {

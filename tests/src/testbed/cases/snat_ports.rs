@@ -1,4 +1,4 @@
-//! Flows to the outside that leave by a spare port, or by a published one.
+//! Egress flows that leave by a spare port, or by a published one.
 
 use shoal_datapath::abi::{
     ANY_IPV4, ANY_IPV6, Mark, NO_PREVIOUS_OWNERS, SnatEntry, SnatFlow, SnatKey, VNI_INGRESS,

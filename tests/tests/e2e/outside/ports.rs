@@ -1,4 +1,4 @@
-//! The source ports of tasks' flows to the outside.
+//! The SNAT ports of tasks' egress flows.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
