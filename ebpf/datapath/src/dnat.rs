@@ -30,8 +30,8 @@
 use crate::{
     Skb, Tables, Tunnel,
     abi::{
-        ASKED_AGAIN, Address, Backend, CLOSED, Caller, Config, Counter, Endpoint, FINISHED, Flow,
-        FlowKey, OPEN, Request, UNCONFIRMED, VNI_DAISY_CHAIN,
+        Address, Backend, CLOSED, Caller, Config, Counter, Endpoint, FINISHED, Flow, FlowKey,
+        INGRESS_MARKS, OPEN, Request, UNCONFIRMED, VIA_INGRESS, VNI_DAISY_CHAIN,
     },
     bytes::{MacWords, mac_words},
     flow::{
@@ -174,7 +174,7 @@ pub(crate) fn dnat_to_task<F: Family, P: Skb, T: Tables>(
     }
     // An error says nothing of the flow's future.
     if ip.coverage != Coverage::Quoted
-        && !track(&key, flow, target.entry, flags, acknowledged, tables, add)
+        && !track(&key, flow, target.entry, (flags, acknowledged), request, tables, add)
     {
         return Err(Reason::FlowLost);
     }
@@ -323,6 +323,7 @@ fn next_hop<T: Tables>(
         open_only,
         // The ingress network's VNI says it.
         is_daisy_chained: request.vni != 0,
+        ingress_marks: request.marks,
     };
     Ok(NextHop { remote, task: mac_words(&backend.mac), previous_owners })
 }
@@ -384,8 +385,8 @@ fn track<T: Tables>(
     key: &FlowKey,
     mut flow: Flow,
     entry: Entry<'_>,
-    flags: u8,
-    acknowledged: u8,
+    (flags, acknowledged): (u8, u8),
+    request: &Request,
     tables: &T,
     add: Counter,
 ) -> bool {
@@ -402,7 +403,7 @@ fn track<T: Tables>(
             let is_confirmed =
                 marks & UNCONFIRMED != 0 && !begins(flags) && flow.client_end != CLOSED;
             if !moved && !again && !is_confirmed {
-                let marked = if begins(flags) { marks | ASKED_AGAIN } else { marks };
+                let marked = if begins(flags) { marks | VIA_INGRESS } else { marks };
                 if flow.client_end > client_end || marked != marks {
                     tables.end(key, Side::Client, flow.client_end | marked);
                 }
@@ -414,7 +415,7 @@ fn track<T: Tables>(
             if again {
                 flow.client_end |= marks & UNCONFIRMED;
             } else {
-                flow.client_end = flow.client_end.max(client_end) | marks & ASKED_AGAIN;
+                flow.client_end = flow.client_end.max(client_end) | marks & INGRESS_MARKS;
                 if !is_udp(key) {
                     flow.task_end = known.task_end;
                 }
@@ -432,6 +433,7 @@ fn track<T: Tables>(
             if key.client_port == flow.client_port { entry.reason } else { Reason::FlowAlternate }
         }
     };
+    flow.client_end |= request.marks;
     let is_remembered = tables.remember(key, &flow);
     if is_remembered {
         tables.count(reason, add);

@@ -1,7 +1,7 @@
 //! What a remembered flow, a conntrack entry, tells: whose it is, and whether it still lives.
 
 use crate::{
-    abi::{ASKED_AGAIN, CLOSED, FINISHED, Flow, FlowKey, OPEN, UNCONFIRMED},
+    abi::{CLOSED, FINISHED, Flow, FlowKey, INGRESS_MARKS, NODE_LOCAL, OPEN, UNCONFIRMED},
     hash,
     protocol::{ACK, FIN, Protocol, RST, SYN, UDP},
 };
@@ -39,16 +39,17 @@ pub(crate) fn alternate_port(flow: &Flow, turn: u8) -> u16 {
     hash::alternate_port(port, &flow.frontend, frontend_port, turn).to_be()
 }
 
-/// Whether two flows are one to their client, whatever node it comes through.
+/// Whether two flows are one to their client, who may come through another node by now.
 #[inline(always)]
 pub(crate) fn is_same(known: &Flow, flow: &Flow) -> bool {
     known.frontend == flow.frontend
         && known.frontend_port == flow.frontend_port
         && known.client_port == flow.client_port
+        && (known.node == flow.node || known.client_end & NODE_LOCAL == 0)
 }
 
 /// Marks beside how the client's end stands.
-const MARKS: u8 = UNCONFIRMED | ASKED_AGAIN;
+const MARKS: u8 = UNCONFIRMED | INGRESS_MARKS;
 
 /// Bits that tell how an end stands.
 const ENDS: u8 = 0b11;

@@ -58,7 +58,8 @@ fn decide<F: Family, P: Skb, T: Tables>(
     let Some(config) = tables.config().filter(|config| config.node != 0) else {
         return PASSED;
     };
-    let (mut ip, error) = read::<F, _, _>(packet, UPLINK, tables);
+    // An answer's fragments are ours whatever their port.
+    let (mut ip, error) = read::<F, _, _>(packet, if answers { 0 } else { UPLINK }, tables);
     let task = match error {
         None => snat::answer_to_task(packet, &ip, tables),
         Some(ParseError::Foreign) => echo::answer_to_task::<F, _, _>(packet, tables),
@@ -74,9 +75,9 @@ fn decide<F: Family, P: Skb, T: Tables>(
         return (Verdict::DROP, Reason::HostUnasked);
     }
     if answers {
-        // Whoever asked the loopback did so from there.
+        // Whoever asked an address of the loopback did so from its first.
         let is_home = !F::is_host_local(ip.source)
-            || rewrite(packet, &ip, Side::Client, ip.source, ip.ports());
+            || rewrite(packet, &ip, Side::Client, F::LOCALHOST, ip.ports());
         return (if is_home { Verdict::PASS } else { Verdict::DROP }, Reason::HostAnswered);
     }
     let choice = match choose(&ip, Origin::Host, || opens(packet, &ip), tables) {

@@ -6,7 +6,7 @@
 
 use crate::{
     Action, Reason, Skb, Tables, Verdict,
-    abi::{Caller, Counter, Request, Stage, VNI_INGRESS},
+    abi::{Caller, Config, Counter, INGRESS_MARKS, Request, Stage, VNI_INGRESS},
     bytes::mac_words,
     delivery::deliver,
     echo,
@@ -102,6 +102,7 @@ pub(crate) fn serve<F: Family, P: Skb, T: Tables>(
         return (Verdict::PASS, Reason::NoConfig);
     }
     let Choice { service, target_port, hash, slot, backend } = *choice;
+    let marks = if caller == Caller::Uplink { ingress_marks(packet, config, tables) } else { 0 };
 
     if backend.node == config.node {
         let (mac_start, mac_end) = mac_words(&backend.mac);
@@ -116,7 +117,7 @@ pub(crate) fn serve<F: Family, P: Skb, T: Tables>(
             caller,
             is_first_hop: true,
             open_only: false,
-            pad: 0,
+            marks,
         };
         return deliver(packet, ip, (&request, Within::Hook), config, tables, add);
     }
@@ -128,8 +129,9 @@ pub(crate) fn serve<F: Family, P: Skb, T: Tables>(
     if node.inner_mtu != 0 && longest(packet, ip) > node.inner_mtu {
         return reject(Reason::TcTooBig, node.inner_mtu, tables);
     }
-    let macs = [mac_words(&backend.mac), PreviousOwners::of(slot.previous_owners()).words()];
-    if !put_macs(packet, macs) {
+    let owners =
+        PreviousOwners { ingress_marks: marks, ..PreviousOwners::of(slot.previous_owners()) };
+    if !put_macs(packet, [mac_words(&backend.mac), owners.words()]) {
         return (Verdict::DROP, Reason::TcRefused);
     }
     let Some(verdict) = encapsulate(packet, ip, (VNI_INGRESS, hash), node, config) else {
@@ -137,6 +139,15 @@ pub(crate) fn serve<F: Family, P: Skb, T: Tables>(
     };
     tables.count_service(service, add);
     (verdict, Reason::TcForwarded)
+}
+
+/// The marks of a flow that arrives by this packet's uplink. The default uplink has none.
+#[inline(always)]
+fn ingress_marks<P: Skb, T: Tables>(packet: &P, config: &Config, tables: &T) -> u8 {
+    if packet.interface() == config.uplink {
+        return 0;
+    }
+    tables.uplink(packet.interface()).map_or(0, |it| it.flags.to_le_bytes()[0] & INGRESS_MARKS)
 }
 
 /// What is for no frontend: a task's, or the host's.

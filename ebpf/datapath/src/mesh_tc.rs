@@ -166,7 +166,7 @@ fn request_to_task<F: Family, P: Skb, T: Tables>(
         caller: Caller::Mesh,
         is_first_hop: !is_daisy_chained,
         open_only: previous_owners.open_only,
-        pad: 0,
+        marks: previous_owners.ingress_marks,
     };
     Ok(deliver(packet, &ip, (&request, Within::Hook), config, tables, add))
 }

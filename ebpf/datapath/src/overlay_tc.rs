@@ -200,7 +200,7 @@ fn ask<F: Family, P: Skb, T: Tables>(
         caller: Caller::Overlay,
         is_first_hop: true,
         open_only: false,
-        pad: 0,
+        marks: 0,
     };
     Ok(deliver(packet, &ip, (&request, Within::Hook), config, tables, add))
 }

@@ -5,7 +5,7 @@
 //! the bytes.
 
 use crate::{
-    abi::{DAISY_CHAINED, Mac, OPEN_ONLY, PREVIOUS_OWNERS, PREVIOUS_OWNERS_MAC},
+    abi::{DAISY_CHAINED, INGRESS_MARKS, Mac, OPEN_ONLY, PREVIOUS_OWNERS, PREVIOUS_OWNERS_MAC},
     bytes::{MacWords, mac_words},
 };
 
@@ -18,6 +18,8 @@ pub struct PreviousOwners {
     pub open_only: bool,
     /// Whether a node has sent the packet on already, where its VNI does not say so.
     pub is_daisy_chained: bool,
+    /// The flow's [`INGRESS_MARKS`].
+    pub ingress_marks: u8,
 }
 
 impl PreviousOwners {
@@ -25,7 +27,7 @@ impl PreviousOwners {
     #[inline(always)]
     #[must_use]
     pub const fn of(backends: [u32; PREVIOUS_OWNERS]) -> Self {
-        Self { backends, open_only: false, is_daisy_chained: false }
+        Self { backends, open_only: false, is_daisy_chained: false, ingress_marks: 0 }
     }
 
     /// What an inner source MAC says; none if it is no such one.
@@ -33,7 +35,7 @@ impl PreviousOwners {
     #[must_use]
     pub const fn from_mac(mac: &Mac) -> Self {
         let [first, marks, a, b, c, d] = *mac;
-        if first != PREVIOUS_OWNERS_MAC {
+        if first & !INGRESS_MARKS != PREVIOUS_OWNERS_MAC {
             return Self::of([0; PREVIOUS_OWNERS]);
         }
         let upper = marks as u32 >> 2;
@@ -43,6 +45,7 @@ impl PreviousOwners {
             backends: [one, two],
             open_only: marks & OPEN_ONLY != 0,
             is_daisy_chained: marks & DAISY_CHAINED != 0,
+            ingress_marks: first & INGRESS_MARKS,
         }
     }
 
@@ -56,7 +59,14 @@ impl PreviousOwners {
         let daisy_chained = if self.is_daisy_chained { DAISY_CHAINED } else { 0 };
         let ([a, b], [c, d]) =
             (((one & 0xffff) as u16).to_be_bytes(), ((two & 0xffff) as u16).to_be_bytes());
-        [PREVIOUS_OWNERS_MAC, upper << 2 | open_only | daisy_chained, a, b, c, d]
+        [
+            PREVIOUS_OWNERS_MAC | self.ingress_marks,
+            upper << 2 | open_only | daisy_chained,
+            a,
+            b,
+            c,
+            d,
+        ]
     }
 
     /// The same in words.

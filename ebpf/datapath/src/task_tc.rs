@@ -13,7 +13,7 @@
 use crate::{
     Reason, Skb, Tables, Verdict,
     abi::{
-        ASKED_AGAIN, Config, Counter, DIRECT_BY_UPLINK, DIRECT_RETURN, Endpoint, Node, OUTSIDE,
+        Config, Counter, DIRECT_BY_UPLINK, DIRECT_RETURN, Endpoint, Node, OUTSIDE, VIA_INGRESS,
         VNI_RETURN,
     },
     headers::read,
@@ -142,7 +142,7 @@ fn decide<F: Family, P: Skb, T: Tables>(
         return Ok(Sent::Reply(to_client::<F, _>(packet, ends, config), Reason::TaskReplied));
     };
     if config.flags & DIRECT_RETURN != 0
-        && flow.client_end & ASKED_AGAIN == 0
+        && flow.client_end & VIA_INGRESS == 0
         && let Some(uplink) = direct_uplink::<F, _, _>(packet, node, config, tables)
     {
         return Ok(Sent::Reply(Verdict::neighbour(uplink), Reason::TaskReplied));

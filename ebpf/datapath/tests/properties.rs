@@ -21,11 +21,12 @@ proptest! {
     #[test]
     fn a_slot_and_a_mac_say_whom_they_were_given(
         backend in 0..BACKENDS_MAX, one in 0..BACKENDS_MAX, two in 0..BACKENDS_MAX,
-        open_only in any::<bool>(), is_daisy_chained in any::<bool>(),
+        open_only in any::<bool>(), is_daisy_chained in any::<bool>(), marks in any::<u8>(),
     ) {
         let slot = Slot::new(backend, [one, two]);
         prop_assert_eq!((slot.backend(), slot.previous_owners()), (backend, [one, two]));
-        let previous_owners = PreviousOwners { backends: [one, two], open_only, is_daisy_chained };
+        let (backends, ingress_marks) = ([one, two], marks & shoal_datapath::abi::INGRESS_MARKS);
+        let previous_owners = PreviousOwners { backends, open_only, is_daisy_chained, ingress_marks };
         prop_assert_eq!(PreviousOwners::from_mac(&previous_owners.to_mac()), previous_owners);
     }
 

@@ -17,7 +17,7 @@ const PORT: u16 = 8080;
 
 /// Sends a datagram of so many bytes until one as long comes back: a first one may teach the path's
 /// MTU.
-fn echoes(cluster: &Cluster, to: IpAddr, length: usize) {
+fn echoes(cluster: &Cluster, from: &str, to: IpAddr, length: usize) {
     let ask = || -> Result<()> {
         let socket = UdpSocket::bind(if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?;
         socket.set_read_timeout(Some(TIMEOUT))?;
@@ -27,7 +27,7 @@ fn echoes(cluster: &Cluster, to: IpAddr, length: usize) {
         Ok(())
     };
     let what = format!("{length} bytes to come back from {to}");
-    cluster.wait(&what, 5, || cluster.lab.inside(CLIENT, ask)?);
+    cluster.wait(&what, 5, || cluster.lab.inside(from, ask)?);
 }
 
 /// What a cluster does on a LAN.
@@ -46,11 +46,14 @@ fn works(letter: &str, underlay: Underlay) {
         for address in lab.public_addrs(&host) {
             cluster.must(lab.run(CLIENT, &["sh", "-c", &both_ways(&address.to_string(), PORT)]));
             for length in [1_400, 4_000, 4_000, 4_000] {
-                echoes(&cluster, address, length);
+                echoes(&cluster, CLIENT, address, length);
             }
         }
-        for own in ["127.0.0.1:8080", "[::1]:8080"].map(|own| own.parse().unwrap()).repeat(10) {
-            cluster.must(lab.inside(&host, || http::ask(own, TIMEOUT)).flatten());
+        for own in ["127.0.0.1", "127.0.1.1", "::1"].map(|own| own.parse::<IpAddr>().unwrap()) {
+            for _ in 0..10 {
+                cluster
+                    .must(lab.inside(&host, || http::ask((own, PORT).into(), TIMEOUT)).flatten());
+            }
         }
     }
     for (name, count) in [("web", 2), ("tasks.web", 6)] {
@@ -91,6 +94,36 @@ fn a_cluster_works_on_hosts_without_ipv4() {
 fn a_cluster_works_behind_one_to_one_nat() {
     needs_root!();
     works("un", Underlay::Nat);
+}
+
+#[test]
+fn init_and_join_say_that_they_assume_nat() {
+    needs_root!();
+    let cluster = Cluster::hosts_on("ut", 2, Underlay::Nat);
+    let lab = &cluster.lab;
+    let tells = |host, public: &str, args: &[&str]| {
+        cluster.must(lab.start(host));
+        let output =
+            cluster.must(lab.shoal_output(host, &[args, &["--advertise-addr", public]].concat()));
+        let told = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success() && told.contains(public), "{told}");
+        assert!(told.contains("assuming that NAT translates it to 10."), "{told}");
+    };
+    tells("n1", "198.51.100.1", &["init"]);
+    let token = cluster.must(lab.token("worker"));
+    tells("n2", "198.51.100.2", &["join", "--token", &token, "198.51.100.1"]);
+}
+
+#[test]
+fn a_hosts_own_clients_get_fragmented_responses_at_the_loopback() {
+    needs_root!();
+    let cluster = Cluster::up("ug", 2);
+    cluster.responders("web", &["--constraint", "node.hostname==n1", "-p", "8080:80/udp"]);
+    for host in ["n1", "n2"] {
+        for own in ["127.0.0.1", "127.0.1.1", "::1"] {
+            echoes(&cluster, host, own.parse().unwrap(), 4_000);
+        }
+    }
 }
 
 #[test]

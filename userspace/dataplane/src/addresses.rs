@@ -13,7 +13,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use aya::maps::{HashMap, MapData};
 use ipnetwork::IpNetwork;
 use shoal_datapath::abi::{
-    ADDRESSES_MAX, ANY_IPV4, ANY_IPV6, Address, DIRECT_RETURN, LEFT_TO_HOST, SERVES, Uplink, maps,
+    ADDRESSES_MAX, ANY_IPV4, ANY_IPV6, Address, LEFT_TO_HOST, SERVES, Uplink, maps,
 };
 use shoal_routing::keys::address_bytes;
 use tracing::{info, warn};
@@ -22,6 +22,13 @@ use crate::error::Error;
 use crate::interfaces::Seen;
 use crate::maps::{failed, remove};
 use crate::options::Options;
+
+/// The loopback addresses that serve. Debian and Ubuntu resolve the host name to `127.0.1.1`.
+const LOOPBACK: [IpAddr; 3] = [
+    IpAddr::V4(Ipv4Addr::LOCALHOST),
+    IpAddr::V4(Ipv4Addr::new(127, 0, 1, 1)),
+    IpAddr::V6(Ipv6Addr::LOCALHOST),
+];
 
 /// The maps, and what belongs in them.
 pub(crate) struct Addresses {
@@ -56,26 +63,23 @@ impl Addresses {
 
     /// Makes the maps equal to what the host has now.
     ///
-    /// * `uplinks` - their indexes.
-    /// * `direct` - those of them by which replies leave straight.
+    /// * `uplinks` - their [flags](Uplink::flags), by index.
     pub(crate) fn refresh(
         &mut self,
         seen: &Seen,
-        uplinks: &[u32],
-        direct: &[u32],
+        uplinks: &BTreeMap<u32, u32>,
     ) -> Result<(), Error> {
         let flags = |address: IpAddr| {
             let serves = self.only_in.is_empty()
                 || self.only_in.iter().any(|network| network.contains(address));
             if serves { SERVES } else { 0 }
         };
-        let served = seen.addresses.iter().filter(|(index, _)| uplinks.contains(index));
+        let served = seen.addresses.iter().filter(|(index, _)| uplinks.contains_key(index));
         let served = served.map(|(_, address)| *address).chain(seen.parked());
         let served = std::iter::once(self.data_path).chain(served);
         let all = served.map(|address| (address, flags(address)));
         let all = all.chain(seen.addresses.iter().map(|(_, address)| (*address, 0)));
-        let loopback = [IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()];
-        let mut wanted = loopback.map(|address| (address_bytes(address), SERVES)).to_vec();
+        let mut wanted = LOOPBACK.map(|address| (address_bytes(address), SERVES)).to_vec();
         for (address, flags) in all {
             let address = address_bytes(address);
             if !wanted.iter().any(|(known, _)| *known == address) {
@@ -93,7 +97,7 @@ impl Addresses {
         self.left_out = left_out;
         wanted.truncate(ADDRESSES_MAX as usize);
         self.put(&wanted.into_iter().collect())?;
-        self.put_uplinks(seen, uplinks, direct)
+        self.put_uplinks(seen, uplinks)
     }
 
     /// At most [`ADDRESSES_MAX`] of them.
@@ -128,9 +132,9 @@ impl Addresses {
     }
 
     /// Makes `UPLINKS` hold each uplink's source addresses and flags.
-    fn put_uplinks(&mut self, seen: &Seen, uplinks: &[u32], direct: &[u32]) -> Result<(), Error> {
+    fn put_uplinks(&mut self, seen: &Seen, uplinks: &BTreeMap<u32, u32>) -> Result<(), Error> {
         let held: BTreeMap<u32, Uplink> = self.uplinks.iter().filter_map(Result::ok).collect();
-        for index in uplinks {
+        for (index, flags) in uplinks {
             let held_here = held.get(index).copied().unwrap_or_default();
             let own = seen.addresses.iter().filter(|(of, own)| of == index && own.is_ipv4());
             let own6 = seen.lasting.iter().filter(|(of, _)| of == index);
@@ -140,13 +144,13 @@ impl Addresses {
                 address: self.source(own, held_here.address, IpAddr::is_ipv4),
                 address6: self.source(own6, held_here.address6, IpAddr::is_ipv6),
                 mtu: seen.interfaces.iter().find(|it| it.index == *index).map_or(0, |it| it.mtu),
-                flags: if direct.contains(index) { DIRECT_RETURN } else { 0 },
+                flags: *flags,
             };
             if held.get(index) != Some(&wanted) {
                 self.uplinks.insert(index, wanted, 0).map_err(failed(maps::UPLINKS))?;
             }
         }
-        let mut gone = held.keys().filter(|index| !uplinks.contains(index));
+        let mut gone = held.keys().filter(|index| !uplinks.contains_key(index));
         gone.try_for_each(|index| remove(&mut self.uplinks, index, maps::UPLINKS))
     }
 

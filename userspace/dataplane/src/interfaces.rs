@@ -3,13 +3,13 @@
 //! happens to the uplinks once they are chosen.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::net::{IpAddr, Ipv6Addr};
 
 use shoal_datapath::abi::UPLINKS_MAX;
 use tracing::debug;
 
 use crate::error::{Error, LoadError};
+use crate::forwarding;
 use crate::local_routes;
 use crate::loopback::LOOPBACK;
 use crate::net::{Interface, Net, errno, failed};
@@ -195,22 +195,8 @@ pub(crate) async fn vxlan_device(net: &Net, options: &Options) -> Result<Interfa
     if let Err(error) = net.no_own_address(device.index).await {
         debug!(%error, interface = %name, "the kernel gives it an IPv6 address of its own");
     }
-    answer_routes(&name);
+    forwarding::enable(&name);
     Ok(device)
-}
-
-/// Lets programs ask the kernel by which of several uplinks a packet leaves, and XDP to whom: it
-/// answers as a router would, and only for an interface that forwards. Nothing is ever forwarded
-/// there, because the program at the VXLAN device hands the stack nothing. The setting goes with
-/// the device.
-fn answer_routes(vxlan: &str) {
-    for family in ["ipv4", "ipv6"] {
-        let setting = format!("/proc/sys/net/{family}/conf/{vxlan}/forwarding");
-        if let Err(error) = fs::write(&setting, "1") {
-            // A kernel may be without IPv6.
-            debug!(%error, setting, "packets leave by the first uplink alone, and replies not by XDP");
-        }
-    }
 }
 
 #[cfg(test)]

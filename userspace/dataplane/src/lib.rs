@@ -12,6 +12,7 @@ mod clsact;
 mod drivers;
 mod endpoints;
 mod error;
+mod forwarding;
 mod interfaces;
 mod kernel_release;
 mod links;

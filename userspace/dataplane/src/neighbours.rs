@@ -32,6 +32,7 @@ use tokio::task::JoinHandle;
 use tracing::{debug, warn};
 
 use crate::error::Error;
+use crate::forwarding;
 use crate::net::{Interface, Net};
 use crate::nodes::{Hop, Nodes};
 use crate::uplinks::Uplinks;
@@ -105,8 +106,13 @@ impl Neighbours {
 /// Runs until it is aborted; reopens its sockets when they fail.
 async fn keep_fresh(shared: Arc<Shared>) -> End {
     let mut managed = BTreeSet::new();
+    let vxlan = shared.uplinks.vxlan_name();
     loop {
-        if let Err(error) = follow(&shared, &mut managed).await {
+        let ended = tokio::select! {
+            ended = follow(&shared, &mut managed) => ended,
+            ended = forwarding::keep_enabled(&vxlan) => ended.map_err(Error::io("read netconf reports")),
+        };
+        if let Err(error) = ended {
             warn!(%error, "next hops and addresses: cannot follow the kernel, trying again");
         }
         tokio::time::sleep(REOPEN).await;

@@ -43,6 +43,7 @@ pub(crate) struct Interface {
     pub(crate) vxlan: Option<(u16, bool)>,
     /// It leads nowhere, and is there for its addresses.
     pub(crate) is_dummy: bool,
+    pub(crate) is_bridge: bool,
     /// Its packets begin with their IP header, as those of most VPNs do.
     pub(crate) is_l3: bool,
 }
@@ -368,6 +369,7 @@ impl From<LinkMessage> for Interface {
                 LinkAttribute::LinkInfo(infos) => {
                     interface.vxlan = vxlan(&infos);
                     interface.is_dummy = infos.contains(&LinkInfo::Kind(InfoKind::Dummy));
+                    interface.is_bridge = infos.contains(&LinkInfo::Kind(InfoKind::Bridge));
                 }
                 _ => {}
             }

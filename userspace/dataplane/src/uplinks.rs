@@ -9,7 +9,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use shoal_datapath::abi::{DIRECT_BY_UPLINK, DIRECT_RETURN, SEVERAL_UPLINKS, TUNNEL_IN_VPN};
+use shoal_datapath::abi::{
+    DIRECT_BY_UPLINK, DIRECT_RETURN, NODE_LOCAL, SEVERAL_UPLINKS, TUNNEL_IN_VPN, VIA_INGRESS,
+};
 use tracing::{info, warn};
 
 use crate::addresses::Addresses;
@@ -130,6 +132,11 @@ impl Uplinks {
         self.held.lock().data_path.is_l3
     }
 
+    /// Name of the VXLAN device.
+    pub(crate) fn vxlan_name(&self) -> String {
+        self.options.vxlan_name()
+    }
+
     async fn follow_in_turn(&self, net: &Net) -> Result<usize, LoadError> {
         let mut seen = Seen::read(net, &self.options).await?;
         // A listing that changes while the kernel writes it may leave some out.
@@ -240,6 +247,20 @@ impl Held {
         by_mode || options.dsr_uplinks.iter().any(|pattern| fits(pattern, &interface.name))
     }
 
+    /// Its flags in `UPLINKS`.
+    fn flags(&self, options: &Options, uplink: &Uplink) -> u32 {
+        let Uplink { interface, is_main, .. } = uplink;
+        // Other nodes may have no route to the clients there, or one to other hosts.
+        let is_private = !is_main || interface.is_l3;
+        let is_named = options.dsr_uplinks.iter().any(|pattern| fits(pattern, &interface.name));
+        let marks = match is_private && !is_named {
+            true if interface.is_bridge => VIA_INGRESS | NODE_LOCAL,
+            true => VIA_INGRESS,
+            false => 0,
+        };
+        u32::from(marks) | if self.is_direct(options, uplink) { DIRECT_RETURN } else { 0 }
+    }
+
     /// Whether an uplink seems to be gone, or to have lost its address.
     fn misses_any(&self, seen: &Seen) -> bool {
         self.all.iter().any(|uplink| !seen.has_all_of(uplink.interface.index))
@@ -261,10 +282,10 @@ impl Held {
         let new = if self.may_attach { self.attach(options.xdp) } else { Ok(0) };
         // Without programs there, a task's answers would reach the host.
         let serving = self.all.iter().filter(|uplink| uplink.refusal.is_none());
-        let direct = serving.clone().filter(|uplink| self.is_direct(options, uplink));
-        let direct: Vec<u32> = direct.map(|uplink| uplink.interface.index).collect();
-        let serving: Vec<u32> = serving.map(|uplink| uplink.interface.index).collect();
-        self.addresses.refresh(seen, &serving, &direct)?;
+        let serving: BTreeMap<u32, u32> =
+            serving.map(|uplink| (uplink.interface.index, self.flags(options, uplink))).collect();
+        let direct = serving.values().filter(|flags| *flags & DIRECT_RETURN != 0).count();
+        self.addresses.refresh(seen, &serving)?;
         self.other_routes.refresh(seen.routes.as_ref(), self.data_path.index)?;
         let spare_ports = own_ports::spare();
         self.host_ports.refresh()?;
@@ -278,7 +299,7 @@ impl Held {
             config.flags &= !OF_UPLINKS;
             config.flags |= if serving.len() > 1 { SEVERAL_UPLINKS } else { 0 };
             config.flags |= if self.data_path.is_l3 { TUNNEL_IN_VPN } else { 0 };
-            config.flags |= match direct.len() {
+            config.flags |= match direct {
                 0 => 0,
                 all if all == serving.len() => DIRECT_RETURN,
                 _ => DIRECT_RETURN | DIRECT_BY_UPLINK,

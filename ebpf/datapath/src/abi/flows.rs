@@ -13,9 +13,15 @@ pub const CLOSED: u8 = 2;
 /// Mark beside one of these, at the client's end: its first packet is all that came. Such a flow is
 /// in `FLOWS_UNCONFIRMED`, and comes to `FLOWS` with its second packet.
 pub const UNCONFIRMED: u8 = 0x80;
-/// Mark there, too: the client asked to connect more than once, so its answer may have got lost on
-/// the straight way. It goes back through the ingress node from then on.
-pub const ASKED_AGAIN: u8 = 0x40;
+/// Mark there, too: replies go back through the ingress node, never by direct server return. The
+/// client may be behind an interface that only that node has, or has retransmitted its SYN.
+pub const VIA_INGRESS: u8 = 0x40;
+/// Mark there, too: the client is behind a bridge of the ingress node, whose addresses other nodes
+/// may have as well. The same addresses and ports through another node are another flow.
+pub const NODE_LOCAL: u8 = 0x20;
+/// The marks that an ingress node gives a flow. They have these bits in [`Uplink`](super::Uplink),
+/// in the [inner source MAC](super::PREVIOUS_OWNERS_MAC) and in [`Request`](super::Request), too.
+pub const INGRESS_MARKS: u8 = VIA_INGRESS | NODE_LOCAL;
 
 /// Key of `FLOWS` and `FLOWS_UNCONFIRMED`: a flow as the task sees it. Aligned, so that programs
 /// write it in words.
@@ -50,7 +56,7 @@ pub struct Flow {
     /// port for two frontends at a time.
     pub client_port: u16,
     /// [`OPEN`], [`FINISHED`] or [`CLOSED`] by the client, with [`UNCONFIRMED`] and
-    /// [`ASKED_AGAIN`]. A byte of its own, because both ends may be written at once.
+    /// [`INGRESS_MARKS`]. A byte of its own, because both ends may be written at once.
     pub client_end: u8,
     /// The same by the task, and above that the lowest six bits of the number by which the client
     /// acknowledges the end. With UDP, those bits tell when the client's last datagram came.

@@ -113,7 +113,8 @@ pub struct Uplink {
     pub address: Address,
     /// The IPv6 one.
     pub address6: Address,
-    /// [`DIRECT_RETURN`] where replies may leave by it straight to their clients, or zero.
+    /// [`DIRECT_RETURN`] where replies may leave by it straight to their clients, and the
+    /// [`INGRESS_MARKS`](super::INGRESS_MARKS) of the flows that arrive by it.
     pub flags: u32,
     /// Its MTU.
     pub mtu: u32,

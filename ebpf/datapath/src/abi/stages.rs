@@ -82,8 +82,8 @@ pub struct Request {
     pub is_first_hop: bool,
     /// Whether only a flow that has not ended may take it.
     pub open_only: bool,
-    /// Zero.
-    pub pad: u8,
+    /// Its [`INGRESS_MARKS`](super::INGRESS_MARKS).
+    pub marks: u8,
 }
 
 /// `REJECTION[0]`, per CPU, for [`Stage::Reject`]. Only programs write it, and all zero is a value.

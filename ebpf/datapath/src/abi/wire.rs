@@ -36,6 +36,7 @@ pub const OVERHEAD_IPV6: u32 = OVERHEAD + 20;
 pub const L3_MAC: Mac = [0x02, 0, 0, 0, 0, 3];
 /// First byte of the inner source MAC of a packet on its way to a task: of local use, to one
 /// station. Linux 6.10 and later drop VXLAN packets whose inner source is no valid unicast address.
+/// [`INGRESS_MARKS`](super::INGRESS_MARKS) are added to it.
 ///
 /// The other five are: marks ([`OPEN_ONLY`], [`DAISY_CHAINED`]), with the upper three bits of two
 /// backends' numbers above them, the first one's lower; then the numbers' lower 16 bits, most

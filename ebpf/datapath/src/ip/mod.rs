@@ -254,6 +254,9 @@ pub trait Family: Copy {
     /// routers, and who listens to them. IPv4 has ARP for that.
     fn is_for_neighbours(destination: Self::Bits) -> bool;
 
+    /// `127.0.0.1` or `::1`.
+    const LOCALHOST: Self::Bits;
+
     /// [`Config::address4`]. In IPv6, an address that ends in it and leads nowhere.
     fn node_address(config: &Config) -> Self::Bits;
 

@@ -278,6 +278,8 @@ impl Family for V4 {
         false
     }
 
+    const LOCALHOST: u32 = u32::from_be_bytes([127, 0, 0, 1]);
+
     #[inline(always)]
     fn node_address(config: &Config) -> u32 {
         u32::from_be_bytes(config.address4)

@@ -285,6 +285,8 @@ impl Family for V6 {
         (a != 0).then(|| u128::from_ne_bytes([a, b, c, d, e, f, g, h, i, j, k, l, m, n, o, p]))
     }
 
+    const LOCALHOST: u128 = 1_u128.to_be();
+
     #[inline(always)]
     fn node_address(config: &Config) -> u128 {
         const START: u128 = {

@@ -5,12 +5,12 @@
 use std::net::Ipv4Addr;
 
 use shoal_datapath::abi::{
-    ASKED_AGAIN, CLOSED, FINISHED, Flow, FlowKey, NO_PREVIOUS_OWNERS, OPEN, UNCONFIRMED,
-    VNI_INGRESS,
+    CLOSED, FINISHED, Flow, FlowKey, INGRESS_MARKS, NO_PREVIOUS_OWNERS, OPEN, UNCONFIRMED,
+    VIA_INGRESS, VNI_INGRESS,
 };
 use shoal_datapath::hash::{ALTERNATE_PORTS, alternate_port};
 use shoal_datapath::protocol::{ACK, FIN, Protocol, RST, SYN};
-use shoal_datapath::{Reason, Verdict};
+use shoal_datapath::{PreviousOwners, Reason, Verdict};
 
 use super::super::{Case, Hook, packet::Packet, packet::frame, world::*};
 use super::from_client;
@@ -116,7 +116,49 @@ fn unconfirmed((key, flow): Entry) -> Entry {
 }
 
 pub fn cases() -> Vec<Case> {
-    [ports_and_ends(), later_alternates(), datagrams()].concat()
+    [ports_and_ends(), later_alternates(), datagrams(), marks()].concat()
+}
+
+/// Flows that their ingress node has marked.
+fn marks() -> Vec<Case> {
+    let of_node_3 = |marks| {
+        let (key, flow) = ours(marks, OPEN);
+        (key, Flow { node: 3, ..flow })
+    };
+    let marked = |name, flows: &[Entry], ingress_marks, flags, port| {
+        let source = PreviousOwners { ingress_marks, ..PreviousOwners::default() }.to_mac();
+        with(name, flows, &request(flags).between(TASK_MAC, source))
+            .is(Verdict::peer(INTERFACE), Reason::MeshDelivered)
+            .becomes(&at_task(flags, port))
+    };
+    let (twin, own) = (of_node_3(INGRESS_MARKS), ours(INGRESS_MARKS, OPEN));
+    let port = alternate(THERE, 9090);
+    vec![
+        marked("a new flow keeps its request's marks", &[], INGRESS_MARKS, SYN, 40_000)
+            .remembers(own)
+            .counts(Reason::FlowNew),
+        marked("also when it is confirmed", &[unconfirmed(own)], INGRESS_MARKS, ACK, 40_000)
+            .remembers(own),
+        marked(
+            "a twin behind another node's bridge is another flow",
+            &[twin],
+            INGRESS_MARKS,
+            SYN,
+            port,
+        )
+        .remembers(moved_aside(own))
+        .counts(Reason::FlowAlternate),
+        marked("and stays one", &[twin, moved_aside(own)], INGRESS_MARKS, ACK, port),
+        marked(
+            "a flow of a private NIC may move",
+            &[of_node_3(VIA_INGRESS)],
+            VIA_INGRESS,
+            ACK,
+            40_000,
+        )
+        .remembers(ours(VIA_INGRESS, OPEN))
+        .counts(Reason::FlowMoved),
+    ]
 }
 
 /// The first alternate port is another flow's, too.
@@ -154,7 +196,7 @@ fn later_alternates() -> Vec<Case> {
             SYN,
             port(2),
         )
-        .keeps(at_alternate(2, ours(OPEN | ASKED_AGAIN, OPEN))),
+        .keeps(at_alternate(2, ours(OPEN | VIA_INGRESS, OPEN))),
         delivered(
             "a connection keeps its port when those before it have ended",
             &behind(last, ended, &[at_alternate(last, own)]),
@@ -194,7 +236,7 @@ fn ports_and_ends() -> Vec<Case> {
     let aside = moved_aside(own);
     let other_port = alternate(THERE, 9090);
     let again =
-        |(key, flow): Entry| (key, Flow { client_end: flow.client_end | ASKED_AGAIN, ..flow });
+        |(key, flow): Entry| (key, Flow { client_end: flow.client_end | VIA_INGRESS, ..flow });
     let mut cases = vec![
         delivered("a new connection from a taken port gets another", &[live], SYN, other_port)
             .remembers(aside)

@@ -35,7 +35,24 @@ pub(super) fn last(packet: Packet) -> Packet {
 }
 
 pub fn cases() -> Vec<Case> {
-    [from_clients(), from_tasks(), on_an_overlay()].concat()
+    [from_clients(), from_tasks(), on_an_overlay(), to_the_loopback()].concat()
+}
+
+fn to_the_loopback() -> Vec<Case> {
+    let localhost = Ipv4Addr::LOCALHOST;
+    let answer = |to| frame([0; 6], [2, 0, 0, 0, 0, 0]).ipv4(localhost, to);
+    let first = |to| answer(to).udp(9053, 40_000).fragment(FIRST).payload(b"much");
+    let told = told(0, [localhost, HERE], (9053, 40_000));
+    vec![
+        Case::new(Hook::HostTc, "the first part of an answer goes to the loopback", &first(HERE))
+            .is(Verdict::PASS, Reason::HostAnswered)
+            .tells(told)
+            .becomes(&first(localhost)),
+        Case::new(Hook::HostTc, "the last part follows it to the loopback", &last(answer(HERE)))
+            .when(|world| world.fragments.extend([told]))
+            .is(Verdict::PASS, Reason::HostAnswered)
+            .becomes(&last(answer(localhost))),
+    ]
 }
 
 fn from_clients() -> Vec<Case> {

@@ -17,6 +17,8 @@ const NONE: Mac = [0; 6];
 /// Source MAC of a task's answer to a client on its way to the host's stack.
 const ANSWER_MAC: Mac = [2, 0, 0, 0, 0, 0];
 const LOCALHOST: Ipv4Addr = Ipv4Addr::LOCALHOST;
+/// What Debian resolves the host name to.
+const HOST_NAME: Ipv4Addr = Ipv4Addr::new(127, 0, 1, 1);
 
 /// From the host to itself.
 fn on_host(source: Ipv4Addr, destination: Ipv4Addr) -> Packet {
@@ -183,6 +185,9 @@ fn answers() -> Vec<Case> {
         host("an answer from the loopback's address goes to the loopback", &to_host(LOCALHOST))
             .is(Verdict::PASS, Reason::HostAnswered)
             .becomes(&frame(NONE, ANSWER_MAC).ipv4(LOCALHOST, LOCALHOST).tcp(9090, 40_000)),
+        host("so does one from the host name's address", &to_host(HOST_NAME))
+            .is(Verdict::PASS, Reason::HostAnswered)
+            .becomes(&frame(NONE, ANSWER_MAC).ipv4(HOST_NAME, LOCALHOST).tcp(9090, 40_000)),
     ]
 }
 

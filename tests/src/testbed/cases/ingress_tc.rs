@@ -1,11 +1,11 @@
 //! TC at the uplink.
 
 use shoal_datapath::abi::{
-    ANY_IPV4, ANY_IPV6, BY_CLIENT_ADDRESS, Frontend, LEFT_TO_HOST, NO_PREVIOUS_OWNERS, RING_SIZE,
-    Slot, VNI_INGRESS,
+    ANY_IPV4, ANY_IPV6, BY_CLIENT_ADDRESS, DIRECT_RETURN, Flow, Frontend, INGRESS_MARKS,
+    LEFT_TO_HOST, NO_PREVIOUS_OWNERS, RING_SIZE, Slot, VNI_INGRESS,
 };
 use shoal_datapath::protocol::Protocol;
-use shoal_datapath::{Reason, Verdict, hash};
+use shoal_datapath::{PreviousOwners, Reason, Verdict, hash};
 
 use super::super::{Case, Hook, packet::Packet, packet::frame, world::*};
 use super::{datagram, from_client, leave_to_host, request};
@@ -37,11 +37,27 @@ fn dropped(name: &'static str, packet: &Packet, reason: Reason) -> Case {
     Case::new(Hook::IngressTc, name, packet).is(Verdict::DROP, reason)
 }
 
+/// Makes the interface that packets arrive by an uplink whose flows are marked.
+fn private_uplink(world: &mut World) {
+    let mut uplink = world.uplinks[&SECOND_UPLINK];
+    uplink.flags = DIRECT_RETURN | u32::from(INGRESS_MARKS);
+    world.uplinks.insert(INTERFACE, uplink);
+}
+
 #[allow(clippy::too_many_lines, reason = "a table, one entry per case")]
 pub fn cases() -> Vec<Case> {
     let http = b"GET / HTTP/1.1";
     let local_flow = flow(Protocol::Tcp, 90, HERE, 9090, 1);
+    let marked = PreviousOwners { ingress_marks: INGRESS_MARKS, ..PreviousOwners::default() };
     vec![
+        delivered("a flow gets the marks of its uplink", &request(9090))
+            .when(private_uplink)
+            .becomes(&at_task().tcp(40_000, 90).payload(http))
+            .remembers((local_flow.0, Flow { client_end: INGRESS_MARKS, ..local_flow.1 }))
+            .counts(Reason::FlowNew),
+        forwarded("a request takes the marks of its uplink to its task's node", &request(8080))
+            .when(private_uplink)
+            .becomes(&request(8080).between(REMOTE_MAC, marked.to_mac())),
         delivered("a TCP segment reaches the local task", &request(9090))
             .becomes(&at_task().tcp(40_000, 90).payload(http))
             .remembers(local_flow)

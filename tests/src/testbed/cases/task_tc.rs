@@ -2,7 +2,7 @@
 
 use std::net::Ipv6Addr;
 
-use shoal_datapath::abi::{ASKED_AGAIN, DIRECT_BY_UPLINK, DIRECT_RETURN, Flow, VNI_RETURN};
+use shoal_datapath::abi::{DIRECT_BY_UPLINK, DIRECT_RETURN, Flow, VIA_INGRESS, VNI_RETURN};
 use shoal_datapath::protocol::Protocol;
 use shoal_datapath::{Reason, Verdict};
 
@@ -70,7 +70,7 @@ pub fn cases() -> Vec<Case> {
         )
         .when(|world| {
             let (key, flow) = flow(Protocol::Tcp, 90, THERE, 9090, 2);
-            world.flows.extend([(key, Flow { client_end: ASKED_AGAIN, ..flow })]);
+            world.flows.extend([(key, Flow { client_end: VIA_INGRESS, ..flow })]);
             world.config.flags = DIRECT_RETURN;
         })
         .becomes(&from_frontend(THERE).tcp(9090, 40_000).payload(b"200 OK")),

@@ -34,7 +34,10 @@ fn a_vpn_a_private_nic_and_a_bridge_have_clients_and_servers() {
         "ip link del docker0; ip addr add 10.91.0.3/24 dev eth1; ip addr add 172.17.0.3/16 dev eth2
          ip link set eth1 up; ip link set eth2 up",
     ));
-    ["n1", "n2"].iter().for_each(|host| cluster.must(lab.start(host)));
+    cluster.must(lab.sh("n2", &format!("ip route add default via {}", lab.addr(CLIENT))));
+    cluster.must(lab.start("n1"));
+    // Its replies to these clients would leave by its default route.
+    cluster.must(lab.start_with("n2", &[("SHOAL_REPLIES", "dsr")]));
     cluster.shoal(&["init", "--advertise-addr", "eth0"]);
     let token = cluster.must(lab.token("worker"));
     cluster.must(lab.shoal("n2", &["join", "--token", &token, "10.88.0.1"]));
@@ -120,6 +123,64 @@ fn tasks_leave_by_a_named_uplink_whose_default_route_is_the_second_best() {
     let task = cluster.shells("shell", &[]).remove(0);
     cluster.must(task.inside(|| Ok(TcpStream::connect_timeout(&server.local_addr()?, TIMEOUT)?)));
     assert_eq!(server.accept().unwrap().1.ip(), lab.addrs("n1")[0]);
+}
+
+#[test]
+fn containers_of_two_nodes_with_one_address_and_port_have_a_connection_each() {
+    needs_root!();
+    // n3 and n4 are no nodes: they are on the bridges of n1 and n2.
+    let cluster = Cluster::hosts("ow", 4);
+    let lab = &cluster.lab;
+    for (node, container) in [("n1", "n3"), ("n2", "n4")] {
+        let peer = format!("peer name eth1 netns {}", lab.netns_name(container));
+        cluster.must(lab.sh(node, &format!("ip link add port up master docker0 type veth {peer}")));
+        cluster.must(lab.sh(
+            container,
+            "ip link del docker0; ip addr add 172.17.0.2/16 dev eth1; ip link set eth1 up
+             echo 40000 40000 >/proc/sys/net/ipv4/ip_local_port_range",
+        ));
+        cluster.must(lab.start(node));
+    }
+    cluster.shoal(&["init"]);
+    let token = cluster.must(lab.token("worker"));
+    cluster.must(lab.shoal("n2", &["join", "--token", &token, "10.88.0.1"]));
+    cluster.responders("web", &["-p", "8080:80"]);
+
+    let gateway = SocketAddr::from(([172, 17, 0, 1], 8080));
+    let connect =
+        |container| lab.inside(container, || TcpStream::connect_timeout(&gateway, TIMEOUT));
+    let mut streams = ["n3", "n4"].map(|container| cluster.must(connect(container)).unwrap());
+    for turn in 0..6 {
+        cluster.must(http::get_on(&mut streams[turn % 2], "/", TIMEOUT, true));
+    }
+}
+
+#[test]
+fn egress_goes_on_when_the_host_turns_forwarding_off() {
+    needs_root!();
+    let cluster = Cluster::hosts("of", 1);
+    let lab = &cluster.lab;
+    // Then every flow needs a route lookup.
+    cluster.must(lab.start_with("n1", &[("SHOAL_UPLINK", "eth0")]));
+    cluster.shoal(&["init"]);
+    let task = cluster.shells("shell", &[]).remove(0);
+    serve(&cluster, CLIENT);
+    // Thrice, so that no periodic repair can pass for the reaction.
+    for _ in 0..3 {
+        cluster.must(lab.sh(
+            "n1",
+            "cd /proc/sys/net; for value in 1 0; do
+             echo $value >ipv4/ip_forward; echo $value >ipv6/conf/all/forwarding; done",
+        ));
+        for server in lab.addrs(CLIENT) {
+            let connect = || Ok(TcpStream::connect_timeout(&(server, PORT).into(), TIMEOUT)?);
+            cluster.wait("egress", 3, || task.inside(connect));
+        }
+    }
+    assert_eq!(
+        cluster.must(lab.sh("n1", "cat /proc/sys/net/ipv4/conf/eth0/forwarding")).trim(),
+        "0"
+    );
 }
 
 #[test]

@@ -128,7 +128,7 @@ fn examine(nodes: &[Node], progress: &[NodeProgress]) -> Vec<Vec<Finding>> {
         let notes = [
             of("uplink").map(|names| format!("; serves on {}", names.replace(',', ", "))),
             of("not_served").map(|why| format!("; not on {why}")),
-            of("without_xdp").map(|why| format!("; without XDP ({why})")),
+            of("without_xdp").map(|why| format!("; uses TC, not XDP ({why})")),
         ];
         let note: String = notes.into_iter().flatten().collect();
         findings.push((State::Ok, format!("holds what the managers say{note}")));
@@ -369,7 +369,7 @@ mod tests {
             let kernel = it.kernel.as_mut().unwrap();
             kernel.dataplane.push("without_xdp=eth0: its driver restarts the card".into());
         };
-        let told = "say; without XDP (eth0: its driver restarts the card)";
+        let told = "say; uses TC, not XDP (eth0: its driver restarts the card)";
         check(without, &[(State::Ok, told)]);
     }
 

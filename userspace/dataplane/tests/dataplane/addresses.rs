@@ -18,7 +18,7 @@ fn serving(host: &Host) -> BTreeSet<IpAddr> {
 
 /// These, and the loopback's, which always serve.
 fn addresses<const N: usize>(these: [[u8; 4]; N]) -> BTreeSet<IpAddr> {
-    let loopback = ["127.0.0.1", "::1"].map(|address| address.parse().unwrap());
+    let loopback = ["127.0.0.1", "127.0.1.1", "::1"].map(|address| address.parse().unwrap());
     these.into_iter().map(IpAddr::from).chain(loopback).collect()
 }
 
@@ -56,8 +56,8 @@ fn where_networks_are_named_only_addresses_in_them_serve() {
     host.options.publish_on = only.to_vec();
     host.ns.block_on(|| async {
         load(&host.options).await;
-        let wanted =
-            ["192.0.2.9", "fd88::1", "127.0.0.1", "::1"].map(|address| address.parse().unwrap());
+        let wanted = ["192.0.2.9", "fd88::1", "127.0.0.1", "127.0.1.1", "::1"]
+            .map(|address| address.parse().unwrap());
         assert_eq!(serving(&host), BTreeSet::from(wanted));
         let config: Config = array(host.pin_dir(), maps::CONFIG).get(&0, 0).unwrap();
         assert_eq!(config.address_flags(), None, "the data-path address is in none of them");
@@ -86,7 +86,7 @@ fn of_too_many_addresses_the_data_path_s_own_always_serves() {
         // A full table still changes: who goes makes room for who comes.
         batch("del", 2);
         until(|| match serving(&host) {
-            now if now.len() == 603 && now.contains(&own) => Ok(()),
+            now if now.len() == 604 && now.contains(&own) => Ok(()),
             now => Err(now.len()),
         })
         .await;

@@ -30,7 +30,10 @@ pub enum AddressError {
         found: Vec<String>,
     },
     /// The interface is not there or has no address.
-    #[error("interface {interface} has no IP address: this machine has {}", list(found))]
+    #[error(
+        "interface {interface} is missing or has no IP address: this machine has {}",
+        list(found)
+    )]
     Interface {
         /// Its name.
         interface: String,
@@ -501,14 +504,14 @@ mod tests {
             Some("eth7"),
             ANY,
             &[],
-            Err("interface eth7 has no IP address: this machine has none"),
+            Err("interface eth7 is missing or has no IP address: this machine has none"),
         );
         check(
             Some("eth7"),
             ANY,
             &[("eth0", "10.0.0.1"), ("eth1", "10.1.0.1")],
             Err(
-                "interface eth7 has no IP address: this machine has 10.0.0.1 on eth0, 10.1.0.1 on eth1",
+                "interface eth7 is missing or has no IP address: this machine has 10.0.0.1 on eth0, 10.1.0.1 on eth1",
             ),
         );
         check(

@@ -151,7 +151,7 @@ fn what_cannot_be_done_is_one_sentence_and_leaves_nothing() {
     assert!(second.contains("another daemon answers at unix://"), "{second}");
 
     let wrong = hosts.fails("n1", &["init", "--advertise-addr", "eth9"]);
-    assert!(wrong.contains("interface eth9 has no IP address"), "{wrong}");
+    assert!(wrong.contains("interface eth9 is missing or has no IP address"), "{wrong}");
     hosts.assert_untouched("n1");
     let foreign = hosts.fails("n1", &["init", "--advertise-addr", "10.99.0.1"]);
     let expected = "10.99.0.1 is not an address of this machine (10.88.0.1 on eth0, \
