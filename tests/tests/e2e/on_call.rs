@@ -14,7 +14,7 @@ const PAGE: &str = include_str!("../../../docs/troubleshooting.md");
 
 /// Command and cause of each row.
 fn table() -> Vec<[&'static str; 2]> {
-    let (_, table) = PAGE.split_once("\n## On call\n").expect("the page has the table");
+    let (_, table) = PAGE.split_once("\n## On-call runbook\n").expect("the page has the table");
     let (table, _) = table.split_once("\n## ").expect("more follows");
     let code = |cell: &'static str| cell.trim().strip_prefix('`')?.strip_suffix('`');
     let row = |line: &'static str| {
