@@ -10,7 +10,7 @@ use crate::common::cluster::{CLIENT, Cluster, Command, asked_while, bulk, connec
 use crate::common::{BlockOn as _, Host, PORT, TASK_PORT, task, until};
 use aya::maps::loaded_maps;
 use aya::programs::{SchedClassifier, TcAttachType};
-use shoal_dataplane::look::{Look, Protocol, Refusal};
+use shoal_dataplane::inspect::{MapReader, Protocol, Refusal};
 use shoal_dataplane::sight::{Event, Filter, Hook, Reason, Sight, Verdict};
 use shoal_dataplane::{TcMode, XdpMode};
 use shoal_routing::{Teller, Told};
@@ -123,9 +123,9 @@ fn each_program_on_a_packets_way_tells_what_it_did_and_why() {
 
 /// Number of the node that a datagram from a port of the client's goes to by node 1.
 fn explained(cluster: &Cluster, port: u16) -> Option<u16> {
-    let look = Look::new(cluster.hosts[0].options.clone());
+    let maps = MapReader::new(cluster.hosts[0].options.clone());
     let (client, to) = ((CLIENT, port).into(), (node(1), PORT).into());
-    let way = look.explain(client, to, Protocol::Udp).unwrap().ok()?;
+    let way = maps.explain(client, to, Protocol::Udp).unwrap().ok()?;
     Some(way.candidates[0].node)
 }
 
@@ -172,8 +172,8 @@ fn no_connection_notices_that_a_trace_begins_or_ends_and_a_crash_leaves_none() {
 fn a_clients_way_is_told_without_a_packet_and_is_the_one_that_packets_take() {
     needs_root!();
     let cluster = Cluster::new(XdpMode::Native, TcMode::Auto);
-    let look = Look::new(cluster.hosts[0].options.clone());
-    let explain = |client, to, protocol| look.explain(client, to, protocol).unwrap();
+    let maps = MapReader::new(cluster.hosts[0].options.clone());
+    let explain = |client, to, protocol| maps.explain(client, to, protocol).unwrap();
     let to = (node(1), PORT).into();
     for _ in 0..12 {
         let (client, name) = cluster.client.run(|| {
@@ -198,18 +198,18 @@ fn a_clients_way_is_told_without_a_packet_and_is_the_one_that_packets_take() {
     assert_eq!(refused("[::1]:8080".parse().unwrap(), Protocol::Tcp), Refusal::Families);
 
     // What the tasks got and sent is what their interfaces say.
-    let carried = cluster.hosts[0].ns.block_on(|| async { look.tasks().await.unwrap() });
+    let carried = cluster.hosts[0].ns.block_on(|| async { maps.tasks().await.unwrap() });
     assert_eq!(carried.len(), 1, "{carried:?}");
     assert_eq!(carried[0].task_id, "task7");
     let size = crate::common::cluster::BULK as u64;
     // Each has one chance in two to come to this task.
     let connections = (1..=40).find(|_| {
         cluster.client.run(|| bulk(node(1)));
-        let later = cluster.hosts[0].ns.block_on(|| async { look.tasks().await.unwrap() });
+        let later = cluster.hosts[0].ns.block_on(|| async { maps.tasks().await.unwrap() });
         later[0].received.1 - carried[0].received.1 >= size
             && later[0].sent.1 - carried[0].sent.1 >= size
     });
     let connections = connections.expect("the task's interface counts what it carries");
-    let (packets, bytes) = look.services(&[crate::common::SERVICE]).unwrap()[0];
+    let (packets, bytes) = maps.services(&[crate::common::SERVICE]).unwrap()[0];
     assert!(packets > 20 && bytes > connections * size, "{packets} packets, {bytes} bytes");
 }

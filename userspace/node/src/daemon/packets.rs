@@ -14,7 +14,7 @@ use shoal_api::{
     Candidate, Counter, ExplainRequest, ExplainResponse, PacketEnds, Protocol, ReasonCount,
     TaskPlace, TaskTraffic, TraceEvent, TraceRequest, TrafficResponse,
 };
-use shoal_dataplane::look::{self, Carried, Look};
+use shoal_dataplane::inspect::{self, Carried, MapReader};
 use shoal_dataplane::sight::{self, Event, Filter, Headers, Reason, Sight, Verdict};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -198,12 +198,12 @@ pub async fn explain(
     };
     let (client, to) = (end(&request.client)?, end(&request.destination)?);
     let protocol = match request.protocol() {
-        Protocol::Tcp => look::Protocol::Tcp,
-        Protocol::Udp => look::Protocol::Udp,
+        Protocol::Tcp => inspect::Protocol::Tcp,
+        Protocol::Udp => inspect::Protocol::Udp,
     };
     let (kernel, options) = cluster.dataplane()?;
     let directory = kernel.directory().await?;
-    let way = match Look::new(options).explain(client, to, protocol)? {
+    let way = match MapReader::new(options).explain(client, to, protocol)? {
         Ok(way) => way,
         Err(refusal) => {
             return Ok(ExplainResponse { refusal: refusal.to_string(), ..<_>::default() });
@@ -245,15 +245,15 @@ pub async fn explain(
 pub async fn traffic(cluster: &Cluster) -> anyhow::Result<TrafficResponse> {
     let (kernel, options) = cluster.dataplane()?;
     let (directory, counters) = (kernel.directory().await?, kernel.counters().await?);
-    let look = Look::new(options);
+    let maps = MapReader::new(options);
     let (numbers, names): (Vec<u16>, Vec<&str>) = directory.services().unzip();
-    let counted = look.services(&numbers)?;
+    let counted = maps.services(&numbers)?;
     let services = names.into_iter().zip(counted).map(|(name, (packets, bytes))| Counter {
         name: name.to_owned(),
         packets,
         bytes,
     });
-    let tasks = look.tasks().await?;
+    let tasks = maps.tasks().await?;
     let tasks = tasks.into_iter().map(|carried| {
         let Carried { task_id, interface, received, sent } = carried;
         let task = directory.task_of(&task_id).map(place);

@@ -1,8 +1,8 @@
-//! A look at what the kernel holds and counted, for people; nothing changes by it.
+//! Read-only inspection of the kernel's maps and counters, for users.
 //!
 //! By the pinned maps, so that it neither waits for whoever owns the data plane nor holds it up. A
-//! client's way is found by the datapath's own choice over the live tables: [`Look::explain`] says
-//! what the next packet would meet.
+//! client's way is found by the datapath's own choice over the live tables: [`MapReader::explain`]
+//! says what the next packet would meet.
 
 use std::cell::Cell;
 use std::net::{IpAddr, SocketAddr};
@@ -84,7 +84,7 @@ pub struct Candidate {
 
 /// What a client's packet would meet.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Way {
+pub struct Explanation {
     /// The service's number.
     pub service: u16,
     /// Port that the task listens on.
@@ -112,11 +112,11 @@ pub struct Carried {
 
 /// One node's pinned maps.
 #[derive(Clone, Debug)]
-pub struct Look {
+pub struct MapReader {
     options: Options,
 }
 
-impl Look {
+impl MapReader {
     /// At the data plane of these options, in the network namespace of the caller.
     #[must_use]
     pub fn new(options: Options) -> Self {
@@ -162,7 +162,7 @@ impl Look {
         client: SocketAddr,
         to: SocketAddr,
         protocol: Protocol,
-    ) -> Result<Result<Way, Refusal>, Error> {
+    ) -> Result<Result<Explanation, Refusal>, Error> {
         match (client.ip().to_canonical(), to.ip().to_canonical()) {
             (IpAddr::V4(_), IpAddr::V4(_)) => self.explain_in::<V4>(client, to, protocol),
             (IpAddr::V6(_), IpAddr::V6(_)) => self.explain_in::<V6>(client, to, protocol),
@@ -175,7 +175,7 @@ impl Look {
         client: SocketAddr,
         to: SocketAddr,
         protocol: Protocol,
-    ) -> Result<Result<Way, Refusal>, Error> {
+    ) -> Result<Result<Explanation, Refusal>, Error> {
         let bits = |address: IpAddr| F::narrow(&address_bytes(address.to_canonical()));
         let ip: Ip<F> = Ip {
             source: bits(client.ip()),
@@ -218,7 +218,7 @@ impl Look {
             let knows = here.then(|| live.knows(&ip, backend, target_port));
             Some(Candidate { number, node: backend.node, hop, knows })
         });
-        Ok(Ok(Way {
+        Ok(Ok(Explanation {
             service,
             target_port,
             hash,
