@@ -11,7 +11,7 @@ use crate::common::{BlockOn as _, Host, PORT, TASK_PORT, task, until};
 use aya::maps::loaded_maps;
 use aya::programs::{SchedClassifier, TcAttachType};
 use shoal_dataplane::inspect::{MapReader, Protocol, Refusal};
-use shoal_dataplane::sight::{Event, Filter, Hook, Reason, Sight, Verdict};
+use shoal_dataplane::trace_event::{Event, Filter, Hook, Reason, TracedPacket, Verdict};
 use shoal_dataplane::{TcMode, XdpMode};
 use shoal_routing::{Teller, Told};
 
@@ -76,20 +76,20 @@ fn each_program_on_a_packets_way_tells_what_it_did_and_why() {
         };
         cluster.hosts[0].ns.block_on(|| until(all_told));
         for event in ear.events.lock().unwrap().iter() {
-            let (sight, reason) = (Sight::of(event), event.reasons().next().unwrap());
-            let (from, to) = (sight.came.source.unwrap(), sight.came.destination.unwrap());
+            let (traced, reason) = (TracedPacket::of(event), event.reasons().next().unwrap());
+            let (from, to) = (traced.came.source.unwrap(), traced.came.destination.unwrap());
             assert!([from.ip(), to.ip()].contains(&CLIENT.into()), "{from} {to}");
             match reason {
                 Reason::XdpForwarded | Reason::TcForwarded => {
-                    assert_eq!(sight.to, Some(node(2).into()));
-                    assert_eq!(sight.macs[0], task(8, 2).link().mac);
+                    assert_eq!(traced.to, Some(node(2).into()));
+                    assert_eq!(traced.macs[0], task(8, 2).link().mac);
                 }
                 Reason::TcDelivered => {
-                    let left = sight.left.unwrap().destination.unwrap();
+                    let left = traced.left.unwrap().destination.unwrap();
                     assert_eq!((left.ip(), left.port()), (task(7, 1).link().address, TASK_PORT));
                 }
                 Reason::MeshReturned | Reason::XdpReturned => {
-                    assert_eq!((sight.from, sight.to), (Some(node(2).into()), None));
+                    assert_eq!((traced.from, traced.to), (Some(node(2).into()), None));
                 }
                 _ => {}
             }
@@ -114,7 +114,7 @@ fn each_program_on_a_packets_way_tells_what_it_did_and_why() {
         }
         let is_drop = |event: &Event| event.verdict() == Verdict::DROP;
         // The ends of earlier connections may be told late.
-        let is_new = |event: &&Event| clients.contains(&Sight::of(event).came.source);
+        let is_new = |event: &&Event| clients.contains(&TracedPacket::of(event).came.source);
         assert!(ear.events.lock().unwrap().iter().filter(is_new).all(is_drop));
         assert_eq!(ear.lost.load(Ordering::Relaxed), 0);
         cluster.no_checksum_errors();

@@ -15,7 +15,7 @@ use shoal_api::{
     TaskPlace, TaskTraffic, TraceEvent, TraceRequest, TrafficResponse,
 };
 use shoal_dataplane::inspect::{self, Carried, MapReader};
-use shoal_dataplane::sight::{self, Event, Filter, Headers, Reason, Sight, Verdict};
+use shoal_dataplane::trace_event::{self, Event, Filter, Headers, Reason, TracedPacket, Verdict};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
@@ -112,16 +112,16 @@ fn filter(request: &TraceRequest) -> anyhow::Result<Filter> {
 }
 
 fn told(event: &Event, directory: &Directory) -> TraceEvent {
-    let sight = Sight::of(event);
-    let task = sight.macs.iter().find_map(|mac| directory.task_at(*mac));
+    let traced = TracedPacket::of(event);
+    let task = traced.macs.iter().find_map(|mac| directory.task_at(*mac));
     let slot = task.and_then(|task| {
-        let protocol = match sight.came.protocol.as_str() {
+        let protocol = match traced.came.protocol.as_str() {
             "tcp" => Protocol::Tcp,
             "udp" => Protocol::Udp,
             _ => return None,
         };
-        let port = (protocol, sight.came.destination?.port());
-        directory.slot(task.service_number, port, sight.came.source?)
+        let port = (protocol, traced.came.destination?.port());
+        directory.slot(task.service_number, port, traced.came.source?)
     });
     let node = |address: Option<std::net::IpAddr>| {
         let node = address.and_then(|address| directory.node_at(address));
@@ -130,16 +130,16 @@ fn told(event: &Event, directory: &Directory) -> TraceEvent {
     let reasons = event.reasons().map(|reason| reason_count(reason, (0, 0)));
     TraceEvent {
         lost: 0,
-        time_ns: sight::time_ns(event),
-        hook: event.hook().map_or("", sight::Hook::program).to_owned(),
+        time_ns: trace_event::time_ns(event),
+        hook: event.hook().map_or("", trace_event::Hook::program).to_owned(),
         interface: interface(event.interface),
         bytes: event.length,
-        came: Some(ends(&sight.came)),
-        left: sight.left.as_ref().map(ends),
+        came: Some(ends(&traced.came)),
+        left: traced.left.as_ref().map(ends),
         reasons: reasons.collect(),
         dropped: event.verdict() == Verdict::DROP,
-        from_node: node(sight.from),
-        to_node: node(sight.to),
+        from_node: node(traced.from),
+        to_node: node(traced.to),
         to_interface: interface(event.to),
         task: task.map(place),
         slot: slot.and_then(|slot| u32::try_from(slot).ok()),

@@ -1,4 +1,4 @@
-//! What a traced program told of a packet, as people read it.
+//! Trace events of the programs, decoded for users.
 //!
 //! The packet is read by the datapath's own parser, so that a trace says what the program saw, and
 //! nothing that another reader would make of it.
@@ -35,7 +35,7 @@ pub struct Headers {
 
 /// One run of a program.
 #[derive(Clone, Debug)]
-pub struct Sight {
+pub struct TracedPacket {
     /// The packet as it came.
     pub came: Headers,
     /// The packet as it left, where that is another.
@@ -90,7 +90,7 @@ pub fn time_ns(event: &Event) -> u64 {
     u64::try_from(now.saturating_sub(ago).as_nanos()).unwrap_or_default()
 }
 
-impl Sight {
+impl TracedPacket {
     /// Reads an event.
     #[must_use]
     pub fn of(event: &Event) -> Self {
@@ -227,23 +227,23 @@ mod tests {
     #[test]
     fn a_segment_is_told_with_what_became_of_it() {
         let (asked, got) = (segment([10, 88, 0, 1], 8080), segment([10, 0, 0, 7], 80));
-        let sight = Sight::of(&event(&asked, &got, 2));
-        assert_eq!((sight.came.protocol.as_str(), sight.came.note.as_str()), ("tcp", "S"));
-        assert_eq!(sight.came.destination, Some("10.88.0.1:8080".parse().unwrap()));
-        let left = sight.left.unwrap();
+        let traced = TracedPacket::of(&event(&asked, &got, 2));
+        assert_eq!((traced.came.protocol.as_str(), traced.came.note.as_str()), ("tcp", "S"));
+        assert_eq!(traced.came.destination, Some("10.88.0.1:8080".parse().unwrap()));
+        let left = traced.left.unwrap();
         assert_eq!(left.destination, Some("10.0.0.7:80".parse().unwrap()));
-        assert_eq!(sight.macs[0], [2, 0x42, 10, 0, 0, 7]);
-        assert_eq!(Sight::of(&event(&asked, &asked, 0)).left, None);
+        assert_eq!(traced.macs[0], [2, 0x42, 10, 0, 0, 7]);
+        assert_eq!(TracedPacket::of(&event(&asked, &asked, 0)).left, None);
     }
 
     #[test]
     fn what_came_out_of_a_tunnel_is_told_as_it_was_inside() {
         let mut outer = vec![0; 64];
         outer[26..30].copy_from_slice(&[10, 88, 0, 2]);
-        let sight = Sight::of(&event(&outer, &segment([10, 88, 0, 1], 8080), 7));
-        assert_eq!(sight.from, Some([10, 88, 0, 2].into()));
-        assert_eq!(sight.came.destination, Some("10.88.0.1:8080".parse().unwrap()));
-        assert_eq!(sight.left, None);
+        let traced = TracedPacket::of(&event(&outer, &segment([10, 88, 0, 1], 8080), 7));
+        assert_eq!(traced.from, Some([10, 88, 0, 2].into()));
+        assert_eq!(traced.came.destination, Some("10.88.0.1:8080".parse().unwrap()));
+        assert_eq!(traced.left, None);
     }
 
     #[test]
@@ -251,8 +251,8 @@ mod tests {
         let mut outer = vec![0; 64];
         outer[30..34].copy_from_slice(&[10, 88, 0, 2]);
         outer[50..56].copy_from_slice(&[2, 0x42, 10, 0, 0, 8]);
-        let sight = Sight::of(&event(&segment([10, 88, 0, 1], 8080), &outer, 6));
-        assert_eq!(sight.to, Some([10, 88, 0, 2].into()));
-        assert_eq!((sight.left, sight.macs[0]), (None, [2, 0x42, 10, 0, 0, 8]));
+        let traced = TracedPacket::of(&event(&segment([10, 88, 0, 1], 8080), &outer, 6));
+        assert_eq!(traced.to, Some([10, 88, 0, 2].into()));
+        assert_eq!((traced.left, traced.macs[0]), (None, [2, 0x42, 10, 0, 0, 8]));
     }
 }
