@@ -5,7 +5,7 @@
 //! with the entry that went, and nothing else. The end of a flow may be noted in such an entry: a
 //! newcomer then finds a port free that is not, and costs one connection.
 
-mod apart;
+mod global_functions;
 
 use core::ptr;
 
@@ -276,7 +276,7 @@ impl Tables for Maps {
     #[inline(always)]
     fn find_client_port(&self, key: &FlowKey, flow: &Flow, begins: bool) -> ClientPort {
         // SAFETY: they are references.
-        ClientPort(unsafe { apart::find_client_port(key, flow, begins) })
+        ClientPort(unsafe { global_functions::find_client_port(key, flow, begins) })
     }
 
     #[inline(always)]
@@ -289,7 +289,9 @@ impl Tables for Maps {
         is_ipv6: bool,
     ) -> Candidates {
         // SAFETY: they are references.
-        Candidates(unsafe { apart::find_owner(key, flow, candidates.0, open_only, is_ipv6) })
+        Candidates(unsafe {
+            global_functions::find_owner(key, flow, candidates.0, open_only, is_ipv6)
+        })
     }
 
     #[inline(always)]
@@ -344,19 +346,19 @@ impl Tables for Maps {
     #[inline(always)]
     fn find_port(&self, key: &SnatKey, flow: &SnatEntry, is_open: bool) -> u16 {
         // SAFETY: they are references.
-        unsafe { apart::find_port(key, flow, is_open) }
+        unsafe { global_functions::find_port(key, flow, is_open) }
     }
 
     #[inline(always)]
     fn allocate_port(&self, key: &SnatKey, flow: &SnatEntry) -> u16 {
         // SAFETY: they are references.
-        unsafe { apart::allocate_port(key, flow) }
+        unsafe { global_functions::allocate_port(key, flow) }
     }
 
     #[inline(always)]
     fn rank_port(&self, key: &SnatKey, now: u32) -> u32 {
         // SAFETY: it is a reference.
-        unsafe { apart::rank_port(key, now) }
+        unsafe { global_functions::rank_port(key, now) }
     }
 
     #[inline(always)]

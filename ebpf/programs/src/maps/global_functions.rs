@@ -1,4 +1,4 @@
-//! What the verifier follows once and by itself: "global functions", since Linux 5.6.
+//! Global BPF functions (Linux 5.6), which the verifier checks once and on their own.
 //!
 //! Parts of a program, and functions that are not exported, it follows again for each way that
 //! leads there: they would be more than half of all verified instructions. A global function takes
