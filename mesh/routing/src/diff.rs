@@ -6,9 +6,9 @@
 //! reverse order.
 //!
 //! Numbers are reused. Before a number gets its new meaning, it leaves every ring, and a temporary
-//! ring without it stands in. Frontends that cannot do without the number are removed meanwhile, as
-//! are those that move to another service or task: the host then refuses connections, which is
-//! better than an answer from the wrong task.
+//! ring without it is the fallback. Frontends that cannot do without the number are removed
+//! meanwhile, as are those that move to another service or task: the host then refuses connections,
+//! which is better than an answer from the wrong task.
 //!
 //! Clients that a service allows are added first. Those that it no longer allows are removed after
 //! its present ports have changed, and before new ports are published. So a client that is allowed
@@ -58,7 +58,7 @@ enum Passage {
     /// By one write.
     Direct,
     /// By this temporary ring first, until the reused numbers belong to their new backends.
-    StandIn(Arc<Vec<Slot>>),
+    Fallback(Arc<Vec<Slot>>),
     /// All of its backends have reused numbers, so its frontends are removed and added again.
     Dark,
 }
@@ -128,8 +128,8 @@ pub fn diff(held: &Plan, want: &Plan) -> Vec<Step> {
         match &passages[service] {
             Passage::Direct if same => {}
             Passage::Direct => steps.push(Step::PutRing(*service, Arc::clone(ring))),
-            Passage::StandIn(stand_in) => {
-                steps.push(Step::PutRing(*service, Arc::clone(stand_in)));
+            Passage::Fallback(fallback) => {
+                steps.push(Step::PutRing(*service, Arc::clone(fallback)));
                 last_rings.push(Step::PutRing(*service, Arc::clone(ring)));
             }
             Passage::Dark if same => {}
@@ -238,7 +238,7 @@ impl Unready {
         if substitutes.is_empty() {
             return Passage::Dark;
         }
-        let stand_in = ring.iter().enumerate().map(|(index, slot)| {
+        let fallback = ring.iter().enumerate().map(|(index, slot)| {
             let backend = if self.contains(slot.backend()) {
                 substitutes[index % substitutes.len()]
             } else {
@@ -253,7 +253,7 @@ impl Unready {
                 };
             Slot::new(backend, previous_owners)
         });
-        Passage::StandIn(Arc::new(stand_in.collect()))
+        Passage::Fallback(Arc::new(fallback.collect()))
     }
 }
 

@@ -1,6 +1,6 @@
 //! What a node has found out by itself, without managers, and how that changes its rings.
 //!
-//! A backend that should get no new connections is treated as draining: stand-ins take its ring
+//! A backend that should get no new connections is treated as draining: fallbacks take its ring
 //! slots, and it stays their previous owner. So a false alarm breaks no connection.
 
 use std::collections::BTreeMap;

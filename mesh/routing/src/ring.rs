@@ -1,7 +1,7 @@
 //! A service's ring: which backend gets which clients, and the previous owners of each slot.
 //!
 //! All nodes compute the same owners from the same backends, so a client keeps its backend even if
-//! its packets arrive at another node; only a few [stand-ins](stand_ins) depend on a slot's past.
+//! its packets arrive at another node; only a few [fallbacks](fallbacks) depend on a slot's past.
 //! [`shares`] assigns the slots of replicated services, whose places are numbered from 1 on.
 //! [`maglev`] assigns those of other services, whose places have arbitrary numbers.
 //!
@@ -22,14 +22,14 @@ use shoal_api::BackendState::{self, Active, Draining};
 use shoal_datapath::abi::{PARTS, PREVIOUS_OWNERS, RING_SIZE, Slot};
 
 mod age;
+mod fallbacks;
 mod hash;
 mod maglev;
 mod shares;
-mod stand_ins;
 
 pub use age::is_later;
+use fallbacks::Fallbacks;
 pub use hash::mix;
-use stand_ins::StandIns;
 
 /// Maximum number of places in a small ring. Up to here, the shares of the places differ by less
 /// than 0.5 %. Most services never have more replicas, so few cross the limit.
@@ -59,7 +59,7 @@ pub struct Member {
 ///
 /// If all places have an active backend, the owners depend only on members, places and seed: each
 /// owns `floor(M/N)` or `ceil(M/N)` slots. A place without one, for example while its task is
-/// replaced, keeps its slots: [stand-ins](StandIns) serve them, and no other slot moves. If there
+/// replaced, keeps its slots: [fallbacks](Fallbacks) serve them, and no other slot moves. If there
 /// is no active backend, all slots are zero.
 ///
 /// The previous owners of a slot are named newest first, followed by the draining backend of its
@@ -87,7 +87,7 @@ pub fn next(before: Option<&[Slot]>, members: &[Member], places: u64, seed: u64)
             (places, ring)
         }
     };
-    let stand_ins = StandIns::of(&places, &active, seed);
+    let fallbacks = Fallbacks::of(&places, &active, seed);
     let before = before.unwrap_or_default();
     let slot = |index: usize| {
         let place = places[ring[index]];
@@ -99,7 +99,7 @@ pub fn next(before: Option<&[Slot]>, members: &[Member], places: u64, seed: u64)
         let backend = active.get(&place).copied().unwrap_or_else(|| {
             // The predecessor will have gone when its replacement needs the room.
             let others = former.clone().filter(|number| Some(*number) != predecessor);
-            stand_ins.serving(index, ring[index], others)
+            fallbacks.serving(index, ring[index], others)
         });
         let former = former.filter(|number| *number != backend);
         Slot::new(backend, previous_owners(former, predecessor))
@@ -118,7 +118,7 @@ pub fn activate_last_resort(members: &mut [Member]) {
 ///
 /// * `former` - newest first; one may occur several times.
 /// * `predecessor` - the draining backend of the slot's place. If it is among the former owners, it
-///   is not forgotten: it has had the slot for its whole life, and stand-ins for moments.
+///   is not forgotten: it has had the slot for its whole life, and fallbacks for moments.
 fn previous_owners(
     former: impl Iterator<Item = u32>,
     predecessor: Option<u32>,

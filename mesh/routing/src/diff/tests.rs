@@ -275,7 +275,7 @@ fn a_number_used_again_leaves_the_ring_first() {
 }
 
 #[test]
-fn a_frontend_with_nothing_to_stand_in_is_away_for_a_moment() {
+fn a_frontend_with_no_fallback_is_away_for_a_moment() {
     let mut held = Plan { node: 1, ..Plan::default() };
     held.nodes.extend((1..=4).map(|number| (number, address(1))));
     held.backends.insert(1, task(10));

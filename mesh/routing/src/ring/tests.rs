@@ -188,7 +188,7 @@ proptest! {
     /// Two nodes of which one was away must send a client to the same backend, unless that would
     /// make a slot forget an owner.
     #[test]
-    fn the_past_changes_only_stand_ins_of_full_slots(
+    fn the_past_changes_only_fallbacks_of_full_slots(
         history in histories(), places in prop::collection::vec(0..30_u64, 8), seed in any::<u64>(),
     ) {
         let mut ring: Option<Vec<Slot>> = None;

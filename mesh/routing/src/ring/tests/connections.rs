@@ -151,7 +151,7 @@ fn replace_in_any_order(
     }
 }
 
-/// Tasks take different times to stop and to start, so each may stand in for a moment.
+/// Tasks take different times to stop and to start, so each may be a fallback for a moment.
 #[test]
 fn updates_and_drains_of_two_tasks_at_a_time_lose_no_connection_in_any_order() {
     for (size, seed) in [3, 4, 5, 6, 6, 6, 6, 7, 9, 12].into_iter().zip(0..) {
@@ -211,7 +211,7 @@ fn updates_of_a_global_service_lose_no_connection_in_any_order() {
     }
 }
 
-/// With more at a time, a slot may forget a stand-in.
+/// With more at a time, a slot may forget a fallback.
 #[test]
 fn a_slot_never_forgets_the_draining_task_of_its_own_place() {
     for (size, at_once) in [(6, 3), (9, 4), (12, 8)] {

@@ -1,12 +1,12 @@
-//! The backends that serve the slots of vacant places.
+//! Fallback backends, which serve the slots of vacant places.
 //!
-//! A slot remembers two previous owners, and every stand-in is one for as long as it runs. So a
-//! slot should have few stand-ins, also from one vacancy to the next:
+//! A slot remembers two previous owners, and every fallback is one for as long as it runs. So a
+//! slot should have few fallbacks, also from one vacancy to the next:
 //!
-//! 1. Each slot has three places for *candidates*, and the oldest of their backends stands in. New
-//!    backends seldom change that choice, and all nodes make it alike.
-//! 2. If that would leave no room for the backend that is to come, a former owner stands in. Nodes
-//!    that remember different pasts may disagree here, which harms only connections that move
+//! 1. Each slot has three places for *candidates*, and the oldest of their backends is the
+//!    fallback. New backends seldom change that choice, and all nodes make it alike.
+//! 2. If that would leave no room for the backend that is to come, a former owner is the fallback.
+//!    Nodes that remember different pasts may disagree here, which harms only connections that move
 //!    between them. The first choice would break those of the owner that is forgotten.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,18 +20,18 @@ use super::hash::mix;
 /// more of the load.
 const CANDIDATES: usize = 3;
 
-/// The choice of stand-ins for one ring.
-pub(super) struct StandIns {
+/// The choice of fallbacks for one ring.
+pub(super) struct Fallbacks {
     /// By index of a place, its active backend.
     holders: Vec<Option<u32>>,
     /// The oldest third of all, for slots whose candidates are all vacant.
     reserve: Vec<u32>,
-    /// All who may stand in.
+    /// All possible fallbacks.
     active: BTreeSet<u32>,
     seed: u64,
 }
 
-impl StandIns {
+impl Fallbacks {
     /// * `places` - in rising order, with the vacant ones.
     /// * `active` - the backend of each place that is not vacant.
     pub(super) fn of(places: &[u64], active: &BTreeMap<u64, u32>, seed: u64) -> Self {
@@ -43,7 +43,7 @@ impl StandIns {
         Self { holders, reserve, active: active.values().copied().collect(), seed }
     }
 
-    /// The stand-in of one slot.
+    /// The fallback of one slot.
     ///
     /// * `place` - index of the slot's place.
     /// * `former` - the slot's former owners that may outlast the vacancy, newest first.
