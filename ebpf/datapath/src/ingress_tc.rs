@@ -71,7 +71,7 @@ fn decide<F: Family, P: Skb, T: Tables>(
             let task = snat::answer_to_task(packet, &ip, tables);
             let is_datagram = ip.protocol == Protocol::Udp && ip.coverage == Coverage::Whole;
             if F::NUMBER == V6::NUMBER && is_datagram && task.is_none() {
-                sender::vouch_ipv6(packet, tables);
+                sender::verify_ipv6(packet, tables);
             }
             answered(task)
         }

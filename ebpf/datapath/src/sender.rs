@@ -1,10 +1,10 @@
 //! Which node a packet in VXLAN is from.
 //!
 //! Its outer source names one, and anybody can write that. So the uplink compares the way that it
-//! came with the way that packets to that node go, and *vouches* for the packet if they are one:
-//! the same interface, between the same MACs. Only such packets may leave the tunnel before the
-//! host's firewall has seen them. Behind the tunnel, others are taken only from nodes that may send
-//! by [`ANY_WAY`].
+//! came with the way that packets to that node go, and marks the packet as *verified* if they are
+//! one: the same interface, between the same MACs. Only such packets may leave the tunnel before
+//! the host's firewall has seen them. Behind the tunnel, others are taken only from nodes that may
+//! send by [`ANY_WAY`].
 //!
 //! A proof in each packet would take the place of this comparison, and nothing else would change.
 
@@ -34,9 +34,9 @@ pub(crate) fn at_uplink<P: Packet, T: Tables>(packet: &P, tables: &T) -> Option<
     by_its_way(packet, &mapped(take(head, 26)), tables)
 }
 
-/// Vouches for such a packet with an outer IPv6 header, which is left to the VXLAN device.
+/// Verifies such a packet with an outer IPv6 header, which is left to the VXLAN device.
 #[inline(never)] // only for datagrams that nothing else takes
-pub(crate) fn vouch_ipv6<P: Skb, T: Tables>(packet: &mut P, tables: &T) {
+pub(crate) fn verify_ipv6<P: Skb, T: Tables>(packet: &mut P, tables: &T) {
     let (Some(head), Some(config)) = (packet.head::<58>(), tables.config()) else {
         return;
     };
@@ -44,7 +44,7 @@ pub(crate) fn vouch_ipv6<P: Skb, T: Tables>(packet: &mut P, tables: &T) {
         && V6::narrow(&take(head, 38)) == V6::narrow(&config.address)
         && let Some(node) = by_its_way(packet, &take(head, 22), tables)
     {
-        packet.vouch(node);
+        packet.mark_verified(node);
     }
 }
 
@@ -69,10 +69,10 @@ pub(crate) fn behind_tunnel<P: Skb, T: Tables>(
     tunnel: &Tunnel,
     tables: &T,
 ) -> Result<u16, Reason> {
-    let vouched = packet.vouched();
+    let verified = packet.verified_node();
     // Another program may have left a number of its own there.
-    if tables.node(vouched).is_some_and(|node| node.address == tunnel.remote) {
-        return Ok(vouched);
+    if tables.node(verified).is_some_and(|node| node.address == tunnel.remote) {
+        return Ok(verified);
     }
     let number = tables.node_number(&tunnel.remote).and_then(|number| u16::try_from(number).ok());
     let number = number.ok_or(Reason::MeshStranger)?;

@@ -32,10 +32,10 @@ pub trait Skb: Packet {
 
     /// Notes that the packet came the way that leads to this node, by its number. The note stays
     /// with the packet through the host's stack and the VXLAN device.
-    fn vouch(&mut self, node: u16);
+    fn mark_verified(&mut self, node: u16);
 
-    /// That number; 0 where nobody vouched for it.
-    fn vouched(&self) -> u16;
+    /// That number; 0 where no source check has passed.
+    fn verified_node(&self) -> u16;
 
     /// The outer headers that it came in; `None` when it came in none.
     fn tunnel(&self) -> Option<Tunnel>;

@@ -174,7 +174,7 @@ pub(crate) fn decapsulate<P: Skb, T: Tables>(packet: &mut P, tables: &T) -> bool
     let Some(node) = sender::at_uplink(packet, tables) else {
         return false;
     };
-    packet.vouch(node);
+    packet.mark_verified(node);
     let Some(head) = packet.head::<50>() else {
         return false;
     };

@@ -75,7 +75,8 @@ const PACKET_HOST: u32 = 0;
 ///
 /// In tests it holds these of every packet, in and out; what is redirected how, and where to, which
 /// on the way in is where the routes lead; whether the frame is another host's or tagged, for
-/// which VLAN, which node it was vouched for, and whether the kernel refused to decapsulate it.
+/// which VLAN, which node it was verified to be from, and whether the kernel refused to decapsulate
+/// it.
 mod note {
     pub const VNI: usize = 0;
     pub const REMOTE: usize = 1;
@@ -88,7 +89,7 @@ mod note {
     pub const OTHER_HOST: u32 = 1;
     pub const TAGGED: u32 = 2;
     pub const DECAP_REFUSED: u32 = 4;
-    pub const VOUCHED: u32 = 4;
+    pub const VERIFIED: u32 = 4;
     pub const VLAN: u32 = 16;
 }
 
@@ -302,9 +303,9 @@ impl shoal_datapath::Skb for Skb {
     }
 
     #[inline(always)]
-    fn vouch(&mut self, node: u16) {
+    fn mark_verified(&mut self, node: u16) {
         if TEST.load() == 1 {
-            self.note(note::FRAME, self.noted(note::FRAME) | u32::from(node) << note::VOUCHED);
+            self.note(note::FRAME, self.noted(note::FRAME) | u32::from(node) << note::VERIFIED);
         }
         // Not the packet's mark, by which the host's own rules and routes may go.
         // SAFETY: the context is valid as long as the program runs.
@@ -312,9 +313,9 @@ impl shoal_datapath::Skb for Skb {
     }
 
     #[inline(always)]
-    fn vouched(&self) -> u16 {
+    fn verified_node(&self) -> u16 {
         if TEST.load() == 1 {
-            return self.noted(note::FRAME) as u16 >> note::VOUCHED;
+            return self.noted(note::FRAME) as u16 >> note::VERIFIED;
         }
         // SAFETY: the context is valid as long as the program runs.
         unsafe { (&raw const (*self.ctx.skb.skb).tc_index).read_volatile() as u16 }

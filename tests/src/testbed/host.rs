@@ -48,7 +48,7 @@ pub fn run(case: &Case) -> Outcome {
         verdict,
         packet: packet.bytes,
         tunnel: tunnel.map(|t| (t.vni, Ipv4Addr::from(unmapped(&t.remote)))),
-        vouched: packet.context.vouched,
+        verified: packet.context.verified,
         decap_refused: packet.decap_refused,
         reasons: tables.reasons.into_inner(),
         services: tables.services.into_inner(),
@@ -201,12 +201,12 @@ impl Skb for Buffer {
         self.claimed = true;
     }
 
-    fn vouch(&mut self, node: u16) {
-        self.context.vouched = node;
+    fn mark_verified(&mut self, node: u16) {
+        self.context.verified = node;
     }
 
-    fn vouched(&self) -> u16 {
-        self.context.vouched
+    fn verified_node(&self) -> u16 {
+        self.context.verified
     }
 
     fn tunnel(&self) -> Option<Tunnel> {

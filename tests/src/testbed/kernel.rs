@@ -377,13 +377,13 @@ impl Loaded {
             ensure!(flow.answered == 0 || snat.contains_key(&key), "{flow:?} is still apart");
             snat.entry(key).or_insert(flow);
         }
-        let Run { verdict, packet, tunnel, vouched, decap_refused } = run;
+        let Run { verdict, packet, tunnel, verified, decap_refused } = run;
         let detours = self.take_detours(case)?;
         Ok(Outcome {
             verdict,
             packet,
             tunnel,
-            vouched,
+            verified,
             decap_refused,
             reasons,
             services,
@@ -556,7 +556,7 @@ struct Run {
     verdict: Verdict,
     packet: Vec<u8>,
     tunnel: Option<(u32, Ipv4Addr)>,
-    vouched: u16,
+    verified: u16,
     decap_refused: bool,
 }
 
@@ -591,7 +591,7 @@ fn run_xdp(program: &Xdp, case: &Case) -> Result<Run> {
     };
     output.truncate(usize::try_from(result.data_size_out)?);
     let packet = output.split_off(metadata);
-    Ok(Run { verdict, packet, tunnel: None, vouched: 0, decap_refused: false })
+    Ok(Run { verdict, packet, tunnel: None, verified: 0, decap_refused: false })
 }
 
 /// `struct __sk_buff`, as far as a test run takes and gives it.
@@ -616,7 +616,7 @@ impl Context {
         let tag = context.vlan.map_or(0, |vlan| u32::from(vlan) << 16 | 2);
         new.set(
             CONTROL + 16,
-            tag | u32::from(context.vouched) << 4 | u32::from(context.other_host),
+            tag | u32::from(context.verified) << 4 | u32::from(context.other_host),
         );
         if context.segments > 0 {
             new.set(SEGMENTS, context.segments);
@@ -671,7 +671,7 @@ fn run_tc(program: &SchedClassifier, case: &Case) -> Result<Run> {
         .then(|| (after.control(0), Ipv4Addr::from_bits(after.control(1))))
         .filter(|(vni, _)| *vni != 0);
     output.truncate(usize::try_from(result.data_size_out)?);
-    let vouched = u16::try_from(after.control(4) >> 4 & 0xfff)?;
+    let verified = u16::try_from(after.control(4) >> 4 & 0xfff)?;
     let decap_refused = after.control(4) & 4 != 0;
-    Ok(Run { verdict, packet: output, tunnel, vouched, decap_refused })
+    Ok(Run { verdict, packet: output, tunnel, verified, decap_refused })
 }

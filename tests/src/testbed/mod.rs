@@ -40,8 +40,8 @@ use world::World;
 pub struct Context {
     /// The tunnel that it came in: number of the virtual network, outer source.
     pub tunnel: Option<(u32, Ipv4Addr)>,
-    /// The node that the uplink vouched for it to be from; 0 for none.
-    pub vouched: u16,
+    /// The node that the uplink verified it to be from; 0 for none.
+    pub verified: u16,
     /// The frame was addressed to another host's MAC.
     pub other_host: bool,
     /// The VLAN that the frame was tagged for.
@@ -83,8 +83,8 @@ pub struct Outcome {
     pub packet: Vec<u8>,
     /// The tunnel that a redirected packet leaves in.
     pub tunnel: Option<(u32, Ipv4Addr)>,
-    /// The node that it is vouched to be from; 0 for none.
-    pub vouched: u16,
+    /// The node that it is verified to be from; 0 for none.
+    pub verified: u16,
     /// The hook asked the kernel to decapsulate it, in vain. A test run refuses every GSO packet,
     /// so this shows which of them a real kernel would be given.
     pub decap_refused: bool,
@@ -121,7 +121,7 @@ impl Case {
             verdict: Verdict::PASS,
             packet: packet.clone(),
             tunnel: None,
-            vouched: 0,
+            verified: 0,
             decap_refused: false,
             reasons: BTreeMap::new(),
             services: BTreeMap::new(),
@@ -156,17 +156,17 @@ impl Case {
         self
     }
 
-    /// The uplink has vouched that it is from this node.
+    /// The uplink has verified that it is from this node.
     #[must_use]
-    pub const fn vouched(mut self, node: u16) -> Self {
-        self.context.vouched = node;
-        self.vouches(node)
+    pub const fn verified(mut self, node: u16) -> Self {
+        self.context.verified = node;
+        self.verifies(node)
     }
 
-    /// The node that it must be vouched to be from afterwards; 0 for none.
+    /// The node that it must be verified to be from afterwards; 0 for none.
     #[must_use]
-    pub const fn vouches(mut self, node: u16) -> Self {
-        self.expected.vouched = node;
+    pub const fn verifies(mut self, node: u16) -> Self {
+        self.expected.verified = node;
         self
     }
 
@@ -363,8 +363,8 @@ impl fmt::Display for Difference<'_> {
         if want.tunnel != got.tunnel {
             writeln!(f, "  tunnel {:?}, not {:?}", got.tunnel, want.tunnel)?;
         }
-        if want.vouched != got.vouched {
-            writeln!(f, "  vouched for node {}, not {}", got.vouched, want.vouched)?;
+        if want.verified != got.verified {
+            writeln!(f, "  verified for node {}, not {}", got.verified, want.verified)?;
         }
         if want.decap_refused != got.decap_refused {
             writeln!(f, "  refused decapsulation: {}", got.decap_refused)?;

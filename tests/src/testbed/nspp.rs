@@ -104,7 +104,7 @@ fn subjects() -> Vec<Subject> {
     let syn = inner.clone().tcp_with(SYN, 40_000, 9090).payload(&[7; 64]);
     let leaving =
         frame(GATEWAY_MAC, LEAVER_MAC).ipv4(LEAVER, CLIENT).tcp(40_000, 443).payload(&[7; 64]);
-    let through = |vni| Context { tunnel: Some((vni, THERE)), vouched: 2, ..Context::default() };
+    let through = |vni| Context { tunnel: Some((vni, THERE)), verified: 2, ..Context::default() };
     let plain = |name, hook, packet, answer| Subject {
         name,
         hook,

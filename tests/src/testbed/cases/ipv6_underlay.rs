@@ -62,7 +62,7 @@ pub fn cases() -> Vec<Case> {
         case(Hook::IngressTc, "a client hears that its packet does not fit the tunnel", &big)
             .is(Verdict::neighbour(UPLINK), Reason::TcTooBig)
             .becomes(&too_big.between(UPLINK_MAC, ROUTER_MAC)),
-        passes("an IPv6 node's packet is vouched for", &tunneled).vouches(2),
+        passes("an IPv6 node's packet is verified", &tunneled).verifies(2),
         passes(
             "not if it came from another MAC",
             &tunneled.clone().between(UPLINK_MAC, ROUTER_MAC),

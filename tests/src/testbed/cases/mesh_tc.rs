@@ -168,9 +168,9 @@ pub fn cases() -> Vec<Case> {
             case.context.tunnel = None;
             case
         },
-        delivered("what the uplink vouched for needs no allowance", &tcp)
+        delivered("what the uplink verified needs no allowance", &tcp)
             .when(strict)
-            .vouched(2)
+            .verified(2)
             .becomes(&at_task().tcp(40_000, 90).payload(b"GET /"))
             .remembers(tcp_flow)
             .counts(Reason::FlowNew),
@@ -179,7 +179,7 @@ pub fn cases() -> Vec<Case> {
         dropped("and so does a reply", &reply(), VNI_RETURN, Reason::MeshWrongWay).when(strict),
         dropped("a word for another node is none", &tcp, VNI_INGRESS, Reason::MeshWrongWay)
             .when(strict)
-            .vouched(3),
+            .verified(3),
         returned("a reply leaves by the uplink", &reply()),
         returned(
             "a datagram's reply leaves by the uplink",

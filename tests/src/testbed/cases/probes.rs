@@ -51,8 +51,8 @@ fn requests() -> Vec<Case> {
             .becomes(&response.clone().between(THERE_MAC, UPLINK_MAC))
     };
     vec![
-        by_next_hop("a probe is answered by its node's next hop", &request).vouches(2),
-        by_next_hop("a probe's response has all its hops", &request.clone().hops(1)).vouches(2),
+        by_next_hop("a probe is answered by its node's next hop", &request).verifies(2),
+        by_next_hop("a probe's response has all its hops", &request.clone().hops(1)).verifies(2),
         by_next_hop(
             "a probe from another MAC is answered by the next hop, too",
             &request.clone().between(UPLINK_MAC, ROUTER_MAC),
@@ -97,7 +97,7 @@ fn responses() -> Vec<Case> {
         stored("a response's round is stored", &response).stores(2, ROUND),
         stored("also one that came its node's way", &response)
             .when(next_hop)
-            .vouches(2)
+            .verifies(2)
             .stores(2, ROUND),
         stored(
             "of two nodes at one address, the named one has responded",

@@ -80,7 +80,7 @@ fn following() -> Vec<Case> {
     let reply = outer.clone().vxlan(VNI_RETURN, &inner);
     let packet = outer.vxlan(VNI_INGRESS, &inner);
     let with = |name, detour: (u32, u32)| {
-        let case = Case::new(Hook::IngressTc, name, &packet).vouches(2).when(next_hop);
+        let case = Case::new(Hook::IngressTc, name, &packet).verifies(2).when(next_hop);
         case.when(|world| world.detours.extend([detour]))
     };
     let follows = |name, detour| with(name, detour).is(Verdict::PASS, Reason::TcForeign);
@@ -98,7 +98,7 @@ fn following() -> Vec<Case> {
             .of_segments(2)
             .when(next_hop)
             .when(|world| world.detours.extend([(DETOUR + 1, NOW_MS + 1)]))
-            .vouches(2)
+            .verifies(2)
             .is(Verdict::PASS, Reason::TcForeign)
             .leaves_detours(&[(DETOUR + 1, NOW_MS + DETOUR_MS)]),
     ]
@@ -114,7 +114,7 @@ fn gso() -> Vec<Case> {
             .of_segments(2)
             .when(next_hop)
             .when(|world| world.config.flags |= flags)
-            .vouches(2)
+            .verifies(2)
             .is(Verdict::PASS, Reason::TcForeign)
             .leaves_detours(&[(DETOUR + u32::from(vni == VNI_RETURN), NOW_MS + DETOUR_MS)])
     };
@@ -142,19 +142,19 @@ fn arriving() -> Vec<Case> {
         Case::new(Hook::IngressTc, name, &sent(from_there([UPLINK_MAC, THERE_MAC]), &inner))
             .when(next_hop)
             .is(Verdict::INSIDE, Reason::TcUnwrapped)
-            .vouches(2)
+            .verifies(2)
             .leaves_through(VNI_INGRESS, THERE)
             .becomes(&inner)
     };
     let doubted = |name, packet: &Packet| {
         Case::new(Hook::IngressTc, name, packet).when(next_hop).is(Verdict::PASS, Reason::TcForeign)
     };
-    let left = |name, packet: &Packet| doubted(name, packet).vouches(2);
+    let left = |name, packet: &Packet| doubted(name, packet).verifies(2);
     vec![
         Case::new(Hook::IngressTc, "a node's packet comes out of the tunnel", &plain)
             .when(next_hop)
             .is(Verdict::INSIDE, Reason::TcUnwrapped)
-            .vouches(2)
+            .verifies(2)
             .leaves_through(VNI_INGRESS, THERE)
             .becomes(&inner),
         unwrapped_v6(
@@ -186,7 +186,7 @@ fn arriving() -> Vec<Case> {
                 world.node_numbers.insert(alike, 3);
             })
             .is(Verdict::INSIDE, Reason::TcUnwrapped)
-            .vouches(2)
+            .verifies(2)
             .leaves_through(VNI_INGRESS, THERE)
             .becomes(&inner),
         doubted("a packet to another of the node's addresses is left to the VXLAN device", &{
@@ -226,10 +226,10 @@ fn arriving() -> Vec<Case> {
             let outer = from_there([UPLINK_MAC, THERE_MAC]);
             outer.udp_without_checksum(50_000, 8472).vxlan(VNI_INGRESS, &inner)
         }),
-        doubted("a later part has no port to be vouched by", &{
+        doubted("a later part has no port to be verified by", &{
             sent(from_there([UPLINK_MAC, THERE_MAC]).fragment(0x0010), &inner)
         }),
-        left("a packet too short to leave its tunnel here is vouched for", &{
+        left("a packet too short to leave its tunnel here is verified", &{
             let inner = frame(TASK_MAC, NO_PREVIOUS_OWNERS).ipv4(CLIENT, THERE).udp(40_000, 9053);
             sent(from_there([UPLINK_MAC, THERE_MAC]), &inner)
         }),
