@@ -111,10 +111,10 @@ pub trait Tables {
 
     /// The [millisecond](Self::milliseconds) until which the flows of this index take the VXLAN
     /// device; 0 where they do not.
-    fn detour(&self, index: u32) -> u32;
+    fn slow_path(&self, index: u32) -> u32;
 
     /// Writes that.
-    fn note_detour(&self, index: u32, until: u32);
+    fn note_slow_path(&self, index: u32, until: u32);
 
     /// Milliseconds of the node's clock, from any beginning; they wrap around.
     fn milliseconds(&self) -> u32;

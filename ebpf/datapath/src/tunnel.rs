@@ -4,8 +4,8 @@
 //! through its stack a second time for it. To it goes what is rare: a packet whose next hop is not
 //! known, one too big for the path, which it sends in parts, parts themselves, and errors; and of
 //! what arrives, GSO packets that may go on to another host, all GSO packets without [`DECAP_GSO`],
-//! what [follows](crate::detour) those, IPv6 before Linux 6.3, and whatever came another way than
-//! packets to its sender go. Between nodes with IPv6 addresses, it has every packet.
+//! what [follows](crate::slow_path) those, IPv6 before Linux 6.3, and whatever came another way
+//! than packets to its sender go. Between nodes with IPv6 addresses, it has every packet.
 //!
 //! The outer packet may be cut on the way, as the device's may: a path that is narrower than both
 //! ends know would swallow large packets else, until the kernel learned of it, and again whenever
@@ -15,13 +15,12 @@ use crate::{
     Skb, Tables, Tunnel, Verdict,
     abi::{Config, DECAP_GSO, NO_PREVIOUS_OWNERS, Node, OVERHEAD, TUNNEL_IN_VPN, VNI_RETURN},
     bytes::{MacWords, mac_words, put, put_mac, take, take_mac},
-    checksum,
-    detour::Detour,
-    hash,
+    checksum, hash,
     ip::{Coverage, ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, Ip, V4, mapped},
     packet::Packet,
     protocol::{Protocol, RST, TCP, UDP},
     sender,
+    slow_path::SlowPath,
 };
 
 /// Bytes that are written: the outer headers and the inner frame's own.
@@ -178,16 +177,16 @@ pub(crate) fn decapsulate<P: Skb, T: Tables>(packet: &mut P, tables: &T) -> bool
     let Some(head) = packet.head::<50>() else {
         return false;
     };
-    let detour = Detour::of(u16::from_be_bytes(take(head, 34)), vni(head));
+    let slow_path = SlowPath::of(u16::from_be_bytes(take(head, 34)), vni(head));
     let is_merged = packet.segment_size() != 0;
-    if !is_merged && detour.lasts(tables) {
+    if !is_merged && slow_path.lasts(tables) {
         return false;
     }
     // Early releases of Linux 7.3 decapsulate a GSO packet, and crash if a task bridges it.
     let is_safe = !is_merged || tables.config().is_some_and(|it| it.flags & DECAP_GSO != 0);
     let is_out = is_safe && take_headers_off(packet, is_merged);
     if is_merged && !is_out {
-        detour.begin(tables);
+        slow_path.begin(tables);
     }
     is_out
 }

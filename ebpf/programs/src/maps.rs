@@ -20,11 +20,11 @@ use shoal_datapath::{
     Candidates, ClientPort, MacWords, Reason, Side, SnatEvent, Tables,
     abi::{
         ADDRESSES_MAX, ALLOWED_MAX, Address, BACKENDS_MAX, BIG_RING_SIZE, Backend, COUNTERS_MAX,
-        Client, Config, Counter, DETOURS_MAX, ENDPOINTS_MAX, Endpoint, EndpointKey, FLOWS_MAX,
-        FRAGMENTS_MAX, FRONTENDS_MAX, Flow, FlowKey, FragmentKey, Frontend, Mark, NODES_MAX, Node,
-        PEERS_MAX, PUBLISHED_MAX, Peer, PeerKey, RING_SIZE, Rejection, Request, Ring, SERVICES_MAX,
-        SNAT_MAX, SNAT_PORTS_MAX, SNAT_UNANSWERED_MAX, Slot, SnatEntry, SnatFlow, SnatKey,
-        UNCONFIRMED, UNCONFIRMED_MAX, UPLINKS_MAX, Uplink, node_hint,
+        Client, Config, Counter, ENDPOINTS_MAX, Endpoint, EndpointKey, FLOWS_MAX, FRAGMENTS_MAX,
+        FRONTENDS_MAX, Flow, FlowKey, FragmentKey, Frontend, Mark, NODES_MAX, Node, PEERS_MAX,
+        PUBLISHED_MAX, Peer, PeerKey, RING_SIZE, Rejection, Request, Ring, SERVICES_MAX,
+        SLOW_PATHS_MAX, SNAT_MAX, SNAT_PORTS_MAX, SNAT_UNANSWERED_MAX, Slot, SnatEntry, SnatFlow,
+        SnatKey, UNCONFIRMED, UNCONFIRMED_MAX, UPLINKS_MAX, Uplink, node_hint,
     },
     hash::{big_slot, slot},
 };
@@ -55,8 +55,8 @@ static NODES: Array<Node, { NODES_MAX as usize }> = Array::new();
 static NODE_NUMBERS: HashMap<Address, u32, { NODES_MAX as usize }> = HashMap::new();
 #[btf_map]
 static NODE_HINTS: Array<u32, { NODES_MAX as usize }> = Array::new();
-#[btf_map]
-static DETOURS: Array<u32, { DETOURS_MAX as usize }> = Array::new();
+#[btf_map(name = "DETOURS")]
+static SLOW_PATHS: Array<u32, { SLOW_PATHS_MAX as usize }> = Array::new();
 #[btf_map]
 static ENDPOINTS: HashMap<EndpointKey, Endpoint, { ENDPOINTS_MAX as usize }> = HashMap::new();
 #[btf_map]
@@ -231,13 +231,13 @@ impl Tables for Maps {
     }
 
     #[inline(always)]
-    fn detour(&self, index: u32) -> u32 {
-        DETOURS.get(index).copied().unwrap_or(0)
+    fn slow_path(&self, index: u32) -> u32 {
+        SLOW_PATHS.get(index).copied().unwrap_or(0)
     }
 
     #[inline(always)]
-    fn note_detour(&self, index: u32, until: u32) {
-        if let Some(entry) = DETOURS.get_ptr_mut(index) {
+    fn note_slow_path(&self, index: u32, until: u32) {
+        if let Some(entry) = SLOW_PATHS.get_ptr_mut(index) {
             // SAFETY: an array's memory stays, and a word is written whole.
             unsafe { *entry = until };
         }

@@ -54,7 +54,12 @@ pub fn run(case: &Case) -> Outcome {
         services: tables.services.into_inner(),
         flows: tables.flows.into_inner().into_iter().map(|(key, flow)| (key, *flow)).collect(),
         fragments: tables.fragments.into_inner(),
-        detours: tables.detours.into_inner().into_iter().filter(|(_, until)| *until != 0).collect(),
+        slow_paths: tables
+            .slow_paths
+            .into_inner()
+            .into_iter()
+            .filter(|(_, until)| *until != 0)
+            .collect(),
         snat: tables.snat.into_inner().into_iter().map(|(key, flow)| (key, *flow)).collect(),
         snat_ports: tables.snat_ports.into_inner(),
         marks: tables.marks.into_inner(),
@@ -307,7 +312,7 @@ struct Memory<'w> {
     world: &'w World,
     flows: RefCell<BTreeMap<FlowKey, &'static Flow>>,
     fragments: RefCell<BTreeMap<FragmentKey, u32>>,
-    detours: RefCell<BTreeMap<u32, u32>>,
+    slow_paths: RefCell<BTreeMap<u32, u32>>,
     snat: RefCell<BTreeMap<SnatKey, &'static SnatEntry>>,
     snat_ports: RefCell<BTreeMap<SnatFlow, u16>>,
     marks: RefCell<BTreeSet<(Mark, u16)>>,
@@ -325,7 +330,7 @@ impl<'w> Memory<'w> {
         Self {
             world,
             fragments: RefCell::new(world.fragments.clone()),
-            detours: RefCell::new(world.detours.clone()),
+            slow_paths: RefCell::new(world.slow_paths.clone()),
             flows: RefCell::new(flows.collect()),
             snat: RefCell::new(snat.collect()),
             snat_ports: RefCell::new(world.snat_ports.clone()),
@@ -392,12 +397,12 @@ impl Tables for Memory<'_> {
         self.probes.borrow_mut().insert(node, round);
     }
 
-    fn detour(&self, index: u32) -> u32 {
-        self.detours.borrow().get(&index).copied().unwrap_or(0)
+    fn slow_path(&self, index: u32) -> u32 {
+        self.slow_paths.borrow().get(&index).copied().unwrap_or(0)
     }
 
-    fn note_detour(&self, index: u32, until: u32) {
-        self.detours.borrow_mut().insert(index, until);
+    fn note_slow_path(&self, index: u32, until: u32) {
+        self.slow_paths.borrow_mut().insert(index, until);
     }
 
     fn milliseconds(&self) -> u32 {

@@ -17,8 +17,8 @@ use aya_log::EbpfLogger;
 use log::{Log, Metadata, Record};
 use parking_lot::Mutex;
 use shoal_datapath::abi::{
-    BIG_RING_SIZE, Client, Config, Counter, DETOURS_MAX, EndpointKey, Flow, FlowKey, FragmentKey,
-    Frontend, Mac, Mark, RING_SIZE, Ring, Slot, SnatEntry, SnatKey, Stage, UNCONFIRMED, maps,
+    BIG_RING_SIZE, Client, Config, Counter, EndpointKey, Flow, FlowKey, FragmentKey, Frontend, Mac,
+    Mark, RING_SIZE, Ring, SLOW_PATHS_MAX, Slot, SnatEntry, SnatKey, Stage, UNCONFIRMED, maps,
     node_hint, programs,
 };
 use shoal_datapath::protocol::frontend_index;
@@ -219,7 +219,7 @@ impl Loaded {
             numbers.map(|(address, number)| (node_hint(address), *number)).collect()
         };
         self.fill_array(maps::NODE_HINTS, &hints(&old), &hints(world))?;
-        self.fill_array(maps::DETOURS, &old.detours, &world.detours)?;
+        self.fill_array(maps::SLOW_PATHS, &old.slow_paths, &world.slow_paths)?;
         let key = |mac: &Mac| EndpointKey { mac: *mac, pad: [0; 2] };
         let endpoints = world.endpoints.iter().map(|(mac, endpoint)| (key(mac), *endpoint));
         self.fill_hash(maps::ENDPOINTS, endpoints)?;
@@ -378,7 +378,7 @@ impl Loaded {
             snat.entry(key).or_insert(flow);
         }
         let Run { verdict, packet, tunnel, verified, decap_refused } = run;
-        let detours = self.take_detours(case)?;
+        let slow_paths = self.take_slow_paths(case)?;
         Ok(Outcome {
             verdict,
             packet,
@@ -389,7 +389,7 @@ impl Loaded {
             services,
             flows,
             fragments,
-            detours,
+            slow_paths,
             snat,
             snat_ports: self.hash(maps::SNAT_PORTS)?.iter().collect::<Result<_, _>>()?,
             marks: self.take_marks(case)?,
@@ -426,22 +426,22 @@ impl Loaded {
         Ok(probes)
     }
 
-    /// Reads and clears the detours that a case can have touched: all would take too long.
-    fn take_detours(&mut self, case: &Case) -> Result<BTreeMap<u32, u32>> {
+    /// Reads and clears the slow paths that a case can have touched: all would take too long.
+    fn take_slow_paths(&mut self, case: &Case) -> Result<BTreeMap<u32, u32>> {
         let port = case.packet.get(34..36).map(|port| u16::from_be_bytes([port[0], port[1]]));
-        let own = port.map(|port| u32::from(port) * 2 % DETOURS_MAX);
+        let own = port.map(|port| u32::from(port) * 2 % SLOW_PATHS_MAX);
         // That of a reply, and that of all others.
         let own = own.into_iter().flat_map(|index| [index, index + 1]);
-        let mut map = self.array::<u32>(maps::DETOURS)?;
-        let mut detours = BTreeMap::new();
-        for index in case.world.detours.keys().copied().chain(own) {
+        let mut map = self.array::<u32>(maps::SLOW_PATHS)?;
+        let mut slow_paths = BTreeMap::new();
+        for index in case.world.slow_paths.keys().copied().chain(own) {
             let until = map.get(&index, 0)?;
             if until != 0 {
-                detours.insert(index, until);
+                slow_paths.insert(index, until);
                 map.set(index, 0, 0)?;
             }
         }
-        Ok(detours)
+        Ok(slow_paths)
     }
 }
 

@@ -97,7 +97,7 @@ pub struct Outcome {
     /// Ports remembered of packets in several parts.
     pub fragments: BTreeMap<FragmentKey, u32>,
     /// Until which millisecond flows take the VXLAN device.
-    pub detours: BTreeMap<u32, u32>,
+    pub slow_paths: BTreeMap<u32, u32>,
     /// All flows to the outside remembered.
     pub snat: BTreeMap<SnatKey, SnatEntry>,
     /// The ports of those whose port no hash names.
@@ -127,7 +127,7 @@ impl Case {
             services: BTreeMap::new(),
             flows: BTreeMap::new(),
             fragments: BTreeMap::new(),
-            detours: BTreeMap::new(),
+            slow_paths: BTreeMap::new(),
             snat: BTreeMap::new(),
             snat_ports: BTreeMap::new(),
             marks: BTreeSet::new(),
@@ -142,7 +142,7 @@ impl Case {
         change(&mut self.world);
         self.expected.flows = self.world.flows.clone();
         self.expected.fragments = self.world.fragments.clone();
-        self.expected.detours = self.world.detours.clone();
+        self.expected.slow_paths = self.world.slow_paths.clone();
         self.expected.snat = self.world.snat.clone();
         self.expected.snat_ports = self.world.snat_ports.clone();
         self.expected.marks = self.world.marks.clone();
@@ -278,10 +278,10 @@ impl Case {
         self
     }
 
-    /// The detours that must be noted afterwards, and no others.
+    /// The slow paths that must be noted afterwards, and no others.
     #[must_use]
-    pub fn leaves_detours(mut self, detours: &[(u32, u32)]) -> Self {
-        self.expected.detours = detours.iter().copied().collect();
+    pub fn leaves_slow_paths(mut self, slow_paths: &[(u32, u32)]) -> Self {
+        self.expected.slow_paths = slow_paths.iter().copied().collect();
         self
     }
 
@@ -381,8 +381,8 @@ impl fmt::Display for Difference<'_> {
         if want.fragments != got.fragments {
             writeln!(f, "  fragments {:?}, not {:?}", got.fragments, want.fragments)?;
         }
-        if want.detours != got.detours {
-            writeln!(f, "  detours {:?}, not {:?}", got.detours, want.detours)?;
+        if want.slow_paths != got.slow_paths {
+            writeln!(f, "  slow paths {:?}, not {:?}", got.slow_paths, want.slow_paths)?;
         }
         if want.snat != got.snat {
             writeln!(f, "  source NAT {:?}, not {:?}", got.snat, want.snat)?;

@@ -177,7 +177,7 @@ pub struct World {
     /// Ports of packets in several parts.
     pub fragments: BTreeMap<FragmentKey, u32>,
     /// Until which millisecond flows take the VXLAN device, by their index.
-    pub detours: BTreeMap<u32, u32>,
+    pub slow_paths: BTreeMap<u32, u32>,
 }
 
 /// An address as the tables have it.
@@ -309,7 +309,7 @@ impl World {
             ]),
             flows: BTreeMap::new(),
             fragments: BTreeMap::new(),
-            detours: BTreeMap::new(),
+            slow_paths: BTreeMap::new(),
             snat: BTreeMap::new(),
             snat_ports: BTreeMap::new(),
             published: BTreeMap::new(),
@@ -334,7 +334,7 @@ impl World {
             peers: BTreeMap::new(),
             flows: BTreeMap::new(),
             fragments: BTreeMap::new(),
-            detours: BTreeMap::new(),
+            slow_paths: BTreeMap::new(),
             snat: BTreeMap::new(),
             snat_ports: BTreeMap::new(),
             published: BTreeMap::new(),

@@ -369,11 +369,11 @@ impl Tables for Live {
 
     fn note_probe(&self, _: u16, _: u64) {}
 
-    fn detour(&self, _: u32) -> u32 {
+    fn slow_path(&self, _: u32) -> u32 {
         0
     }
 
-    fn note_detour(&self, _: u32, _: u32) {}
+    fn note_slow_path(&self, _: u32, _: u32) {}
 
     fn milliseconds(&self) -> u32 {
         0

@@ -27,7 +27,7 @@ pub mod maps {
     pub const NODE_HINTS: &str = "NODE_HINTS";
     /// By outer source port, the millisecond until which a flow's packets take the VXLAN device,
     /// or 0.
-    pub const DETOURS: &str = "DETOURS";
+    pub const SLOW_PATHS: &str = "DETOURS";
     /// Local tasks by MAC.
     pub const ENDPOINTS: &str = "ENDPOINTS";
     /// What the addresses of overlay networks stand for.
@@ -77,7 +77,7 @@ pub mod maps {
         NODES,
         NODE_NUMBERS,
         NODE_HINTS,
-        DETOURS,
+        SLOW_PATHS,
         ENDPOINTS,
         PEERS,
         FLOWS,

@@ -39,11 +39,11 @@ pub const PEERS_MAX: u32 = BACKENDS_MAX + SERVICES_MAX;
 pub const COUNTERS_MAX: u32 = 128;
 /// Datagrams in several parts that are on their way at a time.
 pub const FRAGMENTS_MAX: u32 = 8_192;
-/// Entries of `DETOURS`, which flows share.
-pub const DETOURS_MAX: u32 = 4_096;
+/// Entries of `SLOW_PATHS`, which flows share.
+pub const SLOW_PATHS_MAX: u32 = 4_096;
 /// For how many milliseconds single packets follow a merged one to the VXLAN device: more than a
 /// tick of any kernel's coarse clock.
-pub const DETOUR_MS: u32 = 16;
+pub const SLOW_PATH_MS: u32 = 16;
 /// Flows of which one packet came. A flood of such pushes out nobody but its like.
 pub const UNCONFIRMED_MAX: u32 = 65_536;
 /// Default size of the flow table at the backend node; the daemon may choose another.

@@ -4,7 +4,8 @@
 use std::net::Ipv4Addr;
 
 use shoal_datapath::abi::{
-    DECAP_GSO, DETOUR_MS, DETOURS_MAX, Mac, NO_PREVIOUS_OWNERS, VNI_INGRESS, VNI_RETURN, node_hint,
+    DECAP_GSO, Mac, NO_PREVIOUS_OWNERS, SLOW_PATH_MS, SLOW_PATHS_MAX, VNI_INGRESS, VNI_RETURN,
+    node_hint,
 };
 use shoal_datapath::ip::mapped;
 use shoal_datapath::protocol::{Protocol, RST};
@@ -17,8 +18,8 @@ use super::{from_client, request};
 /// Has the same place as node 2's address among the hints for nodes' numbers.
 const ALIKE: Ipv4Addr = Ipv4Addr::new(10, 88, 16, 2);
 
-/// The index of arriving requests' detour, by their outer source port.
-const DETOUR: u32 = 50_000 * 2 % DETOURS_MAX;
+/// The index of arriving requests' slow path, by their outer source port.
+const SLOW_PATH: u32 = 50_000 * 2 % SLOW_PATHS_MAX;
 const NOW_MS: u32 = NOW * 1_000;
 
 /// Knows the next hop to node 2.
@@ -79,28 +80,35 @@ fn following() -> Vec<Case> {
     let outer = from_there([UPLINK_MAC, THERE_MAC]).udp_without_checksum(50_000, VXLAN_PORT);
     let reply = outer.clone().vxlan(VNI_RETURN, &inner);
     let packet = outer.vxlan(VNI_INGRESS, &inner);
-    let with = |name, detour: (u32, u32)| {
+    let with = |name, slow_path: (u32, u32)| {
         let case = Case::new(Hook::IngressTc, name, &packet).verifies(2).when(next_hop);
-        case.when(|world| world.detours.extend([detour]))
+        case.when(|world| world.slow_paths.extend([slow_path]))
     };
-    let follows = |name, detour| with(name, detour).is(Verdict::PASS, Reason::TcForeign);
-    let unwrapped = |name, detour| {
-        let case = with(name, detour).is(Verdict::INSIDE, Reason::TcUnwrapped);
+    let follows = |name, slow_path| with(name, slow_path).is(Verdict::PASS, Reason::TcForeign);
+    let unwrapped = |name, slow_path| {
+        let case = with(name, slow_path).is(Verdict::INSIDE, Reason::TcUnwrapped);
         case.leaves_through(VNI_INGRESS, THERE).becomes(&inner)
     };
     vec![
-        follows("a packet follows a merged one to the VXLAN device", (DETOUR, NOW_MS + DETOUR_MS)),
-        follows("and does not prolong the detour", (DETOUR, NOW_MS)),
-        unwrapped("a detour that is over is cleared", (DETOUR, NOW_MS - 1)).leaves_detours(&[]),
-        unwrapped("another flow's detour holds up nobody", (DETOUR + 2, NOW_MS + DETOUR_MS)),
-        unwrapped("nor does a reply's hold up a request", (DETOUR + 1, NOW_MS + DETOUR_MS)),
-        Case::new(Hook::IngressTc, "a merged reply prolongs its detour", &reply)
+        follows(
+            "a packet follows a merged one to the VXLAN device",
+            (SLOW_PATH, NOW_MS + SLOW_PATH_MS),
+        ),
+        follows("and does not prolong the slow path", (SLOW_PATH, NOW_MS)),
+        unwrapped("a slow path that is over is cleared", (SLOW_PATH, NOW_MS - 1))
+            .leaves_slow_paths(&[]),
+        unwrapped(
+            "another flow's slow path holds up nobody",
+            (SLOW_PATH + 2, NOW_MS + SLOW_PATH_MS),
+        ),
+        unwrapped("nor does a reply's hold up a request", (SLOW_PATH + 1, NOW_MS + SLOW_PATH_MS)),
+        Case::new(Hook::IngressTc, "a merged reply prolongs its slow path", &reply)
             .of_segments(2)
             .when(next_hop)
-            .when(|world| world.detours.extend([(DETOUR + 1, NOW_MS + 1)]))
+            .when(|world| world.slow_paths.extend([(SLOW_PATH + 1, NOW_MS + 1)]))
             .verifies(2)
             .is(Verdict::PASS, Reason::TcForeign)
-            .leaves_detours(&[(DETOUR + 1, NOW_MS + DETOUR_MS)]),
+            .leaves_slow_paths(&[(SLOW_PATH + 1, NOW_MS + SLOW_PATH_MS)]),
     ]
 }
 
@@ -116,7 +124,7 @@ fn gso() -> Vec<Case> {
             .when(|world| world.config.flags |= flags)
             .verifies(2)
             .is(Verdict::PASS, Reason::TcForeign)
-            .leaves_detours(&[(DETOUR + u32::from(vni == VNI_RETURN), NOW_MS + DETOUR_MS)])
+            .leaves_slow_paths(&[(SLOW_PATH + u32::from(vni == VNI_RETURN), NOW_MS + SLOW_PATH_MS)])
     };
     let none = NO_PREVIOUS_OWNERS;
     vec![

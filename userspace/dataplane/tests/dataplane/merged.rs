@@ -88,8 +88,8 @@ fn merged_packets_and_single_ones_of_a_flow_stay_in_order() {
         cluster.client.sh(&format!("echo 4096 16384 16384 > /proc/sys/net/ipv4/tcp_{buffer}"));
     }
     bulk_side_by_side(&cluster);
-    let detoured: u64 = hosts().map(|ns| counter(ns, "UdpInDatagrams")).sum();
-    assert!(detoured > 0, "nothing was merged");
+    let on_slow_path: u64 = hosts().map(|ns| counter(ns, "UdpInDatagrams")).sum();
+    assert!(on_slow_path > 0, "nothing was merged");
     let stacks = cluster.tasks.iter().map(|(_, ns)| ns).chain([&cluster.client]);
     let late: u64 = stacks.map(|ns| counter(ns, "TcpExtTCPOFOQueue")).sum();
     assert_eq!(late, 0, "segments out of order");
