@@ -45,10 +45,10 @@ pub(crate) struct Tables {
     serving: HashMap<MapData, Address, u32>,
     /// One that forgets the oldest; aya has one type for both.
     flows: HashMap<MapData, FlowKey, Flow>,
-    beginnings: HashMap<MapData, FlowKey, Flow>,
+    flows_unconfirmed: HashMap<MapData, FlowKey, Flow>,
     /// Of the same kind.
     outside_flows: HashMap<MapData, SnatKey, SnatEntry>,
-    outside_beginnings: HashMap<MapData, SnatKey, SnatEntry>,
+    snat_unanswered: HashMap<MapData, SnatKey, SnatEntry>,
     published: HashMap<MapData, u64, u16>,
     pub(crate) settings: Settings,
     counters: PerCpuArray<MapData, Counter>,
@@ -96,9 +96,9 @@ impl Tables {
             peers: take(ebpf, maps::PEERS)?,
             serving: open(&pins.join(maps::ADDRESSES), maps::ADDRESSES)?,
             flows: take(ebpf, maps::FLOWS)?,
-            beginnings: take(ebpf, maps::FLOWS_UNCONFIRMED)?,
+            flows_unconfirmed: take(ebpf, maps::FLOWS_UNCONFIRMED)?,
             outside_flows: take(ebpf, maps::SNAT)?,
-            outside_beginnings: take(ebpf, maps::SNAT_UNANSWERED)?,
+            snat_unanswered: take(ebpf, maps::SNAT_UNANSWERED)?,
             published: take(ebpf, maps::PUBLISHED)?,
             settings: Settings(Arc::new(Mutex::new(take(ebpf, maps::CONFIG)?))),
             counters: take(ebpf, maps::COUNTERS)?,
@@ -275,8 +275,10 @@ impl Tables {
     /// Forgets all flows of these tasks, by network and address, and says how many there were.
     pub(crate) fn drop_flows(&mut self, tasks: &BTreeSet<(u32, Address)>) -> Result<usize, Error> {
         let mut dropped = 0;
-        let both =
-            [(&mut self.beginnings, maps::FLOWS_UNCONFIRMED), (&mut self.flows, maps::FLOWS)];
+        let both = [
+            (&mut self.flows_unconfirmed, maps::FLOWS_UNCONFIRMED),
+            (&mut self.flows, maps::FLOWS),
+        ];
         for (map, name) in both {
             let mut theirs = Vec::new();
             sys::walk_hash::<FlowKey, Flow>(map.map().fd().as_fd(), |keys, _| {
@@ -296,7 +298,7 @@ impl Tables {
     pub(crate) fn drop_outside_flows(&mut self, tasks: &BTreeSet<Mac>) -> Result<usize, Error> {
         let mut dropped = 0;
         let both = [
-            (&mut self.outside_beginnings, maps::SNAT_UNANSWERED),
+            (&mut self.snat_unanswered, maps::SNAT_UNANSWERED),
             (&mut self.outside_flows, maps::SNAT),
         ];
         for (map, name) in both {

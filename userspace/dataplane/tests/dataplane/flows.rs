@@ -72,7 +72,7 @@ fn held(host: &Host, table: &str) -> HashMap<MapData, FlowKey, Flow> {
 }
 
 #[test]
-fn a_flood_of_beginnings_pushes_out_no_flow_that_goes_on() {
+fn a_flood_of_unconfirmed_flows_pushes_out_no_flow_that_goes_on() {
     needs_root!();
     let cluster = Cluster::with(1, &[task(7, 1)], |options| {
         (options.xdp, options.flows_max) = (XdpMode::Native, 1_024);
