@@ -1,7 +1,7 @@
 //! Keeps a flow's packets in order while some of them take the *slow path* by the VXLAN device.
 //!
 //! What goes there waits until the uplink's queue is worked off, so a packet that leaves the tunnel
-//! at the uplink would overtake it. Merged packets often have to go there. For a moment after each,
+//! at the uplink would overtake it. GRO packets often have to go there. For a moment after each,
 //! the single packets of its flow follow it.
 
 use crate::{
@@ -23,7 +23,7 @@ impl SlowPath {
         Self((u32::from(source_port) << 1 | u32::from(vni == VNI_RETURN)) % SLOW_PATHS_MAX)
     }
 
-    /// Notes that a merged packet takes it.
+    /// Notes that a GRO packet takes it.
     #[inline(always)]
     pub(crate) fn begin<T: Tables>(self, tables: &T) {
         tables.note_slow_path(self.0, tables.milliseconds().wrapping_add(SLOW_PATH_MS));

@@ -178,14 +178,14 @@ pub(crate) fn decapsulate<P: Skb, T: Tables>(packet: &mut P, tables: &T) -> bool
         return false;
     };
     let slow_path = SlowPath::of(u16::from_be_bytes(take(head, 34)), vni(head));
-    let is_merged = packet.segment_size() != 0;
-    if !is_merged && slow_path.lasts(tables) {
+    let is_gro = packet.segment_size() != 0;
+    if !is_gro && slow_path.lasts(tables) {
         return false;
     }
     // Early releases of Linux 7.3 decapsulate a GSO packet, and crash if a task bridges it.
-    let is_safe = !is_merged || tables.config().is_some_and(|it| it.flags & DECAP_GSO != 0);
-    let is_out = is_safe && take_headers_off(packet, is_merged);
-    if is_merged && !is_out {
+    let is_safe = !is_gro || tables.config().is_some_and(|it| it.flags & DECAP_GSO != 0);
+    let is_out = is_safe && take_headers_off(packet, is_gro);
+    if is_gro && !is_out {
         slow_path.begin(tables);
     }
     is_out
@@ -193,7 +193,7 @@ pub(crate) fn decapsulate<P: Skb, T: Tables>(packet: &mut P, tables: &T) -> bool
 
 /// False where a node's packet needs the VXLAN device.
 #[inline(always)]
-fn take_headers_off<P: Skb>(packet: &mut P, is_merged: bool) -> bool {
+fn take_headers_off<P: Skb>(packet: &mut P, is_gro: bool) -> bool {
     packet.reach(READ);
     if !may_bypass_device(packet) {
         return false;
@@ -206,7 +206,7 @@ fn take_headers_off<P: Skb>(packet: &mut P, is_merged: bool) -> bool {
     // A GSO packet may only go to a task of this node. Whether a kernel has the fix is told by its
     // version alone, so the programs themselves never send such a packet out of a device.
     let ends_here = tunnel.vni != VNI_RETURN && macs[1] == mac_words(&NO_PREVIOUS_OWNERS);
-    (ends_here || !is_merged)
+    (ends_here || !is_gro)
         && packet.pop_outer(&tunnel, ethertype)
         && put_frame(packet, macs, ethertype)
 }

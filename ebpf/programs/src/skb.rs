@@ -63,7 +63,7 @@ const IN_VXLAN: u64 = BPF_F_ADJ_ROOM_FIXED_GSO as u64
     | BPF_F_ADJ_ROOM_ENCAP_L2_ETH as u64
     | 14 << 56;
 
-/// `BPF_F_ADJ_ROOM_DECAP_L4_UDP` of Linux 7.3: a merged packet is no longer taken for one in a
+/// `BPF_F_ADJ_ROOM_DECAP_L4_UDP` of Linux 7.3: a GRO packet is no longer taken for one in a
 /// tunnel. Older kernels refuse it.
 const OUT_OF_UDP: u64 = 1 << 10;
 

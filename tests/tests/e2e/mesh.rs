@@ -88,7 +88,7 @@ fn a_hosts_firewall_tracks_hardly_any_packets_between_hosts() {
         let tunnels = tracked.lines().filter(|line| line.contains("dport=4789")).count();
         assert!(tunnels < 20, "{host} tracks {tunnels} flows between hosts");
     }
-    // Merged packets are another matter, and the manual says how to exempt them.
+    // GRO packets are another matter, and the manual says how to exempt them.
     let limits = std::fs::read_to_string(shoal_tests::root().join("docs/limits.md")).unwrap();
     let (_, rest) = limits.split_once("exempt them: `nft '").unwrap();
     let exempt = rest.split('\'').next().unwrap();

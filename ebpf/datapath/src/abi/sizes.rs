@@ -41,7 +41,7 @@ pub const COUNTERS_MAX: u32 = 128;
 pub const FRAGMENTS_MAX: u32 = 8_192;
 /// Entries of `SLOW_PATHS`, which flows share.
 pub const SLOW_PATHS_MAX: u32 = 4_096;
-/// For how many milliseconds single packets follow a merged one to the VXLAN device: more than a
+/// For how many milliseconds single packets follow a GRO one to the VXLAN device: more than a
 /// tick of any kernel's coarse clock.
 pub const SLOW_PATH_MS: u32 = 16;
 /// Flows of which one packet came. A flood of such pushes out nobody but its like.

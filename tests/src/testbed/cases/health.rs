@@ -84,13 +84,10 @@ fn checks() -> Vec<Case> {
             &segment(ACK, FIRST, OURS).payload(b"G").padded_by(5),
             &response(FIRST + 1),
         ),
-        tc(
-            "a merged health check gets one response",
-            &segment(ACK, FIRST, OURS).payload(&[7; 1000]),
-        )
-        .of_segments(2)
-        .is(Verdict::neighbour(UPLINK), Reason::TcHealthAnswered)
-        .becomes(&response(FIRST.wrapping_add(1000))),
+        tc("a GRO health check gets one response", &segment(ACK, FIRST, OURS).payload(&[7; 1000]))
+            .of_segments(2)
+            .is(Verdict::neighbour(UPLINK), Reason::TcHealthAnswered)
+            .becomes(&response(FIRST.wrapping_add(1000))),
         answered(
             "a later segment gets the same response while the client has none",
             &segment(ACK, LAST, OURS).payload(b"more"),

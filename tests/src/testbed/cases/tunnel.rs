@@ -74,7 +74,7 @@ fn from_there(macs: [Mac; 2]) -> Packet {
     frame(macs[0], macs[1]).ipv4(THERE, HERE).id(0)
 }
 
-/// Single packets of a flow whose merged ones went to the VXLAN device.
+/// Single packets of a flow whose GRO ones went to the VXLAN device.
 fn following() -> Vec<Case> {
     let inner = frame(TASK_MAC, NO_PREVIOUS_OWNERS).ipv4(CLIENT, THERE).tcp(40_000, 9090);
     let outer = from_there([UPLINK_MAC, THERE_MAC]).udp_without_checksum(50_000, VXLAN_PORT);
@@ -91,7 +91,7 @@ fn following() -> Vec<Case> {
     };
     vec![
         follows(
-            "a packet follows a merged one to the VXLAN device",
+            "a packet follows a GRO one to the VXLAN device",
             (SLOW_PATH, NOW_MS + SLOW_PATH_MS),
         ),
         follows("and does not prolong the slow path", (SLOW_PATH, NOW_MS)),
@@ -102,7 +102,7 @@ fn following() -> Vec<Case> {
             (SLOW_PATH + 2, NOW_MS + SLOW_PATH_MS),
         ),
         unwrapped("nor does a reply's hold up a request", (SLOW_PATH + 1, NOW_MS + SLOW_PATH_MS)),
-        Case::new(Hook::IngressTc, "a merged reply prolongs its slow path", &reply)
+        Case::new(Hook::IngressTc, "a GRO reply prolongs its slow path", &reply)
             .of_segments(2)
             .when(next_hop)
             .when(|world| world.slow_paths.extend([(SLOW_PATH + 1, NOW_MS + 1)]))

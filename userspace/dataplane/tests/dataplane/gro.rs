@@ -1,4 +1,4 @@
-//! Packets that a host has merged, between nodes: whole at their task, and on fixed kernels past
+//! GRO packets between nodes: whole at their task, and on fixed kernels past
 //! the VXLAN device.
 
 use std::fs;
@@ -67,9 +67,9 @@ fn counter(ns: &Netns, name: &str) -> u64 {
     row.split_whitespace().nth(1).unwrap().parse().unwrap()
 }
 
-/// Merged packets wait at the VXLAN device for a moment, where single ones could overtake them.
+/// GRO packets wait at the VXLAN device for a moment, where single ones could overtake them.
 #[test]
-fn merged_packets_and_single_ones_of_a_flow_stay_in_order() {
+fn gro_packets_and_single_ones_of_a_flow_stay_in_order() {
     needs_root!();
     // The switch keeps its programs, so it copies each segment, and hosts merge them as cards do.
     // Uncopied, single ones are still their sender's, and have another queue in the VXLAN device.
@@ -97,7 +97,7 @@ fn merged_packets_and_single_ones_of_a_flow_stay_in_order() {
 }
 
 #[test]
-fn merged_packets_arrive_whole_and_only_fixed_kernels_decapsulate_them_at_the_uplink() {
+fn gro_packets_arrive_whole_and_only_fixed_kernels_decapsulate_them_at_the_uplink() {
     needs_root!();
     let mut cluster = Cluster::new(XdpMode::Off, TcMode::Auto);
     // With the ports' XDP programs, no packet crosses that stands for several.
@@ -132,7 +132,7 @@ fn passes_on(kernel: &str) {
     let files: Vec<PathBuf> = tools.map(PathBuf::from).collect();
     let guest = Guest {
         kernel,
-        command: &[own.to_str().unwrap(), "--nocapture", "merged_packets_arrive"],
+        command: &[own.to_str().unwrap(), "--nocapture", "gro_packets_arrive"],
         files: &files.iter().map(PathBuf::as_path).collect::<Vec<_>>(),
         disk: None,
         deadline: Duration::from_secs(400),
