@@ -1,5 +1,5 @@
-//! `ping` from a task to the outside, and what comes back: the answer, or an error about it, as
-//! `traceroute` reads them.
+//! `ping` from a task to external networks, and what comes back: the answer, or an error about it,
+//! as `traceroute` reads them.
 //!
 //! An echo request has no ports: its identifier stands in the place of one, and is translated like
 //! one.

@@ -17,11 +17,11 @@
 //!
 //! A hook hands rare packets over to a [stage](abi::Stage), which then decides and counts in its
 //! place: [`answer_tc`] has what the node answers itself, [`begin_tc`] requests that need a search,
-//! [`direct_tc`] new flows to tasks' own addresses, [`outside_tc`] tasks' new flows to outside
+//! [`direct_tc`] new flows to tasks' own addresses, [`egress_tc`] tasks' new flows to outside
 //! networks, and [`reject_tc`] packets whose sender must hear of their loss.
 //!
 //! What they share: [`ingress`] chooses a backend, [`dnat`] takes a request to its task and
-//! [`reply`] its answer back, [`snat`] is the tasks' way to outside networks, and [`tunnel`] the
+//! [`reply`] its answer back, [`snat`] is the tasks' way to external networks, and [`tunnel`] the
 //! way between nodes.
 //!
 //! Each decides by [`ip::Family`], so IPv4 and IPv6 share every line that is not about their
@@ -43,6 +43,7 @@ mod delivery;
 mod direct_tc;
 mod dnat;
 mod echo;
+mod egress_tc;
 mod flow;
 mod former_task;
 pub mod hash;
@@ -58,7 +59,6 @@ mod l3_tc;
 mod mesh_tc;
 mod names_tc;
 mod nat;
-mod outside_tc;
 mod overlay_tc;
 mod owner_search;
 pub mod packet;
@@ -90,6 +90,7 @@ pub use begin_tc::begin_tc;
 pub use bytes::MacWords;
 pub use client_port::ClientPort;
 pub use direct_tc::direct_tc;
+pub use egress_tc::egress_tc;
 pub use flow::Side;
 pub use host_tc::host_tc;
 pub use ingress_tc::ingress_tc;
@@ -97,7 +98,6 @@ pub use ingress_xdp::ingress_xdp;
 pub use l3_tc::l3_tc;
 pub use mesh_tc::mesh_tc;
 pub use names_tc::names_tc;
-pub use outside_tc::outside_tc;
 pub use overlay_tc::overlay_tc;
 pub use owner_search::find_owner;
 pub use packet::{Action, Frame, Packet, Tunnel, Verdict, Way};

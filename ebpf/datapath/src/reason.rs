@@ -196,13 +196,13 @@ reasons! {
     /// TC behind the tunnel dropped it: nobody has the address on that overlay network.
     MeshNoPeer = 59, "mesh_no_peer", Dropped;
 
-    /// TC at a task sent it to the outside.
+    /// TC at a task sent it to external networks.
     TaskLeft = 60, "task_left", Sent;
     /// TC at a task rejected it: every SNAT port that its egress flow may get is taken.
     TaskNoPort = 61, "task_no_port", Rejected;
     /// TC at a task dropped it: it addresses the host's loopback or the mesh's own tunnel.
     TaskForbidden = 62, "task_forbidden", Dropped;
-    /// TC at the uplink gave it to a task: an answer from the outside.
+    /// TC at the uplink gave it to a task: an answer from an external host.
     TcAnswered = 63, "tc_answered", Sent;
     /// TC at a task sent it to the node that the task runs on.
     TaskHome = 64, "task_home", Sent;

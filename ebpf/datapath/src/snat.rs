@@ -1,4 +1,4 @@
-//! Source NAT for what a task sends to outside networks: it leaves with an address of its node and
+//! Source NAT for what a task sends to external networks: it leaves with an address of its node and
 //! a port that [`snat_port`](crate::snat_port) allocates.
 //!
 //! The address is that of the uplink which leads there, and what no uplink leads to is rejected.
@@ -6,8 +6,8 @@
 //! from that one's address, but for connections, which keep theirs. To an address of the node
 //! itself a flow comes from that very address, as the host's own flows do.
 //!
-//! What an outside host sends to such a port goes to the task only if the task addressed that host.
-//! Anything else is the host's.
+//! What an external host sends to such a port goes to the task only if the task addressed that
+//! host. Anything else is the host's.
 
 use crate::{
     Reason, Skb, SnatEvent, Tables, Verdict,
@@ -27,7 +27,7 @@ use crate::{
 /// First port that Linux gives a client by itself.
 const CLIENT_PORT_MIN: u16 = 32_768;
 
-/// What became of a task's packet for the outside: one number, as a function of a program may give
+/// What became of a task's egress packet: one number, as a function of a program may give
 /// it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Exit {
@@ -35,7 +35,7 @@ pub(crate) enum Exit {
     Uplink,
     /// It is for an address of the node itself.
     Host,
-    /// It is left to [`outside_tc`](crate::outside_tc), unchanged.
+    /// It is left to [`egress_tc`](crate::egress_tc), unchanged.
     Stage,
     /// It is larger than the MTU of its uplink, and unchanged.
     TooBig,
@@ -63,7 +63,7 @@ impl Exit {
             // As one of the host's own.
             Self::Host if put_macs(packet, [LOOPBACK; 2]) => (Verdict::HOST, Reason::TaskHome),
             Self::Host => (Verdict::DROP, Reason::TaskRefused),
-            Self::Stage => leave_to(Stage::Outside),
+            Self::Stage => leave_to(Stage::Egress),
             Self::TooBig => {
                 let mtu = tables.uplink(uplink).map_or(0, |uplink| uplink.mtu);
                 reject(Reason::TaskTooBig, mtu, tables)
@@ -85,7 +85,7 @@ pub(crate) fn uplink<F: Family, P: Skb, T: Tables>(packet: &P, tables: &T) -> u3
     })
 }
 
-/// Gives a task's packet for the outside its new source, if its flow is known and up to date.
+/// Gives a task's egress packet its new source, if its flow is known and up to date.
 #[inline(never)] // in the way of replies it would cost them registers
 pub(crate) fn snat_known<F: Family, P: Skb, T: Tables>(
     packet: &mut P,
@@ -95,7 +95,7 @@ pub(crate) fn snat_known<F: Family, P: Skb, T: Tables>(
     translate(packet, ip, tables, 0, Within::Hook).unwrap_or_else(Exit::Dropped)
 }
 
-/// Gives any packet of a task for the outside its new source.
+/// Gives any packet of a task for external networks its new source.
 ///
 /// * `uplink` - see [`uplink`].
 #[inline(always)] // one caller
@@ -285,8 +285,8 @@ pub(crate) fn track<F: Family, T: Tables>(
     if tables.remember_snat(key, entry) { Ok(()) } else { Err(Reason::FlowLost) }
 }
 
-/// Gives a packet from the outside to the task that it answers; `None`, with the packet untouched,
-/// where it answers none.
+/// Gives a packet from an external host to the task that it answers; `None`, with the packet
+/// untouched, where it answers none.
 #[inline(always)]
 pub(crate) fn answer_to_task<F: Family, P: Skb, T: Tables>(
     packet: &mut P,

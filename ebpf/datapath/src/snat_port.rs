@@ -1,4 +1,4 @@
-//! Which source port a task's flow to the outside gets.
+//! Which source port a task's egress flow gets.
 //!
 //! Nobody hands these ports out. A flow's two ends name five *candidates* above the host's own
 //! ephemeral ports, and each of its packets looks there for the flow; the first one takes a port
@@ -35,8 +35,9 @@ const OTHER_IDLE: u32 = 180;
 const ANSWER_IDLE: u32 = 10;
 /// The port of name servers.
 const NAMES: u16 = 53;
-/// For how long the outside may still wait for stray segments of an ended connection, in seconds. A
-/// new one from the same port could be taken for that one; where no other port is free it is tried.
+/// For how long the remote host may still wait for stray segments of an ended connection, in
+/// seconds. A new one from the same port could be taken for that one; where no other port is free
+/// it is tried.
 const ENDED_IDLE: u32 = 60;
 /// Where no port is free, one may be taken from a flow that has been silent for so many seconds,
 /// unless it is an open connection.
@@ -61,7 +62,7 @@ pub struct PortProbe {
 }
 
 impl PortProbe {
-    /// * `key` - the flow as the outside sees it; its `port` does not matter.
+    /// * `key` - the flow as the remote host sees it; its `port` does not matter.
     /// * `entry` - whose it is.
     #[inline(always)]
     #[must_use]
@@ -131,7 +132,7 @@ fn hash_of(key: &SnatKey, entry: &SnatEntry) -> u32 {
 ///
 /// Most flows have their first candidate, and never come here.
 ///
-/// * `key` - the flow as the outside sees it; its `port` does not matter.
+/// * `key` - the flow as the remote host sees it; its `port` does not matter.
 /// * `entry` - whose it is.
 /// * `is_open` - whether it is a connection that has begun before: then the spare ports are
 ///   searched too, because new flows may have evicted it from `SNAT_PORTS`.

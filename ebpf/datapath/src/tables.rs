@@ -10,17 +10,17 @@ use crate::{
     flow::Side,
 };
 
-/// What a packet says of a remembered flow to the outside.
+/// What a packet says of a remembered egress flow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SnatEvent {
     /// The task goes on with it, at this second, and with this
     /// [`by_default_uplink`](SnatEntry::by_default_uplink).
     Seen(u32, u8),
-    /// The outside answers.
+    /// The remote host answers.
     Answered,
     /// The task ends it, and how.
     TaskEnd(u8),
-    /// The outside ends it, and how.
+    /// The remote host ends it, and how.
     RemoteEnd(u8),
 }
 
@@ -160,7 +160,7 @@ pub trait Tables {
     /// ask.
     fn now(&self) -> u32;
 
-    /// What was remembered of a flow to the outside; not to be looked at after
+    /// What was remembered of an egress flow; not to be looked at after
     /// [`Self::remember_snat`].
     fn snat_entry(&self, key: &SnatKey) -> Option<&SnatEntry>;
 
@@ -190,11 +190,11 @@ pub trait Tables {
     /// Sets it.
     fn mark(&self, mark: Mark, port: u16);
 
-    /// Remembers a flow to the outside, one that was not answered apart from the others; false when
+    /// Remembers an egress flow, one that was not answered apart from the others; false when
     /// there is no room.
     fn remember_snat(&self, key: &SnatKey, entry: &SnatEntry) -> bool;
 
-    /// Notes what happened to a remembered flow to the outside, and leaves the rest as it is.
+    /// Notes what happened to a remembered egress flow, and leaves the rest as it is.
     fn note_snat(&self, key: &SnatKey, event: SnatEvent);
 
     /// Leaves this for the stage that is called next.

@@ -1,8 +1,8 @@
 //! TC at the host's side of a task's veth: a reply gets its frontend's address and goes back.
 //!
 //! A task speaks with its own addresses only. Each of its interfaces is on one network; this one is
-//! the ingress network's, where it has clients and no peers, or leads to the outside alone. What
-//! answers no client goes to the outside, if the task has a way there.
+//! the ingress network's, where it has clients and no peers, or leads to external networks alone.
+//! What answers no client goes to external networks, if the task has a way there.
 //!
 //! Invariant: nothing from a task reaches the host's stack as it is, so there is no verdict `Pass`
 //! here. What is for the host comes there by the loopback, translated. ARP never does: the task's
@@ -13,7 +13,7 @@
 use crate::{
     Reason, Skb, Tables, Verdict,
     abi::{
-        Config, Counter, DIRECT_BY_UPLINK, DIRECT_RETURN, Endpoint, Node, OUTSIDE, VIA_INGRESS,
+        Config, Counter, DIRECT_BY_UPLINK, DIRECT_RETURN, EGRESS, Endpoint, Node, VIA_INGRESS,
         VNI_RETURN,
     },
     headers::read,
@@ -37,7 +37,7 @@ pub fn task_tc<P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
     };
     let decided = match decided {
         Ok(Sent::Reply(verdict, reason)) => (verdict, reason),
-        Ok(Sent::Outside(exit)) => exit.send(packet, uplink, tables),
+        Ok(Sent::Egress(exit)) => exit.send(packet, uplink, tables),
         Err(reason) => (Verdict::DROP, reason),
     };
     conclude(decided, tables, add)
@@ -48,7 +48,7 @@ enum Sent {
     /// To a client that asked the task.
     Reply(Verdict, Reason),
     /// To whom the task asks itself.
-    Outside(Exit),
+    Egress(Exit),
 }
 
 /// The endpoint that a packet from a task is of, by its MAC, interface and source address; and
@@ -83,7 +83,7 @@ pub(crate) fn not_ip(ethertype: u16) -> Reason {
     if ethertype == ETHERTYPE_ARP { Reason::TaskArp } else { Reason::TaskNotIp }
 }
 
-/// Sends a reply to its client, and everything else to the outside.
+/// Sends a reply to its client, and everything else to external networks.
 ///
 /// * `uplink` - leaves with the default uplink. Beside the result, where programs would
 ///   read it before it is written.
@@ -98,10 +98,10 @@ fn decide<F: Family, P: Skb, T: Tables>(
 ) -> Result<Sent, Reason> {
     let (endpoint, [source, _]) = sender::<F, _, _>(packet, tables)?;
     let (ip, error) = read::<F, _, _>(packet, 0, tables);
-    let has_way_out = || endpoint.flags & OUTSIDE != 0;
+    let has_egress = || endpoint.flags & EGRESS != 0;
     match error {
         None => {}
-        Some(ParseError::Foreign) if has_way_out() => return Ok(Sent::Outside(Exit::Stage)),
+        Some(ParseError::Foreign) if has_egress() => return Ok(Sent::Egress(Exit::Stage)),
         Some(_) => return Err(Reason::TaskMalformed),
     }
     // An error about another's flow.
@@ -115,11 +115,11 @@ fn decide<F: Family, P: Skb, T: Tables>(
     }
     let key = key_of(&ip, 0);
     let Some(flow) = tables.flow(&key) else {
-        if !has_way_out() {
+        if !has_egress() {
             return Err(Reason::TaskNoFlow);
         }
         *uplink = tables.config().map_or(0, |config| config.uplink);
-        return Ok(Sent::Outside(snat::snat_known(packet, &ip, tables)));
+        return Ok(Sent::Egress(snat::snat_known(packet, &ip, tables)));
     };
     let config = tables.config().ok_or(Reason::NotReady)?;
     if config.node == 0 || config.uplink == 0 {

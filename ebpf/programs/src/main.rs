@@ -77,7 +77,7 @@ pub fn task_tc(ctx: TcContext) -> i32 {
     let mut skb = skb::Skb::new(ctx);
     trace::begin(Hook::TaskTc, &skb);
     let verdict = shoal_datapath::task_tc(&mut skb, &Maps);
-    stages::offer(&skb, verdict, Stage::Outside);
+    stages::offer(&skb, verdict, Stage::Egress);
     let answer = skb.act(verdict);
     trace::end(&skb);
     answer
@@ -143,12 +143,12 @@ pub fn begin_tc(ctx: TcContext) -> i32 {
     answer
 }
 
-/// The stage for tasks' new flows to outside networks.
+/// The stage for tasks' new egress flows.
 #[classifier]
 #[inline(always)] // a function's frame more would take from the stack
-pub fn outside_tc(ctx: TcContext) -> i32 {
+pub fn egress_tc(ctx: TcContext) -> i32 {
     let mut skb = skb::Skb { ctx };
-    let verdict = shoal_datapath::outside_tc(&mut skb, &Maps);
+    let verdict = shoal_datapath::egress_tc(&mut skb, &Maps);
     stages::offer(&skb, verdict, Stage::Reject);
     let answer = skb.act(verdict);
     trace::end(&skb);

@@ -21,7 +21,7 @@ pub struct TaskLink {
     pub task_id: String,
     /// Number of the interface in the task: 0 is `eth0`.
     pub interface: u8,
-    /// VNI of the network. 0 for the ingress network and for outside networks: this interface has
+    /// VNI of the network. 0 for the ingress network and for external networks: this interface has
     /// the default route.
     pub vni: u32,
     /// The task's address on the network.
@@ -41,8 +41,8 @@ pub struct TaskLink {
     /// the MTU of this node's uplink. `None` means the uplink's MTU. The task's own MTU is smaller
     /// by the tunnel's headers.
     pub mtu: Option<u32>,
-    /// Whether the task may open connections to outside networks.
-    pub outside: bool,
+    /// Whether the task may open connections to external networks.
+    pub egress: bool,
     /// The task's UDP ports that are published, each with its published port. Datagrams to outside
     /// networks leave from that one.
     pub published: Vec<(u16, u16)>,

@@ -44,7 +44,7 @@ pub struct Names {
 
 impl Names {
     /// The addresses of a name, for a task on these networks. `None` if no network has the name; it
-    /// may be one of outside networks.
+    /// may be one of external networks.
     ///
     /// * `networks` - VNIs. The first one that has the name decides.
     /// * `stack` - the task's stack, or empty.
@@ -145,10 +145,10 @@ impl Names {
         networks.iter().all(|vni| self.networks.contains_key(vni))
     }
 
-    /// Whether a task on these networks gets answers for outside names. One network that is not
+    /// Whether a task on these networks gets answers for external names. One network that is not
     /// internal is enough.
     #[must_use]
-    pub fn reaches_outside(&self, networks: &[u32]) -> bool {
+    pub fn has_egress(&self, networks: &[u32]) -> bool {
         let is_open = |vni: &u32| self.networks.get(vni).is_some_and(|network| !network.internal);
         networks.iter().any(is_open)
     }
@@ -452,8 +452,8 @@ mod tests {
     #[test]
     fn who_is_on_internal_networks_alone_hears_nothing_of_the_outside() {
         let names = names();
-        assert!(names.reaches_outside(&[FRONT, BACK]));
-        assert!(!names.reaches_outside(&[BACK]));
+        assert!(names.has_egress(&[FRONT, BACK]));
+        assert!(!names.has_egress(&[BACK]));
         assert!(names.covers(&[FRONT, BACK]) && !Names::default().covers(&[FRONT]));
     }
 }

@@ -28,7 +28,7 @@ pub fn run(case: &Case) -> Outcome {
         verdict = match stage {
             Stage::Answer => shoal_datapath::answer_tc(&mut packet, &tables),
             Stage::Begin => shoal_datapath::begin_tc(&mut packet, &tables),
-            Stage::Outside => shoal_datapath::outside_tc(&mut packet, &tables),
+            Stage::Egress => shoal_datapath::egress_tc(&mut packet, &tables),
             Stage::Reject => shoal_datapath::reject_tc(&mut packet, &tables),
             Stage::Direct => shoal_datapath::direct_tc(&mut packet, &tables),
             Stage::Uplink => shoal_datapath::ingress_tc(&mut packet, &tables),

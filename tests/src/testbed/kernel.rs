@@ -450,7 +450,7 @@ pub const fn stages_of(hook: Hook) -> &'static [Stage] {
     match hook {
         Hook::IngressTc | Hook::HostTc => &[Stage::Answer, Stage::Begin, Stage::Reject],
         Hook::MeshTc | Hook::OverlayTc => &[Stage::Begin, Stage::Direct, Stage::Reject],
-        Hook::TaskTc => &[Stage::Outside, Stage::Reject],
+        Hook::TaskTc => &[Stage::Egress, Stage::Reject],
         Hook::L3Tc => &[Stage::Uplink, Stage::Begin],
         Hook::IngressXdp | Hook::NamesTc => &[],
     }

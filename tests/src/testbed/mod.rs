@@ -98,7 +98,7 @@ pub struct Outcome {
     pub fragments: BTreeMap<FragmentKey, u32>,
     /// Until which millisecond flows take the VXLAN device.
     pub slow_paths: BTreeMap<u32, u32>,
-    /// All flows to the outside remembered.
+    /// All egress flows remembered.
     pub snat: BTreeMap<SnatKey, SnatEntry>,
     /// The ports of those whose port no hash names.
     pub snat_ports: BTreeMap<SnatFlow, u16>,
@@ -285,7 +285,7 @@ impl Case {
         self
     }
 
-    /// A flow to the outside that must be remembered afterwards.
+    /// An egress flow that must be remembered afterwards.
     #[must_use]
     pub fn translates(mut self, (key, flow): (SnatKey, SnatEntry)) -> Self {
         self.expected.snat.insert(key, flow);

@@ -173,7 +173,7 @@ fn subjects() -> Vec<Subject> {
         // As in a reply, it is the destination that varies.
         Subject {
             is_reply: true,
-            ..plain("task_tc: to the outside", Hook::TaskTc, leaving, TC_REDIRECT)
+            ..plain("task_tc: to external networks", Hook::TaskTc, leaving, TC_REDIRECT)
         },
     ]
 }

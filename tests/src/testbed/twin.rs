@@ -86,7 +86,7 @@ pub fn of(case: &Case) -> Option<Case> {
     Some(twin)
 }
 
-/// The source ports that a case's flows to the outside may get, and those that they may by IPv6:
+/// The source ports that a case's egress flows may get, and those that they may by IPv6:
 /// the ends of a flow say which.
 fn source_ports(case: &Case) -> BTreeMap<u16, u16> {
     let mut flows: Vec<(SnatKey, SnatEntry)> = Vec::new();

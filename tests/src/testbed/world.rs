@@ -5,7 +5,7 @@
 //! service 6, whose task is local, at 9090/tcp and 9053/udp, service 7 has a ring without backends
 //! and service 8 no ring at all. Service 9, at 6060/tcp, has a big one.
 //!
-//! `LEAVER` is a task here that has a way to the outside and nothing else.
+//! `LEAVER` is a task here that has egress and nothing else.
 //!
 //! On the overlay network 4096 are `ASKER` and `LOCAL_PEER` here, and `REMOTE_PEER` on node 2. The
 //! latter two are what the addresses `LOCAL_VIP` and `REMOTE_VIP` lead to.
@@ -15,7 +15,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use shoal_datapath::abi::{
     ABI_VERSION, ANY_IPV4, ANY_IPV6, ANY_WAY, Address, BIG_RING_SIZE, Backend, Client, Config,
-    Endpoint, Flow, FlowKey, FragmentKey, Frontend, Mac, Mark, Node, OUTSIDE, Peer, PeerKey,
+    EGRESS, Endpoint, Flow, FlowKey, FragmentKey, Frontend, Mac, Mark, Node, Peer, PeerKey,
     RESTRICTED, RING_SIZE, SERVES, Slot, SnatEntry, SnatFlow, SnatKey, Uplink,
 };
 use shoal_datapath::ip::mapped;
@@ -35,7 +35,8 @@ pub const THIRD: Ipv4Addr = Ipv4Addr::new(10, 88, 0, 3);
 pub const TASK: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 3);
 /// The other local task, which is in no ring.
 pub const SECOND: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 4);
-/// A task's address where its interface leads to the outside alone, the same for every such task.
+/// A task's address where its interface leads to external networks alone, the same for every such
+/// task.
 pub const LEAVER: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 2);
 /// No node's address.
 pub const STRANGER: Ipv4Addr = Ipv4Addr::new(10, 88, 0, 66);
@@ -166,7 +167,7 @@ pub struct World {
     pub peers: BTreeMap<PeerKey, Peer>,
     /// Remembered flows.
     pub flows: BTreeMap<FlowKey, Flow>,
-    /// Remembered flows to the outside.
+    /// Remembered egress flows.
     pub snat: BTreeMap<SnatKey, SnatEntry>,
     /// The ports of those whose port no hash names, network order.
     pub snat_ports: BTreeMap<SnatFlow, u16>,
@@ -298,7 +299,7 @@ impl World {
                 (SECOND_MAC, endpoint(SECOND, SECOND_BACKEND)),
                 (LOCAL_PEER_MAC, on_overlay(LOCAL_PEER, LOCAL_PEER_BACKEND)),
                 (ASKER_MAC, on_overlay(ASKER, ASKER_BACKEND)),
-                (LEAVER_MAC, Endpoint { flags: OUTSIDE, ..endpoint(LEAVER, 0) }),
+                (LEAVER_MAC, Endpoint { flags: EGRESS, ..endpoint(LEAVER, 0) }),
             ]),
             peers: BTreeMap::from([
                 (peer_key(OVERLAY, LOCAL_PEER), task(LOCAL_PEER_BACKEND, LOCAL_RING)),

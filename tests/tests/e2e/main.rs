@@ -3,6 +3,7 @@
 
 mod causes;
 mod docker;
+mod egress;
 mod engine_api;
 mod exec;
 mod files;
@@ -16,7 +17,6 @@ mod manual;
 mod mesh;
 mod networks;
 mod on_call;
-mod outside;
 mod priority;
 mod programs;
 mod regions;

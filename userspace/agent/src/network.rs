@@ -1,10 +1,10 @@
 //! What a task has of its networks: an interface for each, and where they have names, a name
 //! server.
 //!
-//! A task reaches the outside unless it is on internal networks alone. It does so by its interface
-//! on the ingress network, if it has one. Else it gets one more, which the managers know nothing
-//! of: what leaves there has the node's address, so every task may have the same one, and none is
-//! used up.
+//! A task reaches external networks unless it is on internal networks alone. It does so by its
+//! interface on the ingress network, if it has one. Else it gets one more, which the managers know
+//! nothing of: what leaves there has the node's address, so every task may have the same one, and
+//! none is used up.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -18,13 +18,13 @@ use shoal_routing::keys::parse_mac;
 use crate::kernel::{Kernel, KernelError};
 use crate::resolver::{self, Resolver, Serving};
 
-/// A task's address where an interface leads to the outside alone: made for hosts behind a
+/// A task's address where an interface leads to external networks alone: made for hosts behind a
 /// translator, and never on the wire (RFC 7335).
-const OUTSIDE_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 2);
+const EGRESS_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 2);
 /// The gateway beside it.
-const OUTSIDE_GATEWAY: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 1);
+const EGRESS_GATEWAY: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 1);
 /// Their prefix.
-const OUTSIDE_PREFIX: u8 = 29;
+const EGRESS_PREFIX: u8 = 29;
 
 /// Why a task does not have its networks.
 #[derive(Debug, thiserror::Error)]
@@ -102,11 +102,11 @@ fn task_links(task: &Task) -> Result<Vec<TaskLink>, NetworkError> {
     let links = task.attachments.iter().zip(numbers);
     let links = links.map(|(of, interface)| task_link(task, of, interface));
     let mut links = links.collect::<Result<Vec<_>, _>>()?;
-    if !has_way_out(task) {
+    if !has_egress(task) {
         return Ok(links);
     }
     match links.iter_mut().find(|link| link.vni == 0) {
-        Some(ingress) => (ingress.outside, ingress.published) = (true, published_udp(task)),
+        Some(ingress) => (ingress.egress, ingress.published) = (true, published_udp(task)),
         None => links.push(way_out(task, outside)),
     }
     Ok(links)
@@ -119,26 +119,26 @@ fn published_udp(task: &Task) -> Vec<(u16, u16)> {
     udp.filter_map(|port| number(port.target_port).zip(number(port.published_port))).collect()
 }
 
-/// Whether a task may begin flows to the outside: it is on no network, or on one that lets it.
-fn has_way_out(task: &Task) -> bool {
+/// Whether a task may begin egress flows: it is on no network, or on one that lets it.
+fn has_egress(task: &Task) -> bool {
     let mut networks = task.attachments.iter().filter(|of| of.vni != 0).peekable();
     networks.peek().is_none() || networks.any(|of| of.outside)
 }
 
-/// The link of a task that reaches the outside and has no clients there.
+/// The link of a task that reaches external networks and has no clients there.
 fn way_out(task: &Task, interface: u8) -> TaskLink {
     TaskLink {
         task_id: task.id.clone(),
         interface,
         vni: 0,
-        address: OUTSIDE_ADDRESS.into(),
-        prefix: OUTSIDE_PREFIX,
-        gateway: OUTSIDE_GATEWAY.into(),
+        address: EGRESS_ADDRESS.into(),
+        prefix: EGRESS_PREFIX,
+        gateway: EGRESS_GATEWAY.into(),
         mac: own_mac(&task.id),
         backend: 0,
         address6: None,
         mtu: None,
-        outside: true,
+        egress: true,
         published: Vec::new(),
     }
 }
@@ -172,7 +172,7 @@ fn task_link(task: &Task, of: &Attachment, interface: u8) -> Result<TaskLink, Ne
             backend: of.backend,
             address6: of.address6.parse::<Ipv6Network>().ok().map(|network| network.ip()),
             mtu: Some(of.mtu).filter(|mtu| *mtu != 0),
-            outside: false,
+            egress: false,
             published: Vec::new(),
         })
     });
@@ -236,7 +236,7 @@ mod tests {
             let attachments = attachments.collect();
             let task = Task { id: "t".into(), attachments, ..Task::default() };
             let links = task_links(&task).unwrap();
-            let found: Vec<_> = links.iter().map(|link| (link.vni, link.outside)).collect();
+            let found: Vec<_> = links.iter().map(|link| (link.vni, link.egress)).collect();
             assert_eq!(found, expected);
             assert!(links.iter().zip(0..).all(|(link, number)| link.interface == number));
         };

@@ -159,8 +159,8 @@ impl Resolver {
         let found = query.map(|query| self.known(query));
         let (covered, outside) = {
             let (names, networks) = (self.names.borrow(), self.networks());
-            // Without networks there is only the outside.
-            let has_outside = networks.is_empty() || names.reaches_outside(&networks);
+            // Without networks there is only external networks.
+            let has_outside = networks.is_empty() || names.has_egress(&networks);
             (names.covers(&networks), has_outside)
         };
         let turn =

@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::BorrowedFd;
 
 use ipnetwork::IpNetwork;
-use shoal_datapath::abi::{Address, Endpoint, Mac, OUTSIDE, OVERHEAD, OVERHEAD_IPV6};
+use shoal_datapath::abi::{Address, EGRESS, Endpoint, Mac, OVERHEAD, OVERHEAD_IPV6};
 use shoal_datapath::ip::WITHIN;
 use shoal_routing::keys::address_bytes;
 use shoal_routing::{TaskLink, TaskPort};
@@ -40,14 +40,14 @@ const IPV6_MTU_MIN: u32 = 1_280;
 struct Ended {
     /// To their clients: network and address.
     clients: BTreeSet<(u32, Address)>,
-    /// On the way to the outside: the MAC of each that had one.
+    /// On the way to external networks: the MAC of each that had one.
     leavers: BTreeSet<Mac>,
 }
 
 impl Ended {
     fn add(&mut self, mac: Mac, endpoint: &Endpoint) {
         self.clients.insert((endpoint.vni, endpoint.address));
-        if endpoint.flags & OUTSIDE != 0 {
+        if endpoint.flags & EGRESS != 0 {
             self.leavers.insert(mac);
         }
     }
@@ -87,7 +87,7 @@ impl Dataplane {
             gateway: host_mac,
             vni: link.vni,
             prefix: address6.map(prefix).unwrap_or_default(),
-            flags: if link.outside { OUTSIDE } else { 0 },
+            flags: if link.egress { EGRESS } else { 0 },
             ..Endpoint::default()
         };
         self.tables.put_published(link.mac, &link.published)?;
@@ -191,7 +191,7 @@ impl Dataplane {
 
     /// Forgets what ended tasks' clients addressed: the next task of such an address may belong to
     /// another service, and its packets to those clients would leave under the old one's port. So
-    /// it is with what the tasks themselves asked of the outside.
+    /// it is with what the tasks themselves asked of external networks.
     fn drop_flows_of(&mut self, mut ended: Ended) -> Result<(), Error> {
         for (mac, endpoint) in self.tables.endpoints() {
             ended.clients.remove(&(endpoint.vni, endpoint.address));
@@ -202,7 +202,7 @@ impl Dataplane {
             clients = self.tables.drop_flows(&ended.clients)?;
         }
         if !ended.leavers.is_empty() {
-            outside = self.tables.drop_outside_flows(&ended.leavers)?;
+            outside = self.tables.drop_snat(&ended.leavers)?;
         }
         if clients + outside > 0 {
             debug!(clients, outside, "flows of ended tasks forgotten");
@@ -297,8 +297,8 @@ async fn configure(
     let mut families = vec![(link.address, link.prefix, link.gateway)];
     let mut address6 = None;
     let wanted = link.address6.or_else(|| match link.address {
-        // The outside has an IPv6 half, too, and never sees this address.
-        IpAddr::V4(own) if link.outside => Some(beside(WITHIN6, own)),
+        // External networks have an IPv6 half, too, and never sees this address.
+        IpAddr::V4(own) if link.egress => Some(beside(WITHIN6, own)),
         _ => None,
     });
     if let (Some(address), IpAddr::V4(gateway)) = (wanted, link.gateway) {
@@ -319,7 +319,7 @@ async fn configure(
             .add_neighbour(eth.index, gateway, gateway_mac)
             .await
             .map_err(failed(name, "make the gateway known"))?;
-        // Clients and the outside may have any address.
+        // Clients and external networks may have any address.
         let network = IpNetwork::new(address, prefix).ok().filter(|_| link.vni != 0);
         inside
             .add_route(eth.index, network, gateway, ipv4_mtu.filter(|_| address.is_ipv4()))

@@ -86,7 +86,7 @@ pub(crate) struct Choice {
     pub(crate) data_path: Result<Interface, LoadError>,
 }
 
-/// Chooses the interfaces that clients, nodes and outside networks are reached through: those that
+/// Chooses the interfaces that clients, nodes and external networks are reached through: those that
 /// the user names, or else all that have an address.
 ///
 /// * `awaited` - indexes of those whose addresses may be back in a moment: they count as having

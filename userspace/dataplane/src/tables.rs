@@ -47,7 +47,7 @@ pub(crate) struct Tables {
     flows: HashMap<MapData, FlowKey, Flow>,
     flows_unconfirmed: HashMap<MapData, FlowKey, Flow>,
     /// Of the same kind.
-    outside_flows: HashMap<MapData, SnatKey, SnatEntry>,
+    snat: HashMap<MapData, SnatKey, SnatEntry>,
     snat_unanswered: HashMap<MapData, SnatKey, SnatEntry>,
     published: HashMap<MapData, u64, u16>,
     pub(crate) settings: Settings,
@@ -97,7 +97,7 @@ impl Tables {
             serving: open(&pins.join(maps::ADDRESSES), maps::ADDRESSES)?,
             flows: take(ebpf, maps::FLOWS)?,
             flows_unconfirmed: take(ebpf, maps::FLOWS_UNCONFIRMED)?,
-            outside_flows: take(ebpf, maps::SNAT)?,
+            snat: take(ebpf, maps::SNAT)?,
             snat_unanswered: take(ebpf, maps::SNAT_UNANSWERED)?,
             published: take(ebpf, maps::PUBLISHED)?,
             settings: Settings(Arc::new(Mutex::new(take(ebpf, maps::CONFIG)?))),
@@ -294,13 +294,11 @@ impl Tables {
         Ok(dropped)
     }
 
-    /// Forgets all flows of these tasks to the outside, and says how many there were.
-    pub(crate) fn drop_outside_flows(&mut self, tasks: &BTreeSet<Mac>) -> Result<usize, Error> {
+    /// Forgets all flows of these tasks to external networks, and says how many there were.
+    pub(crate) fn drop_snat(&mut self, tasks: &BTreeSet<Mac>) -> Result<usize, Error> {
         let mut dropped = 0;
-        let both = [
-            (&mut self.snat_unanswered, maps::SNAT_UNANSWERED),
-            (&mut self.outside_flows, maps::SNAT),
-        ];
+        let both =
+            [(&mut self.snat_unanswered, maps::SNAT_UNANSWERED), (&mut self.snat, maps::SNAT)];
         for (map, name) in both {
             let mut theirs = Vec::new();
             sys::walk_hash::<SnatKey, SnatEntry>(map.map().fd().as_fd(), |keys, flows| {

@@ -15,7 +15,7 @@ const WHOLE: &str = "test(=mesh::every_host_answers_for_every_task_and_scaling_i
 const PARTS: [(&[&str], &str); 4] = [
     (
         &["ebpf/", "mesh/routing/", "userspace/dataplane/"],
-        "mesh|networks|outside|sizes|senders|trace",
+        "mesh|networks|egress|sizes|senders|trace",
     ),
     (
         &["mesh/control/", "mesh/identity/", "userspace/manager/", "userspace/transport/"],

@@ -114,7 +114,7 @@ pub const SUITES: [Suite; 13] = [
     },
     Suite {
         name: "xdp",
-        tests: "binary(=e2e) & test(/^(mesh|networks|outside|senders|sizes|trace|update)::/) \
+        tests: "binary(=e2e) & test(/^(mesh|networks|egress|senders|sizes|trace|update)::/) \
                 - test(/former_release/) | test(/::daemons_find_name_address_and_mode/)",
         when: When::Rotating("all()"),
         needs: Needs::NativeXdp,

@@ -69,7 +69,7 @@ pub struct Endpoint {
     /// The first 96 bits of the task's IPv6 address on the network; the other 32 are its IPv4
     /// address. All zero where it has none.
     pub prefix: [u8; 12],
-    /// [`OUTSIDE`], or zero.
+    /// [`EGRESS`], or zero.
     pub flags: u16,
     /// The upper half of the task's backend number. Apart from the other, where a former release
     /// has zero: an upgrade takes the entries over as they are.
@@ -91,8 +91,8 @@ impl Endpoint {
     }
 }
 
-/// Flag of an endpoint: the task may begin flows to the outside.
-pub const OUTSIDE: u16 = 1;
+/// Flag of an endpoint: the task may begin egress flows.
+pub const EGRESS: u16 = 1;
 
 /// Key of `PEERS`.
 #[repr(C, align(8))]

@@ -1,4 +1,4 @@
-//! What is remembered of flows to tasks, of packets in parts, and of flows to the outside.
+//! What is remembered of flows to tasks, of packets in parts, and of egress flows.
 
 use super::wire::{Address, Mac};
 
@@ -78,7 +78,7 @@ pub struct FragmentKey {
     pub id: u32,
 }
 
-/// Key of `SNAT` and `SNAT_UNANSWERED`: a flow as the outside sees it. Aligned, so that
+/// Key of `SNAT` and `SNAT_UNANSWERED`: a flow as the remote host sees it. Aligned, so that
 /// programs write it in words.
 #[repr(C, align(8))]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -103,15 +103,15 @@ pub struct SnatEntry {
     pub owner: u64,
     /// When the task sent its last packet, in seconds of the node's clock.
     pub seen: u32,
-    /// [`OPEN`], [`FINISHED`] or [`CLOSED`] by the outside. A byte of its own, because both ends
-    /// may be written at once.
+    /// [`OPEN`], [`FINISHED`] or [`CLOSED`] by the remote host. A byte of its own, because both
+    /// ends may be written at once.
     pub remote_end: u8,
-    /// 1 once the outside has answered.
+    /// 1 once the remote host has answered.
     pub answered: u8,
     /// 1 if its route was last found to lead to the host or by [`Config::uplink`](super::Config),
     /// so that its packets need no look-up.
     pub by_default_uplink: u8,
-    /// As the outside's, by the task. The last, so that what a new flow has zero lies together.
+    /// As the remote host's, by the task. The last, so that what a new flow has zero lies together.
     pub task_end: u8,
 }
 
@@ -135,7 +135,7 @@ impl SnatEntry {
     }
 }
 
-/// Key of `SNAT_PORTS`, whose value is the flow's port in network order: a flow to the outside as
+/// Key of `SNAT_PORTS`, whose value is the flow's port in network order: an egress flow as
 /// its task sees it. Only for flows whose port no hash names.
 #[repr(C, align(8))]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]

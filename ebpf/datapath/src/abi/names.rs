@@ -9,7 +9,7 @@ pub mod maps {
     /// The node's own addresses; the value is zero, or [`SERVES`](crate::abi::SERVES) and bits of
     /// [`LEFT_TO_HOST`](crate::abi::LEFT_TO_HOST).
     pub const ADDRESSES: &str = "ADDRESSES";
-    /// Source addresses of tasks' flows to the outside, by interface index.
+    /// Source addresses of tasks' egress flows, by interface index.
     pub const UPLINKS: &str = "UPLINKS";
     /// Clients of restricted services, by network; the value is 1.
     pub const ALLOWED: &str = "ALLOWED";
@@ -38,7 +38,7 @@ pub mod maps {
     pub const FLOWS_UNCONFIRMED: &str = "BEGINNINGS";
     /// Ports of packets in several parts.
     pub const FRAGMENTS: &str = "FRAGMENTS";
-    /// Tasks' flows to the outside.
+    /// Tasks' egress flows.
     pub const SNAT: &str = "OUTSIDE_FLOWS";
     /// Those that nobody has answered yet.
     pub const SNAT_UNANSWERED: &str = "OUTSIDE_BEGINNINGS";
@@ -119,8 +119,8 @@ pub mod programs {
     pub const ANSWER_TC: &str = "answer_tc";
     /// The stage for requests that need a search.
     pub const BEGIN_TC: &str = "begin_tc";
-    /// The stage for tasks' new flows to the outside.
-    pub const OUTSIDE_TC: &str = "outside_tc";
+    /// The stage for tasks' new egress flows.
+    pub const EGRESS_TC: &str = "egress_tc";
     /// The stage that tells a sender why its packet goes no further.
     pub const REJECT_TC: &str = "reject_tc";
     /// The stage for new flows to tasks' own addresses.

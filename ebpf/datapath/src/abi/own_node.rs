@@ -74,8 +74,8 @@ pub const fn other_routes_bit(is_ipv6: bool, prefix: u16) -> (u32, u64) {
 /// they come from is another node's.
 pub const DIRECT_RETURN: u32 = 1;
 /// Flag of a node's configuration: the kernel's routes say by which interface a packet leaves for a
-/// client or the outside. It answers as a router would at the VXLAN device, so forwarding must be
-/// on there.
+/// client or external networks. It answers as a router would at the VXLAN device, so forwarding
+/// must be on there.
 pub const SEVERAL_UPLINKS: u32 = 2;
 /// Flag of a node's configuration: XDP runs in the driver, where no packets are merged yet, and may
 /// take replies out of the tunnel.

@@ -28,7 +28,7 @@ pub const NODES_MAX: u32 = 4_096;
 pub const ENDPOINTS_MAX: u32 = 4_096;
 /// The node's own addresses.
 pub const ADDRESSES_MAX: u32 = 1_024;
-/// Interfaces by which a node reaches clients and the outside.
+/// Interfaces by which a node reaches clients and external networks.
 pub const UPLINKS_MAX: u32 = 256;
 /// Networks that services allow, 256 for each: the kernel takes memory only for those that are
 /// there.
@@ -49,7 +49,7 @@ pub const UNCONFIRMED_MAX: u32 = 65_536;
 /// Default size of the flow table at the backend node; the daemon may choose another.
 pub const FLOWS_MAX: u32 = 524_288;
 
-/// Flows to the outside that were answered.
+/// Egress flows that were answered.
 pub const SNAT_MAX: u32 = 131_072;
 /// Those of them whose port no hash names.
 pub const SNAT_PORTS_MAX: u32 = 65_536;

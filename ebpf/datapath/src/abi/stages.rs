@@ -16,9 +16,9 @@ pub enum Stage {
     Answer,
     /// Gets a request that needs a search for its task or its port, with a [`Request`].
     Begin,
-    /// Gets unchanged what a task may send to outside networks, unless its flow is known and up to
+    /// Gets unchanged what a task may send to external networks, unless its flow is known and up to
     /// date.
-    Outside,
+    Egress,
     /// Gets unchanged what its sender must be told the loss of, with a [`Rejection`].
     Reject,
     /// Gets a packet for a task's own address on an overlay network, with the task's MACs, if its
@@ -34,7 +34,7 @@ impl Stage {
         Self::Mesh,
         Self::Answer,
         Self::Begin,
-        Self::Outside,
+        Self::Egress,
         Self::Reject,
         Self::Direct,
         Self::Uplink,
@@ -47,7 +47,7 @@ impl Stage {
             Self::Mesh => programs::MESH_TC,
             Self::Answer => programs::ANSWER_TC,
             Self::Begin => programs::BEGIN_TC,
-            Self::Outside => programs::OUTSIDE_TC,
+            Self::Egress => programs::EGRESS_TC,
             Self::Reject => programs::REJECT_TC,
             Self::Direct => programs::DIRECT_TC,
             Self::Uplink => programs::INGRESS_TC,

@@ -5,7 +5,7 @@ pub type Address = [u8; 16];
 /// An Ethernet address.
 pub type Mac = [u8; 6];
 
-/// First of the source ports that tasks' flows to the outside try first; 65535 is the last. Linux
+/// First of the source ports that tasks' egress flows try first; 65535 is the last. Linux
 /// gives its own clients 32768 to 60999, so that a host's connection and a task's do not meet.
 pub const SNAT_PORT_MIN: u16 = 61_000;
 

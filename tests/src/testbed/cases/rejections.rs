@@ -14,10 +14,10 @@ use super::snat::{OWN_PORT, SERVER, from_leaver, rejected, syn};
 const NOBODY: Ipv4Addr = Ipv4Addr::new(10, 1, 0, 60);
 
 pub fn cases() -> Vec<Case> {
-    [to_the_outside(), on_an_overlay()].concat()
+    [egress(), on_an_overlay()].concat()
 }
 
-fn to_the_outside() -> Vec<Case> {
+fn egress() -> Vec<Case> {
     let ends: [IpAddr; 2] = [LEAVER.into(), SERVER.into()];
     let ends6: [IpAddr; 2] = [LEAVER, SERVER].map(|end| beside(end).into());
     let by_ipv6 = || from_leaver().ip(ends6[0], ends6[1]);

@@ -1,8 +1,8 @@
-//! Tasks and the outside: what leaves by a port of source NAT, and what comes back there.
+//! Tasks and external networks: what leaves by a port of source NAT, and what comes back there.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-use shoal_datapath::abi::{CLOSED, FINISHED, FragmentKey, Mac, OUTSIDE, SnatEntry, SnatKey};
+use shoal_datapath::abi::{CLOSED, EGRESS, FINISHED, FragmentKey, Mac, SnatEntry, SnatKey};
 use shoal_datapath::ip::mapped;
 use shoal_datapath::protocol::{ACK, FIN, Protocol, RST, SYN};
 use shoal_datapath::{PortProbe, Reason, Verdict};
@@ -283,7 +283,7 @@ fn leaving() -> Vec<Case> {
             "a task with clients has a way out by the same interface",
             &frame(GATEWAY_MAC, TASK_MAC).ipv4(TASK, SERVER).tcp_with(SYN, OWN_PORT, 443),
         )
-        .when(|world| world.endpoints.get_mut(&TASK_MAC).expect("the task").flags = OUTSIDE)
+        .when(|world| world.endpoints.get_mut(&TASK_MAC).expect("the task").flags = EGRESS)
         .becomes(&frame(GATEWAY_MAC, TASK_MAC).ipv4(HERE, SERVER).tcp_with(SYN, port(own), 443))
         .translates(own),
     ]
@@ -350,7 +350,7 @@ fn searching() -> Vec<Case> {
             .becomes(&sent(0))
             .translates(connection(0)),
         leaves(
-            "the task's end of a connection to the outside is noted",
+            "the task's end of an egress connection is noted",
             &from_leaver().tcp_with(FIN | ACK, OWN_PORT, 443),
         )
         .when(|world| world.snat.extend([connection(0)]))
@@ -457,7 +457,7 @@ fn returning() -> Vec<Case> {
     let ping = flow(1, OWN_ID, 0, 0);
     let answer = to_node().tcp(443, port(known)).payload(b"200 OK");
     vec![
-        returns("an answer from the outside goes to the task that asked", &answer)
+        returns("an answer from an external host goes to the task that asked", &answer)
             .when(|world| world.snat.extend([known]))
             .becomes(&to_leaver().tcp(443, OWN_PORT).payload(b"200 OK"))
             .translates(answered(known)),
@@ -475,7 +475,7 @@ fn returning() -> Vec<Case> {
         .when(|world| world.snat.extend([ping]))
         .becomes(&echo(to_leaver(), 0, OWN_ID))
         .translates(answered(ping)),
-        returns("the outside's end is noted", &to_node().tcp_with(FIN | ACK, 443, port(known)))
+        returns("the remote host's end is noted", &to_node().tcp_with(FIN | ACK, 443, port(known)))
             .when(|world| world.snat.extend([answered(known)]))
             .becomes(&to_leaver().tcp_with(FIN | ACK, 443, OWN_PORT))
             .translates((known.0, SnatEntry { answered: 1, remote_end: FINISHED, ..known.1 })),

@@ -5,6 +5,7 @@
 
 mod addresses;
 mod common;
+mod egress;
 mod failures;
 mod flows;
 mod gro;
@@ -12,7 +13,6 @@ mod health;
 mod hostile;
 mod kernel;
 mod mesh;
-mod outside;
 mod ports;
 mod reachability;
 mod scale;

@@ -138,7 +138,7 @@ impl Task {
             backend: self.number.into(),
             address6: Some(Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0x0a00, self.number.into())),
             mtu: None,
-            outside: true,
+            egress: true,
         }
     }
 

@@ -1,5 +1,5 @@
-//! Beyond the cluster's clients: tasks reach the outside and their own host, and a host reaches the
-//! ports that it publishes itself.
+//! Beyond the cluster's clients: tasks reach external networks and their own host, and a host
+//! reaches the ports that it publishes itself.
 
 use shoal_tests::needs_root;
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! The stage for what a task sends to outside networks: new flows, pings, flows that have not the
+//! The stage for what a task sends to external networks: new flows, pings, flows that have not the
 //! first of their ports or leave by another than the default uplink, and each flow's first packet
 //! in a second, which checks its route.
 //!
@@ -17,7 +17,7 @@ use crate::{
 
 /// Decides on a packet that `task_tc` has handed over.
 #[inline(always)] // the program's body: a call would cost and gain nothing
-pub fn outside_tc<P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
+pub fn egress_tc<P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
     let add = Counter { packets: packet.segments().into(), bytes: packet.length().into() };
     let (exit, uplink) = match ethertype(packet) {
         ETHERTYPE_IPV4 => decide::<V4, _, _>(packet, tables),
