@@ -100,7 +100,7 @@ pub use mesh_tc::mesh_tc;
 pub use names_tc::names_tc;
 pub use overlay_tc::overlay_tc;
 pub use owner_search::find_owner;
-pub use packet::{Action, Frame, Packet, Tunnel, Verdict, Way};
+pub use packet::{Action, Frame, Packet, RouteQuery, Tunnel, Verdict};
 pub use port_search::find_client_port;
 pub use previous_owners::PreviousOwners;
 pub use reason::Reason;

@@ -144,7 +144,7 @@ pub trait Packet {
 /// What the kernel's routes ask of a packet.
 #[repr(C, align(8))]
 #[derive(Clone, Copy, Debug)]
-pub struct Way {
+pub struct RouteQuery {
     /// Its source address.
     pub source: Address,
     /// Its destination address.
@@ -168,7 +168,7 @@ pub trait Frame: Packet {
     /// too big for the way.
     ///
     /// * `from` - index of the interface that the kernel takes it to come from.
-    fn next_hop(&self, from: u32, way: &Way) -> Option<[Mac; 2]>;
+    fn next_hop(&self, from: u32, way: &RouteQuery) -> Option<[Mac; 2]>;
 }
 
 /// The frame's type; 0 of a packet too short for one. No `Option`, which programs take apart by

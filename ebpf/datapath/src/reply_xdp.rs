@@ -9,7 +9,7 @@ use crate::{
     abi::{OVERHEAD, RETURN_BY_XDP, VNI_RETURN},
     bytes::{mac_words, take},
     ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, mapped},
-    packet::{Packet, Way},
+    packet::{Packet, RouteQuery},
     protocol::{SYN, TCP},
     sender,
     tunnel::{inner_type, may_bypass_device, put_frame, vni},
@@ -39,8 +39,8 @@ pub(crate) fn return_reply<P: Frame, T: Tables>(packet: &mut P, tables: &T) -> b
 /// The way of a reply in VXLAN, if it is from the middle of a connection; without a length for all
 /// others.
 #[inline(always)]
-fn way_inside<P: Packet>(packet: &P) -> Way {
-    let mut way = Way { source: [0; 16], destination: [0; 16], ethertype: 0, length: 0 };
+fn way_inside<P: Packet>(packet: &P) -> RouteQuery {
+    let mut way = RouteQuery { source: [0; 16], destination: [0; 16], ethertype: 0, length: 0 };
     let Some(head) = packet.head::<98>().filter(|head| vni(head) == VNI_RETURN) else {
         return way;
     };

@@ -1,10 +1,10 @@
-//! Questions to the kernel's routes.
+//! Route lookups in the kernel's FIB.
 
 use core::ffi::c_void;
 
 use aya_ebpf::{btf_maps::Array, helpers::bpf_fib_lookup, macros::btf_map};
 use shoal_datapath::{
-    Way,
+    RouteQuery,
     abi::{Address, Config, OTHER_ROUTES_ENTRIES},
     ip::{ETHERTYPE_IPV6, Family as _, V4, V6, is_mapped},
 };
@@ -14,7 +14,7 @@ pub static OTHER_ROUTES: Array<u64, { OTHER_ROUTES_ENTRIES as usize }> = Array::
 
 /// `struct bpf_fib_lookup`. Programs copy in words of eight bytes, which must lie well.
 #[repr(C, align(8))]
-pub struct Question {
+pub struct FibLookup {
     /// The family's number in the first byte, and in the last two how long the packet is that the
     /// way must carry. Between them are protocol and ports, which no route asks for.
     family: u64,
@@ -29,7 +29,7 @@ pub struct Question {
     rest: [u64; 2],
 }
 
-impl Question {
+impl FibLookup {
     /// Where the routes lead a packet without addresses.
     ///
     /// * `length` - bytes of the IP packet; 0 where they do not matter.
@@ -49,15 +49,15 @@ impl Question {
 
     /// Where they lead this packet, if its way carries it.
     #[inline(always)]
-    pub fn of(way: &Way, from: u32) -> Self {
+    pub fn of(way: &RouteQuery, from: u32) -> Self {
         let [source, destination] = [&way.source, &way.destination].map(words);
         let length = way.length as u16;
         if way.ethertype == ETHERTYPE_IPV6 {
             return Self { source, destination, ..Self::new(V6::NUMBER, length, from) };
         }
-        let mut question = Self::new(V4::NUMBER, length, from);
-        (question.source[0], question.destination[0]) = (source[3], destination[3]);
-        question
+        let mut lookup = Self::new(V4::NUMBER, length, from);
+        (lookup.source[0], lookup.destination[0]) = (source[3], destination[3]);
+        lookup
     }
 
     /// Asks, and gives the kernel's `BPF_FIB_LKUP_RET_*`: 0 if the packet can leave as the answer
@@ -81,18 +81,16 @@ impl Question {
 }
 
 /// The interface that the routes lead the tunnel's packets for a node to; 0 where they name none.
-#[inline(never)] // a question takes 64 bytes of stack
+#[inline(never)] // a lookup takes 64 bytes of stack
 pub fn route_to_node(program: *mut c_void, node: &Address, config: &Config) -> u32 {
     let is_ipv4 = is_mapped(node);
-    let mut question =
-        Question::new(if is_ipv4 { V4::NUMBER } else { V6::NUMBER }, 0, config.vxlan);
-    (question.source, question.destination) = (words(&config.address), words(node));
+    let mut lookup = FibLookup::new(if is_ipv4 { V4::NUMBER } else { V6::NUMBER }, 0, config.vxlan);
+    (lookup.source, lookup.destination) = (words(&config.address), words(node));
     if is_ipv4 {
-        (question.source[0], question.destination[0]) =
-            (question.source[3], question.destination[3]);
+        (lookup.source[0], lookup.destination[0]) = (lookup.source[3], lookup.destination[3]);
     }
-    question.ask(program);
-    if question.interface == config.vxlan { 0 } else { question.interface }
+    lookup.ask(program);
+    if lookup.interface == config.vxlan { 0 } else { lookup.interface }
 }
 
 /// An address as it lies in a packet; of an IPv4 one the last word.

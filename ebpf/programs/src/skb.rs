@@ -37,7 +37,7 @@ use shoal_datapath::{
 
 use crate::{
     notes,
-    routes::{OTHER_ROUTES, Question, route_to_node, words},
+    routes::{FibLookup, OTHER_ROUTES, route_to_node, words},
 };
 
 /// One when the test bed has loaded the programs. Any other value means "no"; this one occurs
@@ -553,27 +553,27 @@ struct WellLying {
 /// somebody has turned forwarding off at `from`.
 ///
 /// * `sourced` - whether its source address has a say. If not, no route is [`NO_ROUTE`], else 0.
-#[inline(never)] // a question takes 64 bytes of a stack that has no more room for it
+#[inline(never)] // a lookup takes 64 bytes of a stack that has no more room for it
 fn ask_routes<F: Family>(skb: *mut __sk_buff, from: u32, sourced: bool) -> u32 {
-    let mut question = Question::new(F::NUMBER, 0, from);
+    let mut lookup = FibLookup::new(F::NUMBER, 0, from);
     let packet = Skb { ctx: TcContext::new(skb) };
     if F::NUMBER == V4::NUMBER {
         let Some(head) = packet.head::<34>() else { return 0 };
-        question.source[0] = word(head, 26);
-        question.destination[0] = word(head, 30);
+        lookup.source[0] = word(head, 26);
+        lookup.destination[0] = word(head, 30);
     } else {
         let Some(head) = packet.head::<54>() else { return 0 };
         for at in 0..4 {
-            question.source[at] = word(head, 22 + 4 * at);
-            question.destination[at] = word(head, 38 + 4 * at);
+            lookup.source[at] = word(head, 22 + 4 * at);
+            lookup.destination[at] = word(head, 38 + 4 * at);
         }
     }
     if !sourced {
-        question.source = [0; 4];
+        lookup.source = [0; 4];
     }
-    let result = question.ask(skb.cast());
+    let result = lookup.ask(skb.cast());
     // Written wherever there is a route, also if its next hop is not resolved yet (Linux 5.12).
-    match question.interface {
+    match lookup.interface {
         interface if interface != from => interface,
         _ if sourced || result == i64::from(BPF_FIB_LKUP_RET_FWD_DISABLED) => 0,
         _ => NO_ROUTE,

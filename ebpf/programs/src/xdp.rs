@@ -6,11 +6,11 @@ use aya_ebpf::{
     helpers::{bpf_xdp_adjust_head, bpf_xdp_get_buff_len},
     programs::XdpContext,
 };
-use shoal_datapath::{Action, Packet, Verdict, Way, abi::Mac};
+use shoal_datapath::{Action, Packet, RouteQuery, Verdict, abi::Mac};
 
 use crate::{
     notes,
-    routes::Question,
+    routes::FibLookup,
     skb::{TEST, draw},
 };
 
@@ -87,13 +87,13 @@ impl shoal_datapath::Frame for Frame {
     }
 
     #[inline(always)]
-    fn next_hop(&self, from: u32, way: &Way) -> Option<[Mac; 2]> {
+    fn next_hop(&self, from: u32, way: &RouteQuery) -> Option<[Mac; 2]> {
         if TEST.load() == 1 {
             return self.noted_next_hop();
         }
-        let mut question = Question::of(way, from);
-        let leaves = question.ask(self.ctx.as_ptr()) == 0 && question.interface == self.interface();
-        leaves.then(|| question.macs())
+        let mut lookup = FibLookup::of(way, from);
+        let leaves = lookup.ask(self.ctx.as_ptr()) == 0 && lookup.interface == self.interface();
+        leaves.then(|| lookup.macs())
     }
 }
 

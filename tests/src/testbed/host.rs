@@ -12,8 +12,9 @@ use shoal_datapath::abi::{
 use shoal_datapath::ip::{Family, mapped, unmapped};
 use shoal_datapath::protocol::Protocol;
 use shoal_datapath::{
-    Action, Candidates, ClientPort, Frame, MacWords, Packet, Reason, Side, Skb, SnatEvent, Tables,
-    Tunnel, Verdict, Way, allocate_port, find_client_port, find_owner, find_port, hash, rank_port,
+    Action, Candidates, ClientPort, Frame, MacWords, Packet, Reason, RouteQuery, Side, Skb,
+    SnatEvent, Tables, Tunnel, Verdict, allocate_port, find_client_port, find_owner, find_port,
+    hash, rank_port,
 };
 
 use super::world::{INTERFACE, NOW, World};
@@ -180,7 +181,7 @@ impl Frame for Buffer {
         true
     }
 
-    fn next_hop(&self, _from: u32, _way: &Way) -> Option<[Mac; 2]> {
+    fn next_hop(&self, _from: u32, _way: &RouteQuery) -> Option<[Mac; 2]> {
         self.context.next_hop
     }
 }

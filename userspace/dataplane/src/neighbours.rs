@@ -221,14 +221,14 @@ async fn resolve(
 }
 
 /// Where the kernel would send a packet to a node.
-struct Way {
+struct NextHopRoute {
     ifindex: u32,
     next_hop: IpAddr,
     mtu: Option<u32>,
 }
 
 /// The kernel's route to a node; `None` while there is none, and for this host itself.
-async fn route(net: &Net, node: IpAddr) -> Option<Way> {
+async fn route(net: &Net, node: IpAddr) -> Option<NextHopRoute> {
     let question = match node {
         IpAddr::V4(node) => {
             RouteMessageBuilder::<std::net::Ipv4Addr>::new().destination_prefix(node, 32).build()
@@ -242,7 +242,7 @@ async fn route(net: &Net, node: IpAddr) -> Option<Way> {
     if answer.header.kind != RouteType::Unicast {
         return None;
     }
-    let mut way = Way { ifindex: 0, next_hop: node, mtu: None };
+    let mut way = NextHopRoute { ifindex: 0, next_hop: node, mtu: None };
     for attribute in answer.attributes {
         match attribute {
             RouteAttribute::Oif(index) => way.ifindex = index,
