@@ -19,7 +19,7 @@ use shoal_routing::keys::address_bytes;
 use tracing::{info, warn};
 
 use crate::error::Error;
-use crate::interfaces::Seen;
+use crate::interfaces::HostNetwork;
 use crate::maps::{failed, remove};
 use crate::options::Options;
 
@@ -66,7 +66,7 @@ impl Addresses {
     /// * `uplinks` - their [flags](Uplink::flags), by index.
     pub(crate) fn refresh(
         &mut self,
-        seen: &Seen,
+        seen: &HostNetwork,
         uplinks: &BTreeMap<u32, u32>,
     ) -> Result<(), Error> {
         let flags = |address: IpAddr| {
@@ -132,7 +132,11 @@ impl Addresses {
     }
 
     /// Makes `UPLINKS` hold each uplink's source addresses and flags.
-    fn put_uplinks(&mut self, seen: &Seen, uplinks: &BTreeMap<u32, u32>) -> Result<(), Error> {
+    fn put_uplinks(
+        &mut self,
+        seen: &HostNetwork,
+        uplinks: &BTreeMap<u32, u32>,
+    ) -> Result<(), Error> {
         let held: BTreeMap<u32, Uplink> = self.uplinks.iter().filter_map(Result::ok).collect();
         for (index, flags) in uplinks {
             let held_here = held.get(index).copied().unwrap_or_default();

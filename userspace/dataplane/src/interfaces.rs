@@ -22,7 +22,7 @@ const TOO_MANY: &str = "the host has too many interfaces";
 
 /// What the host has at one moment.
 #[derive(Debug, Default)]
-pub(crate) struct Seen {
+pub(crate) struct HostNetwork {
     pub(crate) interfaces: Vec<Interface>,
     /// Addresses of global scope, with the index of their interface.
     pub(crate) addresses: Vec<(u32, IpAddr)>,
@@ -36,7 +36,7 @@ pub(crate) struct Seen {
     pub(crate) defaults: [Vec<u32>; 2],
 }
 
-impl Seen {
+impl HostNetwork {
     pub(crate) async fn read(net: &Net, options: &Options) -> Result<Self, Error> {
         // A host may have a million routes: whoever names the uplinks spares it their reading.
         let routes = if options.uplinks.is_empty() { Some(routes::read(net).await?) } else { None };
@@ -91,7 +91,7 @@ pub(crate) struct Choice {
 ///
 /// * `awaited` - indexes of those whose addresses may be back in a moment: they count as having
 ///   one.
-pub(crate) fn choose(options: &Options, seen: &Seen, awaited: &BTreeSet<u32>) -> Choice {
+pub(crate) fn choose(options: &Options, seen: &HostNetwork, awaited: &BTreeSet<u32>) -> Choice {
     let holder = seen.addresses.iter().find(|(_, address)| *address == options.data_path_addr);
     let holds = |it: &Interface| holder.is_some_and(|(index, _)| *index == it.index);
     let has_address = |it: &Interface| seen.has_address(it.index) || awaited.contains(&it.index);
@@ -205,8 +205,8 @@ mod tests {
 
     /// A host with these interfaces: name, address if it has one, whether a default route leads
     /// out.
-    fn host(interfaces: &[(&str, Option<&str>, bool)]) -> Seen {
-        let mut seen = Seen::default();
+    fn host(interfaces: &[(&str, Option<&str>, bool)]) -> HostNetwork {
+        let mut seen = HostNetwork::default();
         for (index, (name, address, exit)) in (1..).zip(interfaces) {
             let is_l3 = name.starts_with("tun");
             let mac = (!is_l3 && !name.starts_with("ib")).then_some([2; 6]);
@@ -219,14 +219,14 @@ mod tests {
         seen
     }
 
-    fn choice(names: &[&str], seen: &Seen, awaited: &[u32]) -> Choice {
+    fn choice(names: &[&str], seen: &HostNetwork, awaited: &[u32]) -> Choice {
         let uplinks = names.iter().map(|name| (*name).to_owned()).collect();
         let options = Options { uplinks, ..Options::new("/p", [10, 0, 0, 1].into()) };
         choose(&options, seen, &awaited.iter().copied().collect())
     }
 
     /// The uplinks' names; in brackets those that are no main ones.
-    fn chosen(names: &[&str], seen: &Seen) -> Result<String, String> {
+    fn chosen(names: &[&str], seen: &HostNetwork) -> Result<String, String> {
         let Choice { uplinks, main, data_path, .. } = choice(names, seen, &[]);
         data_path.map_err(|missing| missing.to_string())?;
         let name = |it: Interface| {
@@ -239,8 +239,8 @@ mod tests {
     fn an_interface_that_either_listing_lacks_may_be_there() {
         let whole = || host(&[("lo", None, false), ("eth0", Some("192.0.2.1"), true)]);
         assert!(whole().has_all_of(2));
-        assert!(!Seen { addresses: Vec::new(), ..whole() }.has_all_of(2));
-        assert!(!Seen { interfaces: Vec::new(), ..whole() }.has_all_of(2));
+        assert!(!HostNetwork { addresses: Vec::new(), ..whole() }.has_all_of(2));
+        assert!(!HostNetwork { interfaces: Vec::new(), ..whole() }.has_all_of(2));
     }
 
     #[test]

@@ -20,7 +20,7 @@ use tracing::{debug, info};
 
 use crate::addresses::Addresses;
 use crate::error::{Error, LoadError};
-use crate::interfaces::{Seen, choose, vxlan_device, vxlan_failed};
+use crate::interfaces::{HostNetwork, choose, vxlan_device, vxlan_failed};
 use crate::kernel_release::has_gso_decap_fix;
 use crate::links::{Links, program_on, task_link};
 use crate::loopback;
@@ -86,7 +86,7 @@ impl Dataplane {
             debug!(%error, "cannot raise the limit of locked memory");
         }
         let net = Net::open().map_err(Error::io("open a netlink socket"))?;
-        let seen = Seen::read(&net, &options).await?;
+        let seen = HostNetwork::read(&net, &options).await?;
         let data_path = choose(&options, &seen, &BTreeSet::new()).data_path?;
         let pins = Pins::open(&options.pin_dir)?;
         let before = Before::find(&pins)?;

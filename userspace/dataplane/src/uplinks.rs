@@ -16,7 +16,7 @@ use tracing::{info, warn};
 
 use crate::addresses::Addresses;
 use crate::error::LoadError;
-use crate::interfaces::{Choice, Seen, choose, fits};
+use crate::interfaces::{Choice, HostNetwork, choose, fits};
 use crate::links::Links;
 use crate::loopback::LOOPBACK;
 use crate::net::{Interface, Net};
@@ -42,13 +42,14 @@ pub(crate) const OF_UPLINKS: u32 =
 
 /// The uplinks, shared by who loads the data plane and the task in the background.
 pub(crate) struct Uplinks {
-    /// Held while the host's interfaces are read and followed: the last to write has read last.
+    /// UplinkState while the host's interfaces are read and followed: the last to write has read
+    /// last.
     turn: tokio::sync::Mutex<()>,
     options: Options,
-    held: Mutex<Held>,
+    held: Mutex<UplinkState>,
 }
 
-struct Held {
+struct UplinkState {
     links: Arc<Mutex<Links>>,
     settings: Settings,
     addresses: Addresses,
@@ -100,7 +101,7 @@ impl Uplinks {
         ),
         data_path: Interface,
     ) -> Self {
-        let held = Held {
+        let held = UplinkState {
             links,
             settings,
             addresses,
@@ -138,10 +139,10 @@ impl Uplinks {
     }
 
     async fn follow_in_turn(&self, net: &Net) -> Result<usize, LoadError> {
-        let mut seen = Seen::read(net, &self.options).await?;
+        let mut seen = HostNetwork::read(net, &self.options).await?;
         // A listing that changes while the kernel writes it may leave some out.
         if self.held.lock().misses_any(&seen) {
-            seen = Seen::read(net, &self.options).await?;
+            seen = HostNetwork::read(net, &self.options).await?;
         }
         self.held.lock().follow(&self.options, &seen)
     }
@@ -218,7 +219,7 @@ impl Uplinks {
     }
 }
 
-impl Held {
+impl UplinkState {
     fn main(&self) -> impl Iterator<Item = &Uplink> {
         self.all.iter().filter(|uplink| uplink.is_main)
     }
@@ -262,11 +263,11 @@ impl Held {
     }
 
     /// Whether an uplink seems to be gone, or to have lost its address.
-    fn misses_any(&self, seen: &Seen) -> bool {
+    fn misses_any(&self, seen: &HostNetwork) -> bool {
         self.all.iter().any(|uplink| !seen.has_all_of(uplink.interface.index))
     }
 
-    fn follow(&mut self, options: &Options, seen: &Seen) -> Result<usize, LoadError> {
+    fn follow(&mut self, options: &Options, seen: &HostNetwork) -> Result<usize, LoadError> {
         let held = self.addresses.uplinks();
         let awaited = self.await_addresses(seen, &held);
         let Choice { uplinks, main, passed_over, data_path } = choose(options, seen, &awaited);
@@ -319,7 +320,7 @@ impl Held {
 
     /// The uplinks that have no address for now. Only native XDP is worth waiting for: TC's
     /// programs come and go without a trace.
-    fn await_addresses(&mut self, seen: &Seen, held: &BTreeSet<u32>) -> BTreeSet<u32> {
+    fn await_addresses(&mut self, seen: &HostNetwork, held: &BTreeSet<u32>) -> BTreeSet<u32> {
         let mut links = self.links.lock();
         links.xdp().forget_gone(&seen.interfaces);
         let absent = held.iter().copied().filter(|it| !seen.has_address(*it));
