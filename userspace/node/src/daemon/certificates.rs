@@ -58,7 +58,7 @@ pub enum CertificateError {
 }
 
 /// What a node shows and whom it trusts.
-pub struct Held {
+pub struct NodeIdentity {
     /// Its certificate first, then what stands between it and a root.
     pub chain_pem: String,
     /// All roots to trust.
@@ -106,7 +106,7 @@ impl Certificates {
     ///
     /// # Errors
     /// The disk refuses; what can be loaded then is the old pair or the new one.
-    pub fn save(&self, held: &Held, vault: Option<&Vault>) -> Result<(), CertificateError> {
+    pub fn save(&self, held: &NodeIdentity, vault: Option<&Vault>) -> Result<(), CertificateError> {
         self.make()?;
         // Wider first: who trusts too little cannot be reached.
         self.save_roots(&held.roots_pem)?;
@@ -137,7 +137,7 @@ impl Certificates {
     ///
     /// # Errors
     /// A file is missing or damaged, or the key is another's.
-    pub fn load(&self, vault: Option<&Vault>) -> Result<Held, CertificateError> {
+    pub fn load(&self, vault: Option<&Vault>) -> Result<NodeIdentity, CertificateError> {
         let (chain_pem, roots_pem) = (self.read(CHAIN)?, self.read(ROOTS)?);
         let own = Certificate::from_pem(&chain_pem)
             .map_err(|error| self.damaged(CHAIN, format!("is damaged ({error})")))?;
@@ -145,7 +145,7 @@ impl Certificates {
         let keys = text.split_inclusive(END).filter_map(|pem| Key::from_pem(pem.trim_start()).ok());
         let key = { keys }.find(|key| key.public_der() == own.public_der);
         let key = key.ok_or_else(|| self.damaged(KEY, "holds no key of node.pem".into()))?;
-        Ok(Held { chain_pem, roots_pem, key })
+        Ok(NodeIdentity { chain_pem, roots_pem, key })
     }
 
     /// Seals the key: this node is a manager now. One that is sealed stays as it is, for the vault
@@ -248,7 +248,7 @@ mod tests {
 
     const NOW: Timestamp = Timestamp(1_800_000_000_000_000_000);
 
-    fn held(seed: u8) -> Held {
+    fn held(seed: u8) -> NodeIdentity {
         let root = Root::found(&[1; 32], NOW);
         let key = Key::from_seed(&[seed; 32]);
         let identity = Identity {
@@ -259,14 +259,14 @@ mod tests {
         let csr = Csr::parse(&shoal_identity::csr::request(&key)).unwrap();
         let life = std::time::Duration::from_secs(3_600);
         let chain_pem = root.issue(&csr, &identity, NOW, life, [seed; 16], "");
-        Held { chain_pem, roots_pem: root.signing_ca().cert_pem, key }
+        NodeIdentity { chain_pem, roots_pem: root.signing_ca().cert_pem, key }
     }
 
     fn is_sealed(certificates: &Certificates) -> bool {
         !certificates.key_file().unwrap().starts_with(PEM)
     }
 
-    fn check(certificates: &Certificates, vault: Option<&Vault>, expected: &Held) {
+    fn check(certificates: &Certificates, vault: Option<&Vault>, expected: &NodeIdentity) {
         let loaded = certificates.load(vault).unwrap();
         assert_eq!(loaded.chain_pem, expected.chain_pem);
         assert_eq!(loaded.key.public_der(), expected.key.public_der());

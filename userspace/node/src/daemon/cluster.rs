@@ -32,7 +32,7 @@ use tokio::sync::{MutexGuard, watch};
 use tokio::task::JoinHandle;
 use tracing::{info, warn};
 
-pub use addresses::{Wishes, availability};
+pub use addresses::{AddressRequest, availability};
 
 use super::certificates::Certificates;
 use super::gate::{Behind, Gate};
@@ -61,10 +61,10 @@ struct Inner {
     /// Tells this start of the daemon from others on copies of the same state.
     instance: String,
     gate: Gate,
-    /// Held by whoever changes the membership.
+    /// NodeIdentity by whoever changes the membership.
     changing: tokio::sync::Mutex<()>,
     /// What `shoal info` sees. Never held over an await.
-    seen: Mutex<Seen>,
+    seen: Mutex<MembershipView>,
     running: tokio::sync::Mutex<Running>,
     /// The keys of a restored state that no manager runs on yet.
     restored: tokio::sync::Mutex<Option<Vault>>,
@@ -72,7 +72,7 @@ struct Inner {
 
 /// A membership as others see it.
 #[derive(Clone, Default)]
-pub struct Seen {
+pub struct MembershipView {
     /// `None` outside of any cluster.
     pub record: Option<Record>,
     /// The data plane's figures.
@@ -175,7 +175,7 @@ impl Cluster {
     }
 
     /// The membership as it is now.
-    pub fn look(&self) -> Seen {
+    pub fn look(&self) -> MembershipView {
         self.seen().clone()
     }
 
@@ -301,7 +301,7 @@ impl Cluster {
         shoal_agent::remove_tasks(self.0.state.path(), cgroups, images, docker).await?;
         self.unload(&record).await;
         *self.0.restored.lock().await = None;
-        *self.seen() = Seen::default();
+        *self.seen() = MembershipView::default();
         self.0.state.clear()?;
         self.0.gate.set(Behind::Nothing);
         Ok(())
@@ -324,7 +324,7 @@ impl Cluster {
         self.seen().record = Some(record.clone());
     }
 
-    fn seen(&self) -> std::sync::MutexGuard<'_, Seen> {
+    fn seen(&self) -> std::sync::MutexGuard<'_, MembershipView> {
         self.0.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -19,7 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::warn;
 
-use super::cluster::{Cluster, Seen, Wishes, availability, role};
+use super::cluster::{AddressRequest, Cluster, MembershipView, availability, role};
 use super::packets;
 use super::state::{Phase, Role};
 
@@ -90,12 +90,12 @@ impl Service for Local {
         request: Request<JoinClusterRequest>,
     ) -> Result<Response<JoinClusterResponse>, Status> {
         let request = request.into_inner();
-        let wishes = Wishes {
+        let wishes = AddressRequest {
             availability: availability(request.availability).map_err(refusal)?,
             advertise_addr: request.advertise_addr,
             listen_addr: request.listen_addr,
             data_path_addr: request.data_path_addr,
-            ..Wishes::default()
+            ..AddressRequest::default()
         };
         let (cluster, addrs, token) = (self.cluster.clone(), request.addrs, request.token);
         let joined = async move { cluster.join(&addrs, token.trim(), wishes).await };
@@ -214,8 +214,17 @@ impl Service for Local {
             runtime: self.cluster.runtime(),
             ..InfoResponse::default()
         };
-        let Seen { record, kernel, credentials, locked, trouble, ways, peers, alone_since, .. } =
-            self.cluster.look();
+        let MembershipView {
+            record,
+            kernel,
+            credentials,
+            locked,
+            trouble,
+            ways,
+            peers,
+            alone_since,
+            ..
+        } = self.cluster.look();
         let Some(record) = record else { return Ok(Response::new(info)) };
         info.set_state(match record.phase {
             _ if locked => LocalState::Locked,

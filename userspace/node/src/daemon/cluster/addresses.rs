@@ -17,7 +17,7 @@ const DATA_PATH_PORTS: std::ops::RangeInclusive<u32> = 1024..=49_151;
 /// What `shoal init` or `shoal join` says about this node; what is empty comes from the daemon's
 /// configuration.
 #[derive(Clone, Debug, Default)]
-pub struct Wishes {
+pub struct AddressRequest {
     /// Address or interface, and maybe a port.
     pub advertise_addr: String,
     /// `IP:PORT`.
@@ -59,7 +59,7 @@ impl Cluster {
         &self,
         phase: Phase,
         role: Role,
-        wishes: &Wishes,
+        wishes: &AddressRequest,
     ) -> anyhow::Result<Record> {
         let config = &self.0.config;
         let record = Record {
@@ -91,7 +91,7 @@ impl Cluster {
     }
 
     /// The port that is wished for, else the configured one.
-    pub(super) fn data_path_port(&self, wishes: &Wishes) -> anyhow::Result<u16> {
+    pub(super) fn data_path_port(&self, wishes: &AddressRequest) -> anyhow::Result<u16> {
         match wishes.data_path_port {
             0 => Ok(self.0.config.data_path_port),
             port => {

@@ -17,8 +17,8 @@ use tonic::{Status, Streaming};
 use tracing::info;
 
 use super::Cluster;
-use super::addresses::Wishes;
-use crate::daemon::certificates::Held;
+use super::addresses::AddressRequest;
+use crate::daemon::certificates::NodeIdentity;
 use crate::daemon::state::{FORMAT, Phase, Record, Role, Token};
 
 /// Pieces of a file on their way: some megabytes.
@@ -94,7 +94,7 @@ impl Cluster {
         let files = restored.files();
         let record = self.restored_record(&files, restored.node_id(), restored.cluster_id())?;
         let key = Key::from_pem(&files.key_pem)?;
-        let held = Held { chain_pem: files.chain_pem, roots_pem: files.roots_pem, key };
+        let held = NodeIdentity { chain_pem: files.chain_pem, roots_pem: files.roots_pem, key };
         let answer = RestoreResponse {
             cluster_id: restored.cluster_id().to_owned(),
             node_id: restored.node_id().to_owned(),
@@ -129,7 +129,7 @@ impl Cluster {
         let then = serde_json::from_slice::<Record>(&files.record).ok();
         let then = then.filter(|record| record.format == FORMAT);
         // Its addresses were another machine's, maybe; the packets' port is the cluster's.
-        let now = self.record(Phase::Restored, Role::Manager, &Wishes::default());
+        let now = self.record(Phase::Restored, Role::Manager, &AddressRequest::default());
         let mut record = match (then, now) {
             (Some(then), Ok(now)) => Record { data_path_port: then.data_path_port, ..now },
             // The operator chooses at `init`.

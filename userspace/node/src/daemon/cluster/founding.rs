@@ -15,8 +15,8 @@ use tokio::net::TcpListener;
 use tracing::{info, warn};
 
 use super::Cluster;
-use super::addresses::{Wishes, availability};
-use crate::daemon::certificates::Held;
+use super::addresses::{AddressRequest, availability};
+use crate::daemon::certificates::NodeIdentity;
 use crate::daemon::gate::{Behind, LOCKED};
 use crate::daemon::state::{Phase, Record, Role};
 use crate::daemon::{renewal, sockets};
@@ -29,13 +29,13 @@ impl Cluster {
     /// needs; the cluster is not one that can be. Nothing is left of a new one then.
     pub async fn init(&self, request: InitRequest) -> anyhow::Result<InitResponse> {
         let _changing = self.change().await?;
-        let wishes = Wishes {
+        let wishes = AddressRequest {
             availability: availability(request.availability)?,
             advertise_addr: request.advertise_addr.clone(),
             listen_addr: request.listen_addr.clone(),
             data_path_addr: request.data_path_addr.clone(),
             data_path_port: request.data_path_port,
-            ..Wishes::default()
+            ..AddressRequest::default()
         };
         let there = self.look();
         match there.record {
@@ -57,7 +57,11 @@ impl Cluster {
         }
     }
 
-    async fn found(&self, request: InitRequest, wishes: Wishes) -> anyhow::Result<InitResponse> {
+    async fn found(
+        &self,
+        request: InitRequest,
+        wishes: AddressRequest,
+    ) -> anyhow::Result<InitResponse> {
         self.ensure_inactive()?;
         let key = Key::from_seed(&rand::random());
         let record = Record {
@@ -79,7 +83,7 @@ impl Cluster {
         };
         let given = new.root.clone();
         let (founding, issued) = Founding::new(new, &key, renewal::now())?;
-        let held = Held { chain_pem: issued.chain_pem, roots_pem: issued.roots_pem, key };
+        let held = NodeIdentity { chain_pem: issued.chain_pem, roots_pem: issued.roots_pem, key };
         let answer = InitResponse {
             node_id: record.node_id.clone(),
             cluster_id: founding.cluster_id().to_owned(),
@@ -107,7 +111,7 @@ impl Cluster {
         &self,
         record: Record,
         founding: Founding,
-        held: &Held,
+        held: &NodeIdentity,
         listener: TcpListener,
         dataplane: Dataplane,
     ) -> anyhow::Result<()> {
@@ -126,7 +130,7 @@ impl Cluster {
     }
 
     /// Makes this manager the only one. Tasks and packets go on meanwhile.
-    async fn force(&self, record: Record, wishes: Wishes) -> anyhow::Result<InitResponse> {
+    async fn force(&self, record: Record, wishes: AddressRequest) -> anyhow::Result<InitResponse> {
         if record.role != Role::Manager || record.phase == Phase::Joining {
             return Err(anyhow::anyhow!(Behind::Worker.refusal().message().to_owned()));
         }
@@ -139,7 +143,7 @@ impl Cluster {
     }
 
     /// A membership that goes on, with what the operator says about its addresses now.
-    fn with_wishes(&self, record: Record, wishes: Wishes) -> anyhow::Result<Record> {
+    fn with_wishes(&self, record: Record, wishes: AddressRequest) -> anyhow::Result<Record> {
         let wished_port = self.data_path_port(&wishes)?;
         let kept = record.phase != Phase::Restored;
         anyhow::ensure!(

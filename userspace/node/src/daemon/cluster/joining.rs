@@ -19,10 +19,10 @@ use tokio::net::{TcpListener, lookup_host};
 use tokio::sync::oneshot;
 use tracing::{info, warn};
 
-use super::addresses::Wishes;
+use super::addresses::AddressRequest;
 use super::{Cluster, own_role};
 use crate::daemon::advertise;
-use crate::daemon::certificates::Held;
+use crate::daemon::certificates::NodeIdentity;
 use crate::daemon::gate::Behind;
 use crate::daemon::membership::{self, AskError};
 use crate::daemon::sockets::{self, DoorError};
@@ -73,7 +73,7 @@ impl Cluster {
         &self,
         addrs: &[String],
         token: &str,
-        wishes: Wishes,
+        wishes: AddressRequest,
     ) -> anyhow::Result<Record> {
         let _changing = self.change().await?;
         self.ensure_inactive()?;
@@ -81,7 +81,7 @@ impl Cluster {
         JoinToken::parse(token)?;
         let managers: Vec<_> =
             addrs.iter().map(|addr| membership::with_port(addr.trim())).collect();
-        let wishes = Wishes { managers: resolved(&managers).await, ..wishes };
+        let wishes = AddressRequest { managers: resolved(&managers).await, ..wishes };
         let error = match self.join_once(managers.clone(), token, &wishes).await {
             Ok(record) => return Ok(record),
             Err(error) => error,
@@ -98,7 +98,7 @@ impl Cluster {
     }
 
     /// The wishes that give this node a data path of the other IP family, if any do.
-    fn in_other_family(&self, wishes: &Wishes) -> Option<Wishes> {
+    fn in_other_family(&self, wishes: &AddressRequest) -> Option<AddressRequest> {
         let data_path =
             |wishes| Some(self.record(Phase::Joining, Role::Worker, wishes).ok()?.data_path_addr);
         let refused = data_path(wishes)?;
@@ -106,7 +106,7 @@ impl Cluster {
             wishes.managers.iter().copied().filter_map(advertise::source_towards).collect();
         let preferred =
             advertise::of_other_family(refused, &sources, &advertise::addresses().ok()?);
-        let other = Wishes { preferred, ..wishes.clone() };
+        let other = AddressRequest { preferred, ..wishes.clone() };
         (data_path(&other)?.is_ipv4() != refused.is_ipv4()).then_some(other)
     }
 
@@ -114,7 +114,7 @@ impl Cluster {
         &self,
         managers: Vec<String>,
         token: &str,
-        wishes: &Wishes,
+        wishes: &AddressRequest,
     ) -> anyhow::Result<Record> {
         let parsed = JoinToken::parse(token)?;
         let late = tokio::time::Instant::now() + JOIN;
@@ -231,7 +231,7 @@ impl Cluster {
             ..record
         };
         let key = Key::from_pem(&key.to_pem())?;
-        let held = Held { chain_pem: issued.chain_pem, roots_pem: issued.roots_pem, key };
+        let held = NodeIdentity { chain_pem: issued.chain_pem, roots_pem: issued.roots_pem, key };
         self.0.certificates.save(&held, None)?;
         self.save(&record)?;
         Ok(record)

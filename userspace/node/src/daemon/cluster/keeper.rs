@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
 use super::{Cluster, own_role};
-use crate::daemon::certificates::Held;
+use crate::daemon::certificates::NodeIdentity;
 use crate::daemon::membership::{self, AskError};
 use crate::daemon::renewal::{self, Pause};
 use crate::daemon::state::Role;
@@ -188,7 +188,7 @@ impl Cluster {
         };
         let issued = answer.certificate.context("the manager gave no certificate")?;
         let role = own_role(issued.role());
-        let held = Held { chain_pem: issued.chain_pem, roots_pem: issued.roots_pem, key };
+        let held = NodeIdentity { chain_pem: issued.chain_pem, roots_pem: issued.roots_pem, key };
 
         let _changing = self.0.changing.lock().await;
         let record = self.look().record.context("this node has left")?;
@@ -279,9 +279,9 @@ mod tests {
         let record = cluster.record(
             Phase::Active,
             Role::Worker,
-            &super::super::Wishes {
+            &super::super::AddressRequest {
                 advertise_addr: "127.0.0.1".into(),
-                ..super::super::Wishes::default()
+                ..super::super::AddressRequest::default()
             },
         );
         cluster.remember(&record.unwrap());

@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 use tracing::{info, warn};
 
 use super::addresses::on_the_wire;
-use super::{Cluster, Seen, Serving, role};
+use super::{Cluster, MembershipView, Serving, role};
 use crate::daemon::gate::Behind;
 use crate::daemon::state::{Record, Role};
 use crate::daemon::{host, sockets};
@@ -71,7 +71,7 @@ impl Cluster {
     /// # Errors
     /// There is none: the node is in no cluster, or a manager that is locked.
     pub fn dataplane(&self) -> anyhow::Result<(Kernel, Options)> {
-        let Seen { record, kernel, .. } = self.look();
+        let MembershipView { record, kernel, .. } = self.look();
         let both = kernel.zip(record.map(|record| self.options(&record)));
         both.context(
             "this node has no data plane now: it is in no cluster, or waits for `shoal unlock`",
