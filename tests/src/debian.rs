@@ -18,7 +18,7 @@ use crate::lab::{checked, wait_for};
 /// Names the container and its cgroup.
 const NAME: &str = "shoal-debian";
 /// Debian's own programs start and stop within seconds.
-const PATIENCE: Duration = Duration::from_secs(60);
+const UNIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Where `cargo xtask test` puts the root that machines begin with.
 pub fn base() -> PathBuf {
@@ -85,7 +85,7 @@ impl Machine {
         boot.stdin(Stdio::null()).stderr(log.try_clone()?).stdout(log);
         let container = boot.spawn().context("cannot run sh")?;
         let machine = Self { root, cgroup, container };
-        wait_for("a machine to boot", PATIENCE, || machine.run("systemctl is-system-running"))?;
+        wait_for("a machine to boot", UNIT_TIMEOUT, || machine.run("systemctl is-system-running"))?;
         // On a host, the first systemd does this.
         machine.run("mkdir -p /sys/fs/bpf && mount -t bpf bpf /sys/fs/bpf")?;
         Ok(machine)
@@ -133,7 +133,7 @@ impl Drop for Machine {
 
 fn remove(root: &Path, cgroup: &Path) -> Result<()> {
     let _ = fs::write(cgroup.join("cgroup.kill"), "1");
-    wait_for("a cgroup to empty", PATIENCE, || remove_cgroup(cgroup))?;
+    wait_for("a cgroup to empty", UNIT_TIMEOUT, || remove_cgroup(cgroup))?;
     // Left by a systemd-nspawn that was killed.
     let _ = fs::remove_dir(Path::new("/run/systemd/nspawn/propagate").join(NAME));
     if root.exists() {

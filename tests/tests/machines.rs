@@ -17,7 +17,7 @@ const WITHOUT_XDP: [&str; 3] =
 const SERVICE: &str = "shoal service create --name web --replicas 3 -p 8080:80 rootfs:/ \
      /usr/bin/shoal responder --port 80";
 /// Everything emulated waits for everything else.
-const PATIENCE: Duration = Duration::from_secs(120);
+const EMULATED_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long the cards' links are watched, all of them at once.
 const WATCHED: Duration = Duration::from_secs(600);
 
@@ -41,7 +41,7 @@ fn follow(machines: &Machines, line: &str, token: &str) -> Result<String> {
             let (status, said) = with_a_leader(machines, host, &command)?;
             if said.contains("will continue in the background") {
                 // An emulated processor verifies the packet programs for a minute.
-                return wait_for("the node to join", PATIENCE, || {
+                return wait_for("the node to join", EMULATED_TIMEOUT, || {
                     let state =
                         machines.run(host, "shoal info --format '{{.Swarm.LocalNodeState}}'")?;
                     ensure!(state == "active", "{host} is {state}");
@@ -60,7 +60,7 @@ fn follow(machines: &Machines, line: &str, token: &str) -> Result<String> {
 /// Gives a command again that met no leader: emulated managers hear each other late while all of
 /// them work.
 fn with_a_leader(machines: &Machines, host: &str, command: &str) -> Result<(i32, String)> {
-    wait_for("a leader", PATIENCE, || {
+    wait_for("a leader", EMULATED_TIMEOUT, || {
         let answer = machines.try_run(host, command)?;
         ensure!(!answer.1.contains("does not have a leader"), "{}", answer.1);
         Ok(answer)
@@ -143,7 +143,7 @@ fn the_tour_runs_on_machines_whose_cards_keep_their_link() {
             the_cards_keep_their_link(machines, &HOSTS).unwrap();
         }
     }
-    wait_for("the killed host's task to run on another", PATIENCE, || {
+    wait_for("the killed host's task to run on another", EMULATED_TIMEOUT, || {
         let list =
             "shoal service ps -f desired-state=running --format '{{.Node}} {{.CurrentState}}' web";
         let tasks = machines.run("n1", list)?;
@@ -155,7 +155,7 @@ fn the_tour_runs_on_machines_whose_cards_keep_their_link() {
     machines.wait("n3").unwrap();
     watch_links(machines, "n3").unwrap();
     let watched = Instant::now();
-    wait_for("the host to take part again", PATIENCE, || {
+    wait_for("the host to take part again", EMULATED_TIMEOUT, || {
         let nodes = machines.run("n1", "shoal node ls")?;
         ensure!(nodes.matches("Ready").count() == HOSTS.len(), "{nodes}");
         ask(machines, &Machines::addr("n3"))
@@ -188,7 +188,7 @@ fn the_tour_runs_on_machines_whose_cards_keep_their_link() {
             HOSTS.iter().try_for_each(|host| {
                 let before = daemon(machines, host)?;
                 machines.run(host, command)?;
-                wait_for("the next daemon to answer", PATIENCE, || {
+                wait_for("the next daemon to answer", EMULATED_TIMEOUT, || {
                     let now = daemon(machines, host)?;
                     ensure!(now != before, "{host} still has daemon {now}");
                     machines.run(host, "shoal info").map(drop)
@@ -212,7 +212,7 @@ fn the_tour_runs_on_machines_whose_cards_keep_their_link() {
 
 /// The tasks that the tour's service is to have.
 fn tasks(machines: &Machines) -> Result<String> {
-    wait_for("a list of tasks", PATIENCE, || {
+    wait_for("a list of tasks", EMULATED_TIMEOUT, || {
         let ids = machines.run("n1", "shoal service ps --quiet -f desired-state=running web")?;
         ensure!(ids.lines().count() == 3, "{ids}");
         Ok(ids)
@@ -275,7 +275,7 @@ fn an_address_without_a_wire_serves(machines: &Machines, hosts: &[&str]) -> Resu
             machines.run(host, make)?;
             let way = format!("ip route replace {address}/32 via {}", Machines::addr(host));
             machines.run(CLIENT, &way)?;
-            wait_for("the address to serve", PATIENCE, || ask(machines, address))
+            wait_for("the address to serve", EMULATED_TIMEOUT, || ask(machines, address))
                 .with_context(|| format!("{address} at {host}"))?;
         }
     }
@@ -292,7 +292,7 @@ fn a_task_sees_its_limits(machines: &Machines) -> Result<()> {
              --limit-pids 99 rootfs:/ /bin/sh -c '{look}'"
         ),
     )?;
-    wait_for("what a task sees of its limits", PATIENCE, || {
+    wait_for("what a task sees of its limits", EMULATED_TIMEOUT, || {
         let seen = machines.run("n1", "shoal service logs --raw small")?;
         ensure!(seen.lines().eq(["67108864", "50000 100000", "99"]), "{seen}");
         Ok(())
@@ -302,13 +302,13 @@ fn a_task_sees_its_limits(machines: &Machines) -> Result<()> {
 /// Also shows that a link that goes down is seen by those who watch.
 fn a_pulled_cable_serves_again(machines: &Machines, host: &str) -> Result<()> {
     machines.cut(host)?;
-    wait_for("the link to go down", PATIENCE, || {
+    wait_for("the link to go down", EMULATED_TIMEOUT, || {
         let seen = links(machines, host)?;
         ensure!(seen.contains("NO-CARRIER"), "{host}: {seen}");
         Ok(())
     })?;
     machines.heal(host)?;
-    wait_for("the host to serve again", PATIENCE, || ask(machines, &Machines::addr(host)))
+    wait_for("the host to serve again", EMULATED_TIMEOUT, || ask(machines, &Machines::addr(host)))
 }
 
 /// Through the start of a daemon, a cluster, a restart and a trace.
@@ -316,14 +316,14 @@ fn the_cards_keep_their_link(machines: &Machines, hosts: &[&str]) -> Result<()> 
     for host in hosts {
         machines.run(host, "systemctl restart shoal")?;
         let told = |what: &str| {
-            wait_for(what, PATIENCE, || {
+            wait_for(what, EMULATED_TIMEOUT, || {
                 let log = "journalctl --unit shoal --output cat | grep 'programs tell' | tail -n 1";
                 let last = machines.run(host, log)?;
                 ensure!(last.contains(what), "{host}: {last}");
                 Ok(())
             })
         };
-        wait_for("the daemon to say why the card has no XDP", PATIENCE, || {
+        wait_for("the daemon to say why the card has no XDP", EMULATED_TIMEOUT, || {
             let why = machines.run(host, "shoal info --format '{{.Dataplane.without_xdp}}'")?;
             let mut cards = HOSTS.iter().zip(WITHOUT_XDP);
             ensure!(cards.any(|(of, told)| of == host && why.contains(told)), "{host}: {why}");

@@ -15,7 +15,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use shoal_tests::lab::asker::{Ask, Asker, PATIENCE, TIMEOUT, last_failure, last_lost_syn};
+use shoal_tests::lab::asker::{Ask, Asker, RETRY_TIMEOUT, TIMEOUT, last_failure, last_lost_syn};
 use shoal_tests::lab::tasks::Task;
 use shoal_tests::lab::wait::{PAUSE_MIN, poll};
 use shoal_tests::lab::{CLIENT, CLIENT_ADDR, Lab, http};
@@ -131,7 +131,7 @@ impl Demo {
         let replaced = self.wait_for_tasks(|task| task.host != victim)?;
         self.say(&format!("all tasks run on the other hosts after {}", seconds(replaced)));
         // A request begun before now may still be waiting for its failure.
-        std::thread::sleep(PATIENCE);
+        std::thread::sleep(RETRY_TIMEOUT);
         let asks = asker.stop()?;
 
         let rest: Vec<String> = hosts.into_iter().filter(|host| *host != victim).collect();
@@ -155,7 +155,7 @@ impl Demo {
         self.promise(&text, &format!("{} ms", last.as_millis()), last < HOST_BOUND);
         let failed = window.iter().filter(|ask| ask.connected.is_none()).count();
         let text =
-            format!("{when}, no client that waits {} s fails to connect", PATIENCE.as_secs());
+            format!("{when}, no client that waits {} s fails to connect", RETRY_TIMEOUT.as_secs());
         let kept = failed == 0 && !window.is_empty();
         self.promise(&text, &format!("{failed} of {}", window.len()), kept);
     }

@@ -17,7 +17,7 @@ use super::{CLIENT, Lab};
 /// A request that is not answered within this time has failed.
 pub const TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a patient client waits: long enough to repeat its SYN once.
-pub const PATIENCE: Duration = Duration::from_secs(2);
+pub const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 /// A connection that takes so long has had its first SYN lost.
 const SYN_REPEATED: Duration = Duration::from_millis(950);
 /// Lanes per host: one is free again long before all the others wait for their timeout.
@@ -51,10 +51,10 @@ impl Asker {
         Self::start_with(lab, hosts, port, (every, LANES), TIMEOUT)
     }
 
-    /// The same with clients that wait for [`PATIENCE`], and keep their rate meanwhile.
+    /// The same with clients that wait for [`RETRY_TIMEOUT`], and keep their rate meanwhile.
     pub fn patient(lab: &Lab, hosts: &[String], port: u16, every: Duration) -> Self {
-        let lanes = u32::try_from(PATIENCE.as_millis() / every.as_millis()).unwrap_or(LANES);
-        Self::start_with(lab, hosts, port, (every, lanes), PATIENCE)
+        let lanes = u32::try_from(RETRY_TIMEOUT.as_millis() / every.as_millis()).unwrap_or(LANES);
+        Self::start_with(lab, hosts, port, (every, lanes), RETRY_TIMEOUT)
     }
 
     fn start_with(

@@ -31,7 +31,7 @@ use crate::tables::Settings;
 /// address of a link that was lost. If XDP followed the address, it would go on like this for ever.
 /// So it waits for longer than an address can take to return: a switch with spanning tree lets
 /// nothing through for up to 50 s, and DHCP's fifth question comes after 60 s.
-const PATIENCE: Duration = Duration::from_secs(120);
+const ADDRESS_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Interfaces that do not serve and are named in reports.
 const NAMED_MAX: usize = 16;
@@ -384,7 +384,7 @@ impl Absent {
     /// Which of these, that have no address now, have had one lately.
     fn wait(&mut self, absent: BTreeSet<u32>, now: Instant) -> BTreeSet<u32> {
         self.0.retain(|index, _| absent.contains(index));
-        let is_awaited = |index: &u32| now - *self.0.entry(*index).or_insert(now) < PATIENCE;
+        let is_awaited = |index: &u32| now - *self.0.entry(*index).or_insert(now) < ADDRESS_TIMEOUT;
         absent.into_iter().filter(is_awaited).collect()
     }
 }

@@ -33,7 +33,7 @@ pub const HOLDER: [&str; 3] = ["rootfs:/", "sleep", "1d"];
 pub const HOSTS: usize = 8;
 
 /// Until a task is there and serves.
-const PATIENCE: Duration = Duration::from_secs(10);
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// For each question meanwhile.
 const ANSWER: Duration = Duration::from_secs(1);
 
@@ -236,7 +236,7 @@ impl<'a> Ways<'a> {
         let ports = [Ports::SHOAL.exchange, EXCHANGE];
         let (exchange, netns) = self.service(hosts, "exchange", ports, &holder)?;
         self.servers.push(Server::of_exchanges(self.lab, &netns)?);
-        wait_for("the server of exchanges", PATIENCE, || {
+        wait_for("the server of exchanges", START_TIMEOUT, || {
             Ok(self.lab.inside(CLIENT, || TcpStream::connect_timeout(&exchange, ANSWER))??)
         })?;
         let eth0 = |host: &str| (self.lab.netns(host), "eth0".to_owned());
@@ -259,7 +259,7 @@ impl<'a> Ways<'a> {
         lab.shoal(hosts[0], &[create.as_slice(), argv].concat())?;
         let wanted = format!("{name}.1");
         let is_it = |task: &Task| task.name == wanted && hosts.contains(&task.host.as_str());
-        let task = wait_for(&wanted, PATIENCE, || {
+        let task = wait_for(&wanted, START_TIMEOUT, || {
             lab.tasks().into_iter().find(is_it).context("it is not there")
         })?;
         self.interfaces.push((task.netns(), "eth0".to_owned()));
@@ -270,7 +270,7 @@ impl<'a> Ways<'a> {
 
     fn wait_until_answers(&self, way: Way) -> Result<()> {
         let target = self.target(way)?.web;
-        wait_for(&format!("{} to answer", way.name()), PATIENCE, || {
+        wait_for(&format!("{} to answer", way.name()), START_TIMEOUT, || {
             self.lab.inside(CLIENT, || http::ask(target, ANSWER))?
         })?;
         Ok(())

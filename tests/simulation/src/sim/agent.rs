@@ -26,7 +26,7 @@ use super::world::World;
 
 const TICK: Duration = Duration::from_millis(100);
 const HEARTBEAT: Duration = Duration::from_secs(1);
-const PATIENCE: Duration = Duration::from_millis(1_500);
+const CALL_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Messages that may wait for one agent: few, so that a queue overflows now and then.
 const SESSION_QUEUE: usize = 64;
 
@@ -146,7 +146,7 @@ impl Agent {
         Sending {
             from: self.host.number,
             to,
-            ttl: PATIENCE + self.world.rules.round_trip * 2,
+            ttl: CALL_TIMEOUT + self.world.rules.round_trip * 2,
             doubles: false,
         }
     }

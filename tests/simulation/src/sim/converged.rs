@@ -21,7 +21,7 @@ use super::invariants::Event;
 use super::manager::Running;
 use super::world::World;
 
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long it must stay as it should be.
 const REST: u32 = 8;
 /// Time to come to rest: three elections, a few missed heartbeats, a drain and a restart delay for
@@ -33,7 +33,7 @@ pub(super) async fn wait(world: &Arc<World>) {
     let mut why = String::new();
     let mut rests = (0, 0);
     for _ in 0..LIMIT {
-        SimRuntime::sleep(LOOK).await;
+        SimRuntime::sleep(POLL_INTERVAL).await;
         let index = world.judge.chosen();
         match check(world).await {
             Ok(()) if rests.0 == index => rests.1 += 1,

@@ -35,7 +35,7 @@ const OTHERWISE: [(&str, &str); 6] = [
 
 /// Words of commands that only read: what they show may need a moment.
 const READS: [&str; 8] = ["ls", "ps", "inspect", "logs", "info", "events", "services", "ca"];
-const PATIENCE: Duration = Duration::from_secs(20);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a line may take, as `timeout` reads it. Its exit code then tells which side hung.
 const LONGEST: &str = "90s";
 
@@ -98,7 +98,7 @@ fn both(sides: &[Side<'_>; 2], line: &str) -> [String; 2] {
             let saying = sides.each_ref().map(|side| scope.spawn(|| side.say(line)));
             saying.map(|side| side.join().expect("it said why"))
         });
-        if said[0] == said[1] || !reads || started.elapsed() > PATIENCE {
+        if said[0] == said[1] || !reads || started.elapsed() > COMMAND_TIMEOUT {
             return said;
         }
         std::thread::sleep(Duration::from_millis(250));

@@ -7,7 +7,7 @@ use anyhow::{Context as _, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use shoal_tests::cluster::Cluster;
-use shoal_tests::lab::asker::{Asker, PATIENCE, last_lost_syn};
+use shoal_tests::lab::asker::{Asker, RETRY_TIMEOUT, last_lost_syn};
 use shoal_tests::lab::faults::Traffic;
 use shoal_tests::lab::{CLIENT, http};
 use shoal_tests::needs_root;
@@ -74,7 +74,7 @@ fn two_workers_that_lose_only_each_other_avoid_each_other_and_break_no_connectio
     let addr = SocketAddr::new(lab.addr("n2").into(), PORT);
     let open = || (0..30).map(|_| TcpStream::connect(addr).unwrap()).collect::<Vec<_>>();
     let nodes = |streams: &mut [TcpStream]| -> Vec<String> {
-        let ask = |stream| http::parse_answer(&http::get_on(stream, "/", PATIENCE, true)?);
+        let ask = |stream| http::parse_answer(&http::get_on(stream, "/", RETRY_TIMEOUT, true)?);
         streams.iter_mut().map(|stream| cluster.must(ask(stream)).node).collect()
     };
     let mut before = cluster.must(lab.inside(CLIENT, open));

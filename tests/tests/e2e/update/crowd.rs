@@ -19,7 +19,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 /// How often each client asks: a load that a slow machine bears.
 const PERIOD: Duration = Duration::from_secs(4);
 /// How long a client waits for an answer.
-const PATIENCE: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Clients at work; they end with this value.
 pub struct Crowd {
@@ -119,7 +119,8 @@ impl Tally {
                 self.connections.fetch_add(1, Relaxed);
                 Connection { port: stream.local_addr()?.port(), stream, latest: None }
             };
-            let asked = timeout(PATIENCE, connection.ask()).await.context("no answer in time");
+            let asked =
+                timeout(RESPONSE_TIMEOUT, connection.ask()).await.context("no answer in time");
             let Connection { port, latest, .. } = &connection;
             if asked.flatten().with_context(|| format!("from port {port}, after {latest:?}"))? {
                 return Ok(connection);

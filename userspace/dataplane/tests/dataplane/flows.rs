@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, SocketAddrV4, TcpStream, UdpSocket};
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::time::Instant;
 
-use crate::common::cluster::{Cluster, PATIENCE, counted, line, node};
+use crate::common::cluster::{Cluster, RESPONSE_TIMEOUT, counted, line, node};
 use crate::common::{Host, PORT, pinned, task};
 use aya::maps::{HashMap, MapData};
 use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, SockaddrIn, sockopt};
@@ -21,8 +21,8 @@ fn connect_from(port: u16, to: Ipv4Addr) -> TcpStream {
     let own = SockaddrIn::from(SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, port));
     socket::bind(fd.as_raw_fd(), &own).unwrap();
     let stream = TcpStream::from(fd);
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    stream.set_write_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(RESPONSE_TIMEOUT)).unwrap();
+    stream.set_write_timeout(Some(RESPONSE_TIMEOUT)).unwrap();
     let there = SockaddrIn::from(SocketAddrV4::new(to, PORT));
     socket::connect(stream.as_raw_fd(), &there).unwrap();
     stream
@@ -44,7 +44,10 @@ fn one_client_port_holds_a_connection_through_each_node() {
             let order = if port % 2 == 0 { [1, 2] } else { [2, 1] };
             let begin = Instant::now();
             let mut pair = order.map(|through| connect_from(port, node(through)));
-            assert!(begin.elapsed() < PATIENCE / 6, "port {port}: a beginning was repeated");
+            assert!(
+                begin.elapsed() < RESPONSE_TIMEOUT / 6,
+                "port {port}: a beginning was repeated"
+            );
             let [one, other] = pair.each_mut().map(|stream| line(stream).unwrap());
             assert_eq!(one, other, "the ring leaves the ingress node out");
             pairs.push(pair);

@@ -10,7 +10,8 @@ use std::net::{IpAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use crate::common::cluster::{
-    CLIENT, Cluster, PATIENCE, ask, ask_udp, asked_while, bulk, connect, counted, line, node,
+    CLIENT, Cluster, RESPONSE_TIMEOUT, ask, ask_udp, asked_while, bulk, connect, counted, line,
+    node,
 };
 use crate::common::task;
 use shoal_dataplane::{ReplyMode, TcMode, XdpMode};
@@ -157,7 +158,7 @@ fn a_port_without_backends_is_refused_at_once() {
             let begin = Instant::now();
             let error = ask(node(through)).unwrap_err();
             assert_eq!(error.kind(), std::io::ErrorKind::ConnectionRefused);
-            assert!(begin.elapsed() < PATIENCE / 2);
+            assert!(begin.elapsed() < RESPONSE_TIMEOUT / 2);
         }
     });
 }

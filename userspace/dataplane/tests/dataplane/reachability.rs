@@ -14,14 +14,14 @@ use shoal_routing::lower::{Filter, probe};
 use shoal_routing::{Lower, Teller};
 use shoal_tests::needs_root;
 
-use crate::common::cluster::{Cluster, PATIENCE, ask, connect, line, node, udp_to};
+use crate::common::cluster::{Cluster, RESPONSE_TIMEOUT, ask, connect, line, node, udp_to};
 use crate::common::{BlockOn as _, PORT, load, until};
 
 /// A raw socket: it sends from any port, and sees the datagrams that reach the host's stack.
 fn raw() -> UdpSocket {
     let fd = socket(AddressFamily::Inet, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::Udp);
     let socket = UdpSocket::from(fd.unwrap());
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(RESPONSE_TIMEOUT)).unwrap();
     socket
 }
 

@@ -7,7 +7,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
 use crate::common::cluster::{
-    CLIENT, Cluster, Command, PATIENCE, connect, counted, line, node, serve,
+    CLIENT, Cluster, Command, RESPONSE_TIMEOUT, connect, counted, line, node, serve,
 };
 use crate::common::{Task, task};
 use shoal_api::BackendState;
@@ -213,11 +213,11 @@ fn a_host_mode_port_is_served_by_its_own_task_and_node() {
         cluster.client.run(|| {
             for _ in 0..20 {
                 let to = SocketAddr::from((node(1), OWN));
-                let mut stream = TcpStream::connect_timeout(&to, PATIENCE).unwrap();
+                let mut stream = TcpStream::connect_timeout(&to, RESPONSE_TIMEOUT).unwrap();
                 assert_eq!(line(&mut stream).unwrap(), format!("task7 {CLIENT}"));
             }
             let other = SocketAddr::from((node(2), OWN));
-            let refused = TcpStream::connect_timeout(&other, PATIENCE).unwrap_err();
+            let refused = TcpStream::connect_timeout(&other, RESPONSE_TIMEOUT).unwrap_err();
             assert_eq!(refused.kind(), std::io::ErrorKind::ConnectionRefused);
         });
         cluster.both_answer(&cluster.client, CLIENT.into(), 2);

@@ -42,7 +42,7 @@ use super::state::{Phase, Record, Role, StateDir, Token};
 
 /// How long a command waits for another change to end: longer than the disk needs for a
 /// certificate.
-const PATIENCE: Duration = Duration::from_secs(2);
+const BUSY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// This node's membership; clones are the same one.
 #[derive(Clone)]
@@ -261,7 +261,7 @@ impl Cluster {
     /// Waits a moment for another change, as a renewed certificate is one, and refuses beside one
     /// that takes longer.
     async fn change(&self) -> anyhow::Result<MutexGuard<'_, ()>> {
-        let changing = tokio::time::timeout(PATIENCE, self.0.changing.lock()).await;
+        let changing = tokio::time::timeout(BUSY_TIMEOUT, self.0.changing.lock()).await;
         changing.ok().context("another change of this node's membership is under way")
     }
 

@@ -14,7 +14,7 @@ use tokio::process::Command;
 use tracing::warn;
 
 /// How long the service manager may take to tell its state.
-const PATIENCE: Duration = Duration::from_secs(1);
+const STATE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Who waits for news; nobody does where the daemon was started by hand.
 pub struct ServiceManager(Option<PathBuf>);
@@ -42,7 +42,7 @@ impl ServiceManager {
         }
         let mut systemctl = Command::new("systemctl");
         let state = systemctl.arg("is-system-running").kill_on_drop(true).output();
-        let state = tokio::time::timeout(PATIENCE, state).await;
+        let state = tokio::time::timeout(STATE_TIMEOUT, state).await;
         state.is_ok_and(|state| state.is_ok_and(|state| state.stdout.trim_ascii() == b"stopping"))
     }
 

@@ -11,7 +11,7 @@ const WANTED: (Duration, Duration) = (Duration::from_millis(250), Duration::from
 /// The same while there is time: weeks, with the usual certificates, minutes with the shortest.
 const DUE: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
 /// The longest rest: a clock that was set is noticed within it.
-const LOOK: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The machine's clock.
 pub fn now() -> Timestamp {
@@ -34,7 +34,7 @@ pub fn due(credentials: &Credentials, seed: u64) -> Timestamp {
 /// * `paused` - until the next try may be made.
 pub fn rest(wanted: bool, due: Duration, paused: Duration) -> Duration {
     let due = if wanted { Duration::ZERO } else { due };
-    due.max(paused).min(LOOK)
+    due.max(paused).min(CHECK_INTERVAL)
 }
 
 /// Grows from try to try.
@@ -80,6 +80,6 @@ mod tests {
         assert_eq!(rest(true, seconds(40), seconds(5)), seconds(5));
         assert_eq!(rest(false, seconds(40), seconds(5)), seconds(40));
         assert_eq!(rest(false, seconds(1), seconds(5)), seconds(5));
-        assert_eq!(rest(false, seconds(4_000), Duration::ZERO), LOOK);
+        assert_eq!(rest(false, seconds(4_000), Duration::ZERO), CHECK_INTERVAL);
     }
 }

@@ -25,7 +25,7 @@ pub const CLIENT: Ipv4Addr = Ipv4Addr::new(10, 88, 0, 100);
 /// The same by IPv6.
 pub const CLIENT6: Ipv6Addr = Ipv6Addr::new(0xfd88, 0, 0, 0, 0, 0, 0, 0x100);
 /// How long a client waits for an answer.
-pub const PATIENCE: Duration = Duration::from_secs(3);
+pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// What a client sends in bulk: some hundred full segments.
 pub const BULK: usize = 2 << 20;
 
@@ -310,9 +310,9 @@ pub fn connect(to: impl Into<IpAddr>) -> std::io::Result<TcpStream> {
 }
 
 pub fn connect_at(to: SocketAddr) -> std::io::Result<TcpStream> {
-    let stream = TcpStream::connect_timeout(&to, PATIENCE)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
-    stream.set_write_timeout(Some(PATIENCE))?;
+    let stream = TcpStream::connect_timeout(&to, RESPONSE_TIMEOUT)?;
+    stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
+    stream.set_write_timeout(Some(RESPONSE_TIMEOUT))?;
     Ok(stream)
 }
 
@@ -372,7 +372,7 @@ pub fn udp_to(to: SocketAddr) -> UdpSocket {
         if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).unwrap();
     socket.connect(to).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(RESPONSE_TIMEOUT)).unwrap();
     socket
 }
 

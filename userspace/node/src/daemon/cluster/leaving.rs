@@ -16,7 +16,7 @@ use crate::daemon::state::{Phase, Role};
 /// How long a leaving manager tries to be taken out of Raft in order.
 const FAREWELL: Duration = Duration::from_secs(5);
 /// Between two looks whether they did.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long it may take to hear who the managers are; without a quorum nobody says.
 const ASK: Duration = Duration::from_secs(5);
 
@@ -112,7 +112,7 @@ impl Cluster {
             manager.leave().await?;
             // Until then its vote counts, and the others may need it to let it go.
             while !self.is_let_go().await {
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             Ok::<_, Status>(())
         };

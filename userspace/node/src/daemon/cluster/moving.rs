@@ -15,14 +15,14 @@ use crate::daemon::{advertise, interfaces};
 
 /// Between two looks at the addresses. A new one must be there in two of them, so that a lease that
 /// is renewed moves nothing.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Cluster {
     /// Runs as long as the daemon.
     pub async fn follow_address(self) -> End {
         let (mut candidate, mut interface) = (None, None);
         loop {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             let Ok(_changing) = self.0.changing.try_lock() else { continue };
             let seen = self.look();
             let record =
