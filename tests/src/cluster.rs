@@ -1,4 +1,4 @@
-//! What end-to-end tests do again and again: a cluster, a service, questions from the client.
+//! Helpers of end-to-end tests: a cluster, a service, questions from the client.
 //!
 //! Helpers panic, as assertions do, and print the daemons' logs first.
 

@@ -1,4 +1,4 @@
-//! What tests, demo and benchmarks stand on: hosts in namespaces, and the packet test bed.
+//! The infrastructure of tests, demo and benchmarks: hosts in namespaces, and the packet test bed.
 //!
 //! The lab needs nothing but the kernel and the `shoal` binary; the packet test bed loads programs
 //! and comes with the feature `testbed`; images and a registry come with `images`. `xtask` leaves

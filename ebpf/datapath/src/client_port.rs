@@ -1,4 +1,4 @@
-//! What the [search for a client's port](crate::port_search) finds.
+//! The result of the [search for a client's port](crate::port_search).
 
 use crate::{
     abi::{Flow, FlowKey},

@@ -1,4 +1,4 @@
-//! What a remembered flow, a conntrack entry, tells: whose it is, and whether it still lives.
+//! The state of a flow, a conntrack entry: whose it is, and whether it still lives.
 
 use crate::{
     abi::{CLOSED, FINISHED, Flow, FlowKey, INGRESS_MARKS, NODE_LOCAL, OPEN, UNCONFIRMED},

@@ -1,6 +1,6 @@
 //! TC at the uplink: gives packets to local tasks, and sends on what XDP left over.
 //!
-//! Local tasks get requests to their frontends, and what the remote host answers to their own.
+//! Local tasks get requests to their frontends, and responses to their own egress flows.
 //!
 //! Where XDP cannot run natively, this program alone serves the frontends.
 

@@ -1,4 +1,4 @@
-//! Why a packet went where it went: the index into `COUNTERS`.
+//! Reasons for verdicts: the index into `COUNTERS`.
 //!
 //! Each run of a hook counts exactly one reason, itself or in the stage that it hands the packet
 //! to, so that its counters add up to the packets that it saw; those whose fate is [`Fate::Extra`]

@@ -1,4 +1,4 @@
-//! Which node a packet in VXLAN is from.
+//! The source check: which node a VXLAN packet is from.
 //!
 //! Its outer source names one, and anybody can write that. So the uplink compares the way that it
 //! came with the way that packets to that node go, and marks the packet as *verified* if they are

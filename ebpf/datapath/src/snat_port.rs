@@ -1,4 +1,4 @@
-//! Which source port a task's egress flow gets.
+//! SNAT port allocation for tasks' egress flows.
 //!
 //! Nobody hands these ports out. A flow's two ends name five *candidates* above the host's own
 //! ephemeral ports, and each of its packets looks there for the flow; the first one takes a port

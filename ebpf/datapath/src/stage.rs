@@ -1,4 +1,4 @@
-//! How a hook leaves a packet to a [`Stage`].
+//! Tail calls from a hook to a [`Stage`].
 
 use crate::{
     Action, Reason, Tables, Verdict,

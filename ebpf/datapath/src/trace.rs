@@ -1,4 +1,4 @@
-//! What traced programs tell of each packet, and which packets they tell of.
+//! Trace events, and the filter that selects their packets.
 //!
 //! Programs are traced only while somebody looks, and their maps go with the process that loaded
 //! them. So nothing here outlives a release, and [`ABI_VERSION`](crate::abi::ABI_VERSION) does not

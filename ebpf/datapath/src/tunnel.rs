@@ -1,4 +1,4 @@
-//! The way into the tunnel and out of it: the headers of packets between nodes, by our own hand.
+//! VXLAN encapsulation and decapsulation without the kernel's device.
 //!
 //! The kernel's VXLAN device would write the same ([`Skb::set_tunnel`]), and send the packet
 //! through its stack a second time for it. To it goes what is rare: a packet whose next hop is not

@@ -1,4 +1,4 @@
-//! Which packets a trace is told of.
+//! The trace filter.
 
 use proptest::prelude::*;
 use shoal_datapath::Action;

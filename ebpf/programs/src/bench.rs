@@ -1,4 +1,5 @@
-//! What tests and benchmarks load beside the datapath: programs that do nothing, and the prelude.
+//! Programs that tests and benchmarks load beside the datapath: programs that do nothing, and the
+//! prelude.
 //!
 //! `BPF_PROG_TEST_RUN` runs a program many times on one packet, which it does not restore in
 //! between. The prelude does: it brings length and first bytes back, puts the next of N clients

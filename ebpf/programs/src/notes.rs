@@ -1,4 +1,4 @@
-//! What a run of a program notes for [`trace`](crate::trace) while it decides.
+//! Notes that a run of a program takes for [`trace`](crate::trace) while it decides.
 //!
 //! One value per CPU, since no program of ours interrupts another.
 

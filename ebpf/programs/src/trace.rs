@@ -1,4 +1,4 @@
-//! What a run of a program looked like, told to whoever traces.
+//! Trace events: one record of a program's run, sent to userspace.
 //!
 //! Only with the feature `traced`, which makes an object of its own. The daemon puts its programs
 //! in the place of the plain ones as long as somebody looks; in those, what lies in `untraced`

@@ -1,4 +1,4 @@
-//! How the tables name things: frontends, addresses and MACs as their keys and values have them.
+//! Keys of the tables: frontends, addresses and MACs as their keys and values have them.
 
 use std::net::IpAddr;
 

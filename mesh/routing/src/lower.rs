@@ -1,4 +1,4 @@
-//! What the agent can ask of one node's kernel.
+//! The interface between the agent and one node's data plane.
 //!
 //! `userspace/dataplane` implements it with maps and links, tests with plain collections.
 

@@ -1,4 +1,4 @@
-//! What a node has found out by itself, without managers, and how that changes its rings.
+//! A node's local view of reachability, found without managers, and its effect on rings.
 //!
 //! A backend that should get no new connections is treated as draining: fallbacks take its ring
 //! slots, and it stays their previous owner. So a false alarm breaks no connection.

@@ -1,4 +1,4 @@
-//! Which labs exist on this machine and whether someone still owns them.
+//! The registry of this machine's labs, and whether someone still owns them.
 //!
 //! One file per prefix in `/run/shoal-lab`, holding the lab's workspace. The owner of a lab that
 //! ends with its process keeps the file locked: if it is not locked, a crash left the lab behind.

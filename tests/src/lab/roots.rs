@@ -1,4 +1,4 @@
-//! What the tasks of a lab run from: images that are made of this machine's own programs.
+//! Root file systems of a lab's tasks: images that are made of this machine's own programs.
 
 use std::fs;
 use std::os::unix::fs::symlink;

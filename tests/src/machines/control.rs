@@ -1,4 +1,5 @@
-//! What a machine is told: commands by a port of its own, and by QEMU what happens to its cable.
+//! Control of a virtual machine: commands by a port of its own, and by QEMU what happens to its
+//! cable.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};

@@ -1,4 +1,4 @@
-//! Which QEMU emulates the machines: this host's, or a newer one beside it.
+//! The QEMU that emulates the machines: this host's, or a newer one beside it.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};

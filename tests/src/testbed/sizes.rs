@@ -1,4 +1,4 @@
-//! What verifier and compiler make of each program, compared with `ebpf/sizes.toml`.
+//! Verified instructions and code size of each program, compared with `ebpf/sizes.toml`.
 //!
 //! The file names the kernel that its figures come from, since another one counts otherwise.
 

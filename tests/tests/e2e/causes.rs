@@ -1,5 +1,5 @@
-//! What would keep clients out, or tasks from running: it does not happen, or the command that one
-//! looks at first says it.
+//! Misconfigurations that would keep clients out, or tasks from running: it does not happen, or the
+//! command that one looks at first says it.
 
 use std::collections::BTreeSet;
 use std::fs::File;

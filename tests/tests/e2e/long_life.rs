@@ -1,4 +1,4 @@
-//! What a host holds after many updates is what it held after the first ones.
+//! Resource leaks: after many updates, a host holds what it held after the first ones.
 //!
 //! Eight updates by default; `SHOAL_UPDATES=24` is a day of hourly ones.
 

@@ -1,5 +1,5 @@
-//! What breaks in life is broken here, and the command that the manual gives for it shows the
-//! cause.
+//! The on-call runbook: each failure is injected here, and the command that the manual gives for it
+//! shows the cause.
 //!
 //! The table in `docs/troubleshooting.md` is read, not repeated: its second column is run, and the
 //! third has to be in the answer.

@@ -1,4 +1,4 @@
-//! What a stranger sees and gets, and rotations of everything secret while the cluster works.
+//! Access of an outsider, and rotations of everything secret while the cluster works.
 
 use std::collections::BTreeSet;
 use std::process::Command;

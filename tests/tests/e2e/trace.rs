@@ -1,4 +1,4 @@
-//! What a node does with packets, as the command line tells it: before they come, as they come and
+//! Packet diagnostics of the command line: before they come, as they come and
 //! after.
 
 use std::collections::BTreeSet;

@@ -159,7 +159,7 @@ impl Resolver {
         let found = query.map(|query| self.known(query));
         let (covered, outside) = {
             let (names, networks) = (self.names.borrow(), self.networks());
-            // Without networks there is only external networks.
+            // Without networks there are only external names.
             let has_outside = networks.is_empty() || names.has_egress(&networks);
             (names.covers(&networks), has_outside)
         };

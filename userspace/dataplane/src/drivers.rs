@@ -1,4 +1,4 @@
-//! What native XDP does to an interface, by its driver.
+//! NIC drivers, and the side effects of native XDP on each.
 //!
 //! To most cards it is no small thing when a program comes or goes: the driver makes its queues
 //! anew, and many reset the card. The link is away for seconds then, and who manages the host's

@@ -297,7 +297,7 @@ async fn configure(
     let mut families = vec![(link.address, link.prefix, link.gateway)];
     let mut address6 = None;
     let wanted = link.address6.or_else(|| match link.address {
-        // External networks have an IPv6 half, too, and never sees this address.
+        // External networks have an IPv6 half, too, and never see this address.
         IpAddr::V4(own) if link.egress => Some(beside(WITHIN6, own)),
         _ => None,
     });

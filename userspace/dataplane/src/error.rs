@@ -1,4 +1,4 @@
-//! What can go wrong, with what and where.
+//! Errors of the data plane.
 //!
 //! A message holds the whole chain of causes, since one line is what a person gets to see.
 

@@ -1,4 +1,4 @@
-//! What the kernel's release string tells and no probe can.
+//! Kernel features that only the release string reveals.
 //!
 //! Linux 7.3 lets a program decapsulate a GSO packet, but its first releases leave the transport
 //! header at the removed UDP header. If a task forwards that packet below IP, by a bridge or `tc

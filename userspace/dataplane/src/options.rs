@@ -1,4 +1,4 @@
-//! What the caller chooses.
+//! Options of the data plane.
 
 use std::net::IpAddr;
 use std::path::PathBuf;

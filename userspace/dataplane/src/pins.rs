@@ -1,4 +1,4 @@
-//! Where maps, programs and links are kept while no process holds them.
+//! Pins in bpffs, which keep maps, programs and links while no process holds them.
 //!
 //! `maps/NAME`, `programs/BUILD/NAME`, `links/NAME-IFINDEX`, and a folder for each setting of the
 //! host's that was changed, so that whoever unloads puts it back: see [`vlan`](crate::vlan) and

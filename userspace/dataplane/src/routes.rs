@@ -1,4 +1,4 @@
-//! Where the host's routes lead, in all its routing tables, and `OTHER_ROUTES`, which spares most
+//! The host's routes, in all its routing tables, and `OTHER_ROUTES`, which spares most
 //! replies a look-up in them.
 
 use std::collections::BTreeSet;

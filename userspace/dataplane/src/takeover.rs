@@ -1,4 +1,4 @@
-//! What a start does with what an earlier one left, or with its own half-made things.
+//! Takeover of the pins that an earlier daemon left, and cleanup after a failed start.
 //!
 //! Pinned maps of this ABI are used as they are; those of another are put aside while they forward,
 //! and both releases share the flows. A first start that fails is undone; a restart that fails

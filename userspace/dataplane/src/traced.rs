@@ -1,4 +1,4 @@
-//! What there is while programs tell what they do, and who hears it.
+//! The state of a running trace, and its subscribers.
 
 use aya::Ebpf;
 use aya::maps::{Array, MapData, PerCpuArray, RingBuf};

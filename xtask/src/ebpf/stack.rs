@@ -1,4 +1,4 @@
-//! How much stack each program takes, as Linux 6.1 counts it: the frames of its deepest chain of
+//! Stack usage of each program, as Linux 6.1 counts it: the frames of its deepest chain of
 //! calls, each rounded up to 32 bytes.
 //!
 //! Read from the instructions, so it needs no kernel. The verifier leaves out what it finds dead,

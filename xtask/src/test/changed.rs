@@ -1,5 +1,6 @@
-//! Which tests a change can reach: those of the crates that use what was changed, test modules that
-//! were changed themselves, and the cluster tests of the part of the product that was.
+//! Selection of the tests that a change can reach: those of the crates that use what was changed,
+//! test modules that were changed themselves, and the cluster tests of the part of the product that
+//! was.
 
 use std::collections::BTreeSet;
 

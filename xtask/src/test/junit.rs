@@ -1,4 +1,4 @@
-//! What nextest wrote about a run: how many tests ran, which said why they cannot run here, and
+//! The JUnit report of a nextest run: how many tests ran, which said why they cannot run here, and
 //! why others failed.
 
 use anyhow::{Context as _, Result};

@@ -1,4 +1,4 @@
-//! Where packets go: backends, nodes, this node's tasks, and addresses of overlay networks.
+//! Destinations of packets: backends, nodes, this node's tasks, and addresses of overlay networks.
 
 use super::sizes::NODES_MAX;
 use super::wire::{Address, Mac};

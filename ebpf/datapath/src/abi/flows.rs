@@ -1,4 +1,4 @@
-//! What is remembered of flows to tasks, of packets in parts, and of egress flows.
+//! Connection tracking entries: flows to tasks, fragments and egress flows.
 
 use super::wire::{Address, Mac};
 

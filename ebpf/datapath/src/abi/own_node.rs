@@ -1,4 +1,4 @@
-//! What the programs know of their own node, and what they count there.
+//! Node configuration and counters, as the programs see them.
 
 use super::frontends::LEFT_TO_HOST;
 use super::wire::Address;

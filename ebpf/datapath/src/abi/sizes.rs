@@ -1,4 +1,4 @@
-//! How much the maps hold.
+//! Capacities of the maps.
 
 /// Slots of a ring. A prime, and over 200 times the places of the services that have such a one:
 /// with fewer, more slots than must change their owner with each place that comes or goes. With the

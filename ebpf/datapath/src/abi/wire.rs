@@ -1,4 +1,4 @@
-//! What packets carry: addresses, ports, VNIs and the inner source MAC.
+//! The wire format: addresses, ports, VNIs and the inner source MAC.
 
 /// An IPv6 address in network order, or an IPv4 one as `::ffff:a.b.c.d`.
 pub type Address = [u8; 16];

@@ -1,4 +1,4 @@
-//! What `notes.rs` is in programs that tell nobody what they do: nothing at all.
+//! No-op replacement of `notes.rs` for untraced programs.
 
 use shoal_datapath::{Action, Reason};
 

@@ -1,4 +1,4 @@
-//! What `trace.rs` is in programs that tell nobody what they do: nothing at all.
+//! No-op replacement of `trace.rs` for untraced programs.
 
 use shoal_datapath::trace::Hook;
 

@@ -1,4 +1,4 @@
-//! What a plan has to leave out, and why.
+//! Problems: what a plan has to leave out, and why.
 
 /// What an assignment says that no table can hold.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

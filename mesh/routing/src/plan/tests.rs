@@ -1,4 +1,4 @@
-//! What follows from assignments, and what does not.
+//! Plans, as they follow from assignments.
 
 use shoal_api::{PortConfig, PublishMode};
 

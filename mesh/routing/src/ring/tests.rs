@@ -1,4 +1,4 @@
-//! Who owns which slot, and what a ring remembers.
+//! Owners and previous owners of a ring's slots.
 
 use std::collections::BTreeMap;
 

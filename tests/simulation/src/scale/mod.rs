@@ -1,4 +1,4 @@
-//! What size costs: one leader, a follower's store and thousands of simulated agents in one
+//! The cost of scale: one leader, a follower's store and thousands of simulated agents in one
 //! process.
 //!
 //! Control, its store, the batches' bytes and the messages to agents are the real ones; Raft, its

@@ -1,4 +1,4 @@
-//! What goes wrong: power failures, daemons that die, cuts of the network, bad lines, slow disks,
+//! Fault injection: power failures, daemons that die, cuts of the network, bad lines, slow disks,
 //! clocks that jump, leaders that are asked to go, nodes that come and go.
 
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What a manager does for whoever asks it: hands writes to the leader, reads linearizably from its
+//! A manager's request handling: hands writes to the leader, reads linearizably from its
 //! own store. The rules of when to try again are the manager's (rpc/to_leader.rs).
 
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Which hosts' kernels reach each other: what agents report to the leader, and the truth that the
+//! Reachability between hosts' kernels: what agents report to the leader, and the truth that the
 //! leader's verdicts are judged by.
 //!
 //! A probe needs power at both ends and a link in both directions, but no daemon. A lossy line does

@@ -1,4 +1,4 @@
-//! What a manager's own code sees of its simulated host, and how its deeds reach the judge.
+//! The simulated platform of a manager's own code, and its hooks for the invariant checks.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! What happened, line by line: its hash proves that a seed is a run, its end explains a failure.
+//! The event log of a run: its hash proves that a seed is a run, its end explains a failure.
 
 use std::collections::VecDeque;
 use std::fmt;

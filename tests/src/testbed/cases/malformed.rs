@@ -1,4 +1,4 @@
-//! What no hook may take for a packet: cut at each header, lying lengths, wrong versions.
+//! Malformed packets: cut at each header, lying lengths, wrong versions.
 //!
 //! The kernel takes no test packet without an Ethernet header, nor one of that header alone in
 //! TC, so those are left out.

@@ -1,4 +1,4 @@
-//! What a program finds around itself: the same, whether Shoal runs it, by its own means or by an
+//! A task's environment: the same, whether Shoal runs it, by its own means or by an
 //! engine, or stock Docker does.
 //!
 //! Some twenty images of different makes tell it from inside. They are made here, of three roots:

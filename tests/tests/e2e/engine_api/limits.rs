@@ -1,4 +1,4 @@
-//! What is far too large is refused at once, with the reason, and takes no memory.
+//! Oversized input is refused at once, with the reason, and takes no memory.
 
 use std::fs;
 use std::io::{Read as _, Write as _};

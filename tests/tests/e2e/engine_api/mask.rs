@@ -1,5 +1,5 @@
-//! What a command says, without what no two runs have in common: ids, times, addresses, keys, and
-//! the width of columns.
+//! Masked output of a command, without what no two runs have in common: ids, times, addresses,
+//! keys, and the width of columns.
 
 use std::net::Ipv4Addr;
 

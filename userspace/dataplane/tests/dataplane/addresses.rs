@@ -1,4 +1,4 @@
-//! Which of a host's addresses serve published ports, as the host's interfaces change.
+//! The host's addresses that serve published ports, as the host's interfaces change.
 
 use shoal_tests::needs_root;
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! What a start that fails, or a bad moment, leaves in the kernel.
+//! Kernel state after a failed start or a crash.
 
 use shoal_tests::lab::netns::Netns;
 use shoal_tests::needs_root;

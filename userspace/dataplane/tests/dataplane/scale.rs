@@ -1,4 +1,4 @@
-//! What many services cost a node: time for a first plan, a full comparison, one task's move;
+//! The cost of many services to a node: time for a first plan, a full comparison, one task's move;
 //! memory.
 //!
 //! Small by default: `SHOAL_SERVICES=10000` tells of as many, with ten tasks each, all published

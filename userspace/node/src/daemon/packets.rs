@@ -1,4 +1,4 @@
-//! What this node does with packets, for the command line: as it happens, before it happens, and
+//! Packet diagnostics for the command line: as it happens, before it happens, and
 //! how much it was.
 //!
 //! The kernel knows numbers, MACs and addresses; the managers' assignments say who stands behind

@@ -1,4 +1,4 @@
-//! When a certificate is to be renewed, and how patiently.
+//! The schedule and backoff of certificate renewal.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -1,4 +1,4 @@
-//! What runs this node's new tasks: chosen once, when the daemon starts.
+//! The runtime of this node's new tasks: chosen once, when the daemon starts.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! The two doors: the local unix socket and a manager's TCP port.
+//! The daemon's listeners: the local unix socket and a manager's TCP port.
 
 use std::fs::Permissions;
 use std::io::ErrorKind;

@@ -1,4 +1,4 @@
-//! What the daemon remembers of its membership: `node.json` in the state directory.
+//! The daemon's persistent membership state: `node.json` in the state directory.
 //!
 //! Written before a membership is asked for and again when it is had, so that a daemon which was
 //! killed in between goes on where it was. The directory is locked for the daemon's life.

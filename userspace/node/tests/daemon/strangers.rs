@@ -1,4 +1,4 @@
-//! Who is not let in, and what it hears: one sentence, and nothing stays of the try.
+//! Refused joins: one sentence, and nothing stays of the try.
 
 use std::process::Stdio;
 use std::time::{Duration, Instant};

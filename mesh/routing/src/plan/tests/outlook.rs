@@ -1,4 +1,4 @@
-//! What a node's own findings change in its plan, and saved routes.
+//! A node's local view in its plan, and saved routes.
 
 use super::*;
 

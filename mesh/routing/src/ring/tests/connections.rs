@@ -1,4 +1,4 @@
-//! Whether connections find their task through updates, drains and scaling.
+//! Connection affinity through updates, drains and scaling.
 
 use shoal_api::BackendState::Starting;
 

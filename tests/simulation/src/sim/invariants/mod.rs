@@ -1,4 +1,4 @@
-//! What must hold at every instant of every run, each in its own file with its source.
+//! Invariants that must hold at every instant of every run, each in its own file with its source.
 //!
 //! The simulation reports what it does as [`Event`]s; the judge keeps what is needed to tell
 //! whether a promise broke, and its own copy of the store, to which it applies each committed entry

@@ -1,4 +1,4 @@
-//! What someone else may do to our links, which no crate wraps.
+//! BPF calls by which others may alter our links, which no crate wraps.
 
 #![allow(unsafe_code, reason = "bpf(2) has no safe wrapper for this")]
 

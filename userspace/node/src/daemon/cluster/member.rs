@@ -1,4 +1,4 @@
-//! What runs because this node is a member, and how it is started.
+//! The components that run on a cluster member, and their start.
 //!
 //! In the order data plane, manager, port, agent. Each function leaves what it started in
 //! `Running`, so that whoever gives up stops it there.
