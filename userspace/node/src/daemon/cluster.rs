@@ -5,6 +5,7 @@
 //! the machine was tried; a failed `init` or `join` takes back what it made. Each way in, out and
 //! between roles has a file of its own; whoever changes the membership holds `changing`.
 
+mod address_change;
 mod addresses;
 mod backups;
 mod founding;
@@ -12,7 +13,6 @@ mod joining;
 mod keeper;
 mod leaving;
 mod member;
-mod moving;
 mod roles;
 mod unlocking;
 
