@@ -8,7 +8,7 @@
 mod address_change;
 mod addresses;
 mod backups;
-mod founding;
+mod init;
 mod joining;
 mod keeper;
 mod leaving;
