@@ -35,8 +35,8 @@ use tracing::{info, warn};
 pub use addresses::{AddressRequest, availability};
 
 use super::certificates::Certificates;
-use super::gate::{Behind, Gate};
 use super::host;
+use super::manager_gateway::{Behind, Gate};
 use super::runtime::Chosen;
 use super::state::{Phase, Record, Role, StateDir, Token};
 

@@ -239,7 +239,7 @@ impl Service for Local {
                  --force-new-cluster\", or drop it by \"shoal leave\"",
                 record.node_id
             ),
-            _ if locked => super::gate::LOCKED.to_owned(),
+            _ if locked => super::manager_gateway::LOCKED.to_owned(),
             _ => trouble.unwrap_or_default(),
         };
         info.set_role(role(record.role));

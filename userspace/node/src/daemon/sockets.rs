@@ -25,9 +25,9 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 use tracing::warn;
 
-use super::gate::{Before, Gate};
 use super::images::Images;
 use super::local::Local;
+use super::manager_gateway::{Before, Gate};
 
 /// Bytes of a caller's stream that are held until they are read.
 const STREAM_WINDOW: u32 = 256 << 10;

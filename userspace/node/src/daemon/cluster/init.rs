@@ -17,7 +17,7 @@ use tracing::{info, warn};
 use super::Cluster;
 use super::addresses::{AddressRequest, availability};
 use crate::daemon::certificates::NodeIdentity;
-use crate::daemon::gate::{Behind, LOCKED};
+use crate::daemon::manager_gateway::{Behind, LOCKED};
 use crate::daemon::state::{Phase, Record, Role};
 use crate::daemon::{renewal, sockets};
 

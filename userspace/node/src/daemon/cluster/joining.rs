@@ -23,7 +23,7 @@ use super::addresses::AddressRequest;
 use super::{Cluster, own_role};
 use crate::daemon::advertise;
 use crate::daemon::certificates::NodeIdentity;
-use crate::daemon::gate::Behind;
+use crate::daemon::manager_gateway::Behind;
 use crate::daemon::membership::{self, AskError};
 use crate::daemon::sockets::{self, DoorError};
 use crate::daemon::state::{Phase, Record, Role, Token};

@@ -10,7 +10,7 @@ use tonic::Status;
 use tracing::{info, warn};
 
 use super::Cluster;
-use crate::daemon::gate::Behind;
+use crate::daemon::manager_gateway::Behind;
 use crate::daemon::state::{Phase, Role};
 
 /// How long a leaving manager tries to be taken out of Raft in order.

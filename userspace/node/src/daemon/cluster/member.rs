@@ -20,7 +20,7 @@ use tracing::{info, warn};
 
 use super::addresses::on_the_wire;
 use super::{Cluster, MembershipView, Serving, role};
-use crate::daemon::gate::Behind;
+use crate::daemon::manager_gateway::Behind;
 use crate::daemon::state::{Record, Role};
 use crate::daemon::{host, sockets};
 

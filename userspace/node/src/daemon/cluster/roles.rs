@@ -11,7 +11,7 @@ use shoal_manager::{Manager, Vault};
 use tracing::{info, warn};
 
 use super::Cluster;
-use crate::daemon::gate::Behind;
+use crate::daemon::manager_gateway::Behind;
 use crate::daemon::sockets;
 use crate::daemon::state::{self, Record, Role};
 

@@ -6,7 +6,7 @@ use shoal_manager::{Vault, VaultError};
 use tracing::info;
 
 use super::Cluster;
-use crate::daemon::gate::Behind;
+use crate::daemon::manager_gateway::Behind;
 use crate::daemon::state::{Phase, Record, Role};
 
 impl Cluster {
