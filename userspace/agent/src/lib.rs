@@ -13,6 +13,7 @@ mod config;
 mod data_path;
 mod dial;
 mod disk;
+mod eviction;
 pub mod executor;
 pub mod files;
 mod goal;
@@ -33,7 +34,6 @@ mod publisher;
 mod reception;
 mod reporter;
 mod resolver;
-mod room;
 mod secrets;
 mod session;
 mod task;
@@ -60,6 +60,7 @@ pub use crate::config::Config;
 use crate::data_path::DataPath;
 pub use crate::data_path::Ways;
 use crate::disk::TaskFiles;
+use crate::eviction::DiskMonitor;
 use crate::executor::Executor;
 pub use crate::executor::docker::attached::{AttachedContainers, PrepareError};
 use crate::executor::docker::{self, Docker};
@@ -82,7 +83,6 @@ use crate::reception::Reception;
 use crate::reporter::Reporter;
 #[cfg(feature = "fuzzing")]
 pub use crate::resolver::fuzzing;
-use crate::room::Room;
 pub use crate::session::hold_session;
 use crate::session::{Farewell, Session};
 use crate::task::Sinks;
@@ -207,11 +207,11 @@ impl Agent {
             os: config.description.os.clone(),
             arch: config.description.arch.clone(),
         };
-        let room = Room::watch(config.state_dir.clone());
+        let eviction = DiskMonitor::watch(config.state_dir.clone());
         let engine = (config.runtime == Runtime::Docker).then_some(config.docker_socket);
         let obstacles = Arc::new(Obstacles::watch(config.state_dir.clone(), engine));
         let mut worker =
-            Worker::new(node, executor, kernel.clone(), sinks, room, Arc::clone(&obstacles));
+            Worker::new(node, executor, kernel.clone(), sinks, eviction, Arc::clone(&obstacles));
         worker.adopt().map_err(error(&tasks))?;
         let data_path = DataPath::watch(own, kernel.clone(), peers.receiver());
         let ways = data_path.ways(&kernel, config.data_path_port);

@@ -18,9 +18,9 @@ use tokio::sync::watch;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep};
 
+use crate::eviction;
 use crate::executor::docker;
 use crate::executor::native::spec::is_folder;
-use crate::room;
 
 /// Between two looks.
 const LOOK: Duration = Duration::from_secs(1);
@@ -145,7 +145,7 @@ fn on_disk(folder: &Path, was_full: bool) -> Obstacle {
 fn of_disk(disk: &StatVfs, was_full: bool) -> Obstacle {
     if disk.f_flag.contains(StatVfsMountFlags::RDONLY) {
         Obstacle::DiskReadOnly
-    } else if room::lacking(disk, if was_full { AGAIN } else { 1 }).is_some() {
+    } else if eviction::lacking(disk, if was_full { AGAIN } else { 1 }).is_some() {
         Obstacle::DiskFull
     } else {
         Obstacle::None

@@ -20,6 +20,7 @@ use crate::accepting::{Accepting, Refusal};
 use crate::backoff::Backoff;
 use crate::conditions::Conditions;
 use crate::disk::TaskFiles;
+use crate::eviction::{DiskMonitor, DiskPressure, Writer};
 use crate::executor::health::{Monitor, Unhealthy};
 use crate::executor::{Controller, Executor, ExecutorError, Exit, Standing};
 use crate::goal::{Goal, Wish, reached, reconnected};
@@ -29,7 +30,6 @@ use crate::network::{self, NetworkError};
 use crate::obstacle::Obstacles;
 use crate::reporter::Reporter;
 use crate::resolver::{self, Serving};
-use crate::room::{Crowding, Room, Writer};
 use crate::secrets::Secrets;
 use crate::volumes::{Held, Volumes};
 
@@ -61,7 +61,7 @@ pub(crate) struct TaskLoop {
     pub(crate) name_server: Option<Serving>,
     pub(crate) sinks: Sinks,
     pub(crate) secrets: Secrets,
-    pub(crate) room: Arc<Room>,
+    pub(crate) eviction: Arc<DiskMonitor>,
     pub(crate) obstacles: Arc<Obstacles>,
     pub(crate) volumes: Volumes,
     /// From before the command's start to its end.
@@ -196,7 +196,7 @@ impl TaskLoop {
     async fn started(&mut self, pid: u32, adopted: bool) -> End {
         let mut health = self.health(false);
         let mut goal = self.goal.clone();
-        let crowded = self.crowded();
+        let evicted = self.evicted();
         let serves = async {
             let missing = listening::wait(pid, &self.task.ports).await;
             match &mut health {
@@ -210,7 +210,7 @@ impl TaskLoop {
                 Err(unhealthy) => return self.stop_unhealthy(unhealthy).await,
             },
             () = reached(&mut goal, Goal::Stop) => return self.stop().await,
-            (crowding, writer) = crowded => return self.make_room(crowding, writer).await,
+            (pressure, writer) = evicted => return self.evict(pressure, writer).await,
             exit = wait(&mut *self.controller, &self.task.id) => return End::exited(exit),
         };
         let missing = missing.map_or_else(String::new, |missing| missing.to_string());
@@ -230,7 +230,7 @@ impl TaskLoop {
         let mut attaching = netns.is_some();
         let mut attached = pin!(self.attach_again(netns));
         let mut goal = self.goal.clone();
-        let mut crowded = pin!(self.crowded());
+        let mut evicted = pin!(self.evicted());
         let (pid, ports) = (self.status.pid, self.task.ports.clone());
         let mut listens = pin!(async move { listening::later(pid, &ports).await });
         let mut unhealthy = pin!(async {
@@ -261,8 +261,8 @@ impl TaskLoop {
                 }
                 () = reached(&mut goal, Goal::Stop) => return self.stop().await,
                 unhealthy = &mut unhealthy => return self.stop_unhealthy(unhealthy).await,
-                (crowding, writer) = &mut crowded => {
-                    return self.make_room(crowding, writer).await;
+                (pressure, writer) = &mut evicted => {
+                    return self.evict(pressure, writer).await;
                 }
                 () = &mut listens, if is_awaited => {
                     is_awaited = false;
@@ -337,8 +337,8 @@ impl TaskLoop {
     }
 
     /// Waits until the running task has to end, since its host has no room for others.
-    fn crowded(&self) -> impl Future<Output = (Crowding, Writer)> + use<> {
-        let (room, id) = (Arc::clone(&self.room), self.task.id.clone());
+    fn evicted(&self) -> impl Future<Output = (DiskPressure, Writer)> + use<> {
+        let (eviction, id) = (Arc::clone(&self.eviction), self.task.id.clone());
         let runner = self.controller.runner();
         async move {
             let folders = match runner {
@@ -349,14 +349,14 @@ impl TaskLoop {
                 tracing::warn!(task.id = %id, %error, "nobody knows where the task writes to");
                 Vec::new()
             });
-            room.crowded(&id, folders).await
+            eviction.evicted(&id, folders).await
         }
     }
 
     /// Ends a task at once, and takes away what it wrote: its output, too, where an engine keeps
     /// that with the rest.
-    async fn make_room(&mut self, crowding: Crowding, writer: Writer) -> End {
-        let end = End::failed(crowding.to_string());
+    async fn evict(&mut self, pressure: DiskPressure, writer: Writer) -> End {
+        let end = End::failed(pressure.to_string());
         self.end(end.clone());
         let mut backoff = Backoff::new(RETRY.0, RETRY.1);
         while let Err(error) = self.controller.terminate().await {

@@ -16,11 +16,11 @@ use tokio::time::{sleep, timeout};
 
 use crate::backoff::Backoff;
 use crate::disk::usable_id;
+use crate::eviction::DiskMonitor;
 use crate::executor::Executor;
 use crate::goal::{Goal, Wish};
 use crate::kernel::Kernel;
 use crate::obstacle::Obstacles;
-use crate::room::Room;
 use crate::secrets::Secrets;
 use crate::task::{Sinks, TaskLoop};
 use crate::volumes::Volumes;
@@ -38,7 +38,7 @@ pub(crate) struct Worker {
     executor: Arc<dyn Executor>,
     kernel: Kernel,
     sinks: Sinks,
-    room: Arc<Room>,
+    eviction: Arc<DiskMonitor>,
     obstacles: Arc<Obstacles>,
     volumes: Volumes,
     secrets: Secrets,
@@ -52,12 +52,12 @@ impl Worker {
         executor: Arc<dyn Executor>,
         kernel: Kernel,
         sinks: Sinks,
-        room: Room,
+        eviction: DiskMonitor,
         obstacles: Arc<Obstacles>,
     ) -> Self {
-        let (room, secrets) = (Arc::new(room), Secrets::new(node.clone()));
+        let (eviction, secrets) = (Arc::new(eviction), Secrets::new(node.clone()));
         let (volumes, goals, loops) = (Volumes::default(), HashMap::new(), JoinSet::new());
-        Self { node, executor, kernel, sinks, room, obstacles, volumes, secrets, goals, loops }
+        Self { node, executor, kernel, sinks, eviction, obstacles, volumes, secrets, goals, loops }
     }
 
     /// Takes over what an earlier daemon left.
@@ -174,7 +174,7 @@ impl Worker {
         let refusal = self.fill_in(&mut task).err();
         let (executor, kernel) = (Arc::clone(&self.executor), self.kernel.clone());
         let (sinks, secrets) = (self.sinks.clone(), self.secrets.clone());
-        let (room, obstacles) = (Arc::clone(&self.room), Arc::clone(&self.obstacles));
+        let (eviction, obstacles) = (Arc::clone(&self.eviction), Arc::clone(&self.obstacles));
         let volumes = self.volumes.clone();
         let take_over = move |status| TaskLoop {
             task: task.clone(),
@@ -187,7 +187,7 @@ impl Worker {
             name_server: None,
             sinks: sinks.clone(),
             secrets: secrets.clone(),
-            room: Arc::clone(&room),
+            eviction: Arc::clone(&eviction),
             obstacles: Arc::clone(&obstacles),
             volumes: volumes.clone(),
             held: None,
@@ -308,9 +308,9 @@ mod tests {
         let files = TaskFiles::open(dir.to_owned()).unwrap();
         let sinks = Sinks { files, reporter: Reporter::default(), conditions: Default::default() };
         let kernel = Kernel::start(NoKernel, Setup::new("n", dir));
-        let room = Room::watch(dir.to_owned());
+        let eviction = DiskMonitor::watch(dir.to_owned());
         let obstacles = Arc::new(Obstacles::watch(dir.to_owned(), None));
-        Worker::new(NodeFacts::default(), Arc::new(executor), kernel, sinks, room, obstacles)
+        Worker::new(NodeFacts::default(), Arc::new(executor), kernel, sinks, eviction, obstacles)
     }
 
     #[tokio::test]

@@ -1,10 +1,10 @@
-//! Room on a manager's disk, which no task may take whole.
+//! Eviction of tasks under disk pressure, on a manager.
 //!
-//! What a task writes that goes with it may lie beside the cluster's log: its root, volumes without
-//! a name, an engine's record of its output. When little room is left, for bytes or for further
-//! files, the task that has taken most of it is ended, with that for a reason, and what it wrote
-//! goes. None is ended that would not make enough room. What lies in named volumes stays when tasks
-//! end, so it does not count; nor does a disk on which no manager keeps its log.
+//! A task's ephemeral data may share a disk with the Raft log: its root, its anonymous volumes, and
+//! an engine's record of its output. When free bytes or inodes run low, the task that uses the most
+//! is stopped with that reason, and its data is deleted. No task is evicted unless that frees
+//! enough. Named volumes outlive their tasks, so they do not count; nor does a disk without a Raft
+//! log.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -25,30 +25,30 @@ use tokio::time::sleep;
 const LOG: &str = "raft";
 /// Between two looks at the disk.
 const LOOK: Duration = Duration::from_secs(2);
-/// Little room is one part of the disk in so many …
-const PART: u64 = 50;
-/// … and no more than so much.
-const LITTLE: Taken = Taken { bytes: 1 << 30, files: 500_000 };
+/// The disk is under pressure when less than its size divided by this is free.
+const THRESHOLD_DIVISOR: u64 = 50;
+/// Upper limit of that threshold.
+const THRESHOLD_MAX: Usage = Usage { bytes: 1 << 30, files: 500_000 };
 /// What `stat` counts blocks in, whatever the file system's are.
 const BLOCK: u64 = 512;
 
-/// Room on a disk.
+/// Disk usage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Taken {
+struct Usage {
     bytes: u64,
     files: u64,
 }
 
-/// Why a task has to end.
+/// Why a task is evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Crowding {
+pub(crate) enum DiskPressure {
     /// It has written so many bytes.
     Bytes(u64),
     /// It has made so many files.
     Files(u64),
 }
 
-impl fmt::Display for Crowding {
+impl fmt::Display for DiskPressure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let disk = "the disk of this manager";
         match self {
@@ -66,16 +66,16 @@ impl fmt::Display for Crowding {
 /// Folders that running tasks write to, by the tasks' ids.
 type Writers = Arc<Mutex<HashMap<String, Vec<PathBuf>>>>;
 
-/// Looks after the disk until it is dropped.
+/// Monitors the disk until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Room {
+pub(crate) struct DiskMonitor {
     writers: Writers,
     /// The task that has to end.
-    most: watch::Receiver<Option<(String, Crowding)>>,
+    most: watch::Receiver<Option<(String, DiskPressure)>>,
     _watching: JoinSet<()>,
 }
 
-impl Room {
+impl DiskMonitor {
     pub(crate) fn watch(state_dir: PathBuf) -> Self {
         let (tell, most) = watch::channel(None);
         let writers = Writers::default();
@@ -101,15 +101,19 @@ impl Room {
     /// are gone: else the next one would have to end for them.
     ///
     /// * `folders` - what it writes there goes with it.
-    pub(crate) async fn crowded(&self, task_id: &str, folders: Vec<PathBuf>) -> (Crowding, Writer) {
+    pub(crate) async fn evicted(
+        &self,
+        task_id: &str,
+        folders: Vec<PathBuf>,
+    ) -> (DiskPressure, Writer) {
         self.writers.lock().insert(task_id.to_owned(), folders);
         let writer = Writer { writers: Arc::clone(&self.writers), task_id: task_id.to_owned() };
         let mut most = self.most.clone();
-        let is_it = |most: &Option<(String, Crowding)>| {
+        let is_it = |most: &Option<(String, DiskPressure)>| {
             most.as_ref().is_some_and(|(most, _)| most == task_id)
         };
         match most.wait_for(is_it).await.map(|most| most.clone()) {
-            Ok(Some((_, crowding))) => (crowding, writer),
+            Ok(Some((_, pressure))) => (pressure, writer),
             // Nobody looks any more.
             _ => std::future::pending().await,
         }
@@ -130,7 +134,7 @@ impl Drop for Writer {
 }
 
 /// The task that has to end, if one has to.
-fn look(state_dir: &Path, writers: &Writers) -> Option<(String, Crowding)> {
+fn look(state_dir: &Path, writers: &Writers) -> Option<(String, DiskPressure)> {
     let lacking = lacking(&statvfs(state_dir).ok()?, 1)?;
     if !state_dir.join(LOG).exists() {
         return None;
@@ -145,37 +149,41 @@ fn look(state_dir: &Path, writers: &Writers) -> Option<(String, Crowding)> {
 /// What a disk lacks to what has to be free; `None` while there is room.
 ///
 /// * `times` - how many times as much has to be free as usual.
-pub(crate) fn lacking(disk: &StatVfs, times: u64) -> Option<Crowding> {
+pub(crate) fn lacking(disk: &StatVfs, times: u64) -> Option<DiskPressure> {
     let short = |free: u64, size: u64, little: u64| {
-        ((size / PART).min(little) * times).checked_sub(free).filter(|lacking| *lacking > 0)
+        ((size / THRESHOLD_DIVISOR).min(little) * times)
+            .checked_sub(free)
+            .filter(|lacking| *lacking > 0)
     };
     let [free, size] = [disk.f_bavail, disk.f_blocks].map(|it| it.saturating_mul(disk.f_frsize));
-    let bytes = short(free, size, LITTLE.bytes).map(Crowding::Bytes);
+    let bytes = short(free, size, THRESHOLD_MAX.bytes).map(DiskPressure::Bytes);
     // A file system without a limit for its files says 0 to both.
-    bytes.or_else(|| short(disk.f_favail, disk.f_files, LITTLE.files).map(Crowding::Files))
+    bytes.or_else(|| {
+        short(disk.f_favail, disk.f_files, THRESHOLD_MAX.files).map(DiskPressure::Files)
+    })
 }
 
 /// The task that has taken most of what is lacking, if that is half of it at least.
 fn choose(
-    tasks: impl Iterator<Item = (String, Taken)>,
-    lacking: Crowding,
-) -> Option<(String, Crowding)> {
-    let (part, enough): (fn(&Taken) -> u64, _) = match lacking {
-        Crowding::Bytes(bytes) => (|taken| taken.bytes, bytes / 2),
-        Crowding::Files(files) => (|taken| taken.files, files / 2),
+    tasks: impl Iterator<Item = (String, Usage)>,
+    lacking: DiskPressure,
+) -> Option<(String, DiskPressure)> {
+    let (part, enough): (fn(&Usage) -> u64, _) = match lacking {
+        DiskPressure::Bytes(bytes) => (|taken| taken.bytes, bytes / 2),
+        DiskPressure::Files(files) => (|taken| taken.files, files / 2),
     };
     let (id, taken) = tasks.max_by_key(|(_, taken)| part(taken))?;
-    let crowding = match lacking {
-        Crowding::Bytes(_) => Crowding::Bytes(taken.bytes),
-        Crowding::Files(_) => Crowding::Files(taken.files),
+    let pressure = match lacking {
+        DiskPressure::Bytes(_) => DiskPressure::Bytes(taken.bytes),
+        DiskPressure::Files(_) => DiskPressure::Files(taken.files),
     };
-    (part(&taken) >= enough).then_some((id, crowding))
+    (part(&taken) >= enough).then_some((id, pressure))
 }
 
 /// What all below some folders takes of a disk. Tasks nest folders as deep as they like: no call
 /// per level.
-fn below(mut folders: Vec<PathBuf>, disk: u64) -> Taken {
-    let mut taken = Taken::default();
+fn below(mut folders: Vec<PathBuf>, disk: u64) -> Usage {
+    let mut taken = Usage::default();
     while let Some(folder) = folders.pop() {
         // What goes away meanwhile, or has a path that is too long, does not count.
         for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
@@ -207,25 +215,25 @@ mod tests {
             lacking(&disk, 1)
         };
         assert_eq!(of([GIB, 50 * GIB], [0, 0]), None);
-        assert_eq!(of([0, 5 * GIB], [0, 0]), Some(Crowding::Bytes(GIB / 10)));
-        assert_eq!(of([GIB / 4, 1_000 * GIB], [0, 0]), Some(Crowding::Bytes(GIB / 4 * 3)));
+        assert_eq!(of([0, 5 * GIB], [0, 0]), Some(DiskPressure::Bytes(GIB / 10)));
+        assert_eq!(of([GIB / 4, 1_000 * GIB], [0, 0]), Some(DiskPressure::Bytes(GIB / 4 * 3)));
         assert_eq!(of([GIB, GIB], [200, 10_000]), None);
-        assert_eq!(of([GIB, GIB], [50, 10_000]), Some(Crowding::Files(150)));
-        assert_eq!(of([GIB, GIB], [0, 1 << 40]), Some(Crowding::Files(500_000)));
+        assert_eq!(of([GIB, GIB], [50, 10_000]), Some(DiskPressure::Files(150)));
+        assert_eq!(of([GIB, GIB], [0, 1 << 40]), Some(DiskPressure::Files(500_000)));
     }
 
     #[test]
     fn the_task_that_has_taken_most_ends_if_that_helps() {
-        let check = |lacking, expected: Option<(&str, Crowding)>| {
-            let taken = |(id, bytes, files): (&str, u64, u64)| (id.into(), Taken { bytes, files });
+        let check = |lacking, expected: Option<(&str, DiskPressure)>| {
+            let taken = |(id, bytes, files): (&str, u64, u64)| (id.into(), Usage { bytes, files });
             let tasks = [("a", 10, 70), ("b", 90, 3), ("c", 20, 1)].map(taken).into_iter();
-            let expected = expected.map(|(id, crowding)| (id.to_owned(), crowding));
+            let expected = expected.map(|(id, pressure)| (id.to_owned(), pressure));
             assert_eq!(choose(tasks, lacking), expected);
         };
-        check(Crowding::Bytes(180), Some(("b", Crowding::Bytes(90))));
-        check(Crowding::Bytes(190), None);
-        check(Crowding::Files(140), Some(("a", Crowding::Files(70))));
-        check(Crowding::Files(150), None);
+        check(DiskPressure::Bytes(180), Some(("b", DiskPressure::Bytes(90))));
+        check(DiskPressure::Bytes(190), None);
+        check(DiskPressure::Files(140), Some(("a", DiskPressure::Files(70))));
+        check(DiskPressure::Files(150), None);
     }
 
     #[test]
@@ -240,6 +248,6 @@ mod tests {
         let after = taken(disk);
         assert!(after.bytes >= before.bytes + (1 << 20));
         assert_eq!((before.files, after.files), (500, 501));
-        assert_eq!(taken(disk + 1), Taken::default());
+        assert_eq!(taken(disk + 1), Usage::default());
     }
 }
