@@ -25,8 +25,8 @@ use tokio_rustls::server::TlsStream;
 use tonic::transport::server::Connected;
 
 use crate::credentials::Credentials;
+use crate::handshake_limit::{Limiter, Limits, Slot};
 use crate::handshakes::Handshakes;
-use crate::room::{Limits, Place, Room};
 use crate::worker_connections::{Counted, WorkerConnections};
 
 /// A stranger's call waits for one commit, at most the write time-out of the managers; its
@@ -36,7 +36,7 @@ const STRANGER: Duration = Duration::from_secs(60);
 const STRANGER_BYTES: usize = 256 << 10;
 /// Connections of strangers: machines that join at once.
 const STRANGERS: Limits = Limits {
-    places: 256,
+    slots: 256,
     per_source: 64,
     silent: Duration::from_secs(10),
     // There is nothing more to be heard of a stranger.
@@ -110,7 +110,7 @@ pub fn accept(listener: TcpListener, credentials: &Credentials) -> Accepting {
     let credentials = credentials.clone();
     Accepting {
         handshakes: Handshakes::new(listener, move || Arc::clone(&credentials.held().server)),
-        strangers: Strangers { room: Room::new(STRANGERS), stay: STRANGER },
+        strangers: Strangers { limiter: Limiter::new(STRANGERS), stay: STRANGER },
         workers: WorkerConnections::default(),
     }
 }
@@ -126,7 +126,7 @@ pub struct Accepting {
 /// How those without a certificate are bounded.
 #[derive(Debug)]
 struct Strangers {
-    room: Arc<Room>,
+    limiter: Arc<Limiter>,
     stay: Duration,
 }
 
@@ -169,7 +169,7 @@ fn welcome(tls: TlsStream<TcpStream>, addr: SocketAddr, port: &mut Accepting) ->
     let stay = match &certificate {
         Some(certificate) if !is_over(certificate, UnixTime::now()) => None,
         _ => Some(Stay {
-            place: strangers.room.enter(addr.ip(), Instant::now()).ok()?,
+            slot: strangers.limiter.enter(addr.ip(), Instant::now()).ok()?,
             ended: false,
             bytes: STRANGER_BYTES,
             over: Box::pin(sleep(strangers.stay)),
@@ -209,7 +209,7 @@ pub struct Incoming {
 
 #[derive(Debug)]
 struct Stay {
-    place: Place,
+    slot: Slot,
     /// Had to leave for another, or said too much.
     ended: bool,
     /// What it may still send.
@@ -228,7 +228,7 @@ impl Incoming {
 impl Stay {
     fn poll_over(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         // Once it has said so, the channel must not be asked again.
-        self.ended = self.ended || Pin::new(&mut self.place.out).poll(cx).is_ready();
+        self.ended = self.ended || Pin::new(&mut self.slot.out).poll(cx).is_ready();
         if self.ended { Poll::Ready(()) } else { self.over.as_mut().poll(cx) }
     }
 }

@@ -19,14 +19,14 @@ use tokio::time::{Sleep, sleep, timeout};
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 
-use crate::room::{Full, Limits, Place, Room};
+use crate::handshake_limit::{Full, Limiter, Limits, Slot};
 
 /// A handshake takes two round trips: who needs longer than this is not trying.
 const HANDSHAKE: Duration = Duration::from_secs(10);
 /// Handshakes under way: what they hold in memory stays under some tens of megabytes, and a
 /// cluster's nodes that all come back at once get through in a few rounds.
 const HANDSHAKES: Limits = Limits {
-    places: 256,
+    slots: 256,
     per_source: 128,
     // Two round trips over a long way.
     silent: Duration::from_millis(250),
@@ -66,7 +66,7 @@ pub struct Handshakes {
     listener: TcpListener,
     configure: Configure,
     running: JoinSet<Handshake>,
-    room: Arc<Room>,
+    limiter: Arc<Limiter>,
     /// Accepted, and waiting for a place.
     next: Option<(TcpStream, SocketAddr)>,
     pause: Option<Pin<Box<Sleep>>>,
@@ -78,8 +78,8 @@ impl Handshakes {
         listener: TcpListener,
         configure: impl Fn() -> Arc<ServerConfig> + Send + Sync + 'static,
     ) -> Self {
-        let (configure, room) = (Arc::new(configure), Room::new(HANDSHAKES));
-        Self { listener, configure, running: JoinSet::new(), room, next: None, pause: None }
+        let (configure, limiter) = (Arc::new(configure), Limiter::new(HANDSHAKES));
+        Self { listener, configure, running: JoinSet::new(), limiter, next: None, pause: None }
     }
 
     /// The port that is served.
@@ -108,15 +108,15 @@ impl Handshakes {
                     }
                 },
             };
-            match self.room.enter(addr.ip(), Instant::now()) {
-                Ok(place) => {
-                    let handshake = handshake(tcp, Arc::clone(&self.configure), place);
+            match self.limiter.enter(addr.ip(), Instant::now()) {
+                Ok(slot) => {
+                    let handshake = handshake(tcp, Arc::clone(&self.configure), slot);
                     self.running.spawn(async move { (addr, handshake.await) });
                 }
                 Err(Full::Source) => {
                     tracing::debug!(%addr, "too many connections without a handshake");
                 }
-                Err(Full::Room(wait)) => {
+                Err(Full::Total(wait)) => {
                     self.next = Some((tcp, addr));
                     self.pause = Some(Box::pin(sleep(wait)));
                 }
@@ -158,13 +158,13 @@ impl futures::Stream for Handshakes {
 async fn handshake(
     tcp: TcpStream,
     configure: Configure,
-    place: Place,
+    slot: Slot,
 ) -> Result<TlsStream<TcpStream>, HandshakeError> {
     tune(&tcp)?;
-    let Place { ticket, out } = place;
+    let Slot { permit, out } = slot;
     let handshake = timeout(HANDSHAKE, async {
         let hello = LazyConfigAcceptor::new(Acceptor::default(), tcp).await?;
-        ticket.heard();
+        permit.heard();
         // The others' first words come before this one's mathematics.
         tokio::task::yield_now().await;
         hello.into_stream(configure()).await
