@@ -37,9 +37,9 @@ use crate::tree;
 
 pub use self::known::{Known, Ready, Removed};
 
+mod gc;
 mod implied;
 mod known;
-mod room;
 
 const NAMES: &str = "names.json";
 const BLOBS: &str = "blobs";

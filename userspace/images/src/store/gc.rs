@@ -1,4 +1,4 @@
-//! Room on the images' disk: what came with tasks and serves none goes by itself.
+//! Garbage collection of images that were pulled for tasks and are no longer used.
 
 use std::collections::HashSet;
 use std::io;
