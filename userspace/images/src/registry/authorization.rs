@@ -10,12 +10,12 @@ use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderValue, WWW_AUTHENTICATE};
 use reqwest::{StatusCode, Url};
 use serde::Deserialize;
 
-use super::ways::Way;
+use super::endpoints::Endpoint;
 use super::{COMPLAINT_MAX, Login, RegistryError, head, innermost, is_busy, wait};
 
 /// Who asks for what.
 pub(super) struct Question<'a> {
-    pub(super) way: &'a Way,
+    pub(super) endpoint: &'a Endpoint,
     /// Its path in the registry.
     pub(super) repository: &'a str,
     pub(super) login: Option<&'a Login>,
@@ -68,7 +68,7 @@ impl Question<'_> {
         let no_address = |_| refused(format!("the registry wants a token from {realm:?}"));
         let mut server = Url::parse(&realm).map_err(no_address)?;
         let host = server.host_str().unwrap_or_default().to_owned();
-        if self.login.is_some() && server.scheme() != "https" && !self.way.is_open {
+        if self.login.is_some() && server.scheme() != "https" && !self.endpoint.is_open {
             let text = format!("the registry wants its login sent to {host} without encryption");
             return Err(refused(text));
         }
@@ -84,13 +84,13 @@ impl Question<'_> {
                 ("refresh_token", &login.identity_token),
             ]);
             let form = Serializer::new(String::new()).extend_pairs(words).finish();
-            let request = self.way.client.post(server);
+            let request = self.endpoint.client.post(server);
             request.header(CONTENT_TYPE, "application/x-www-form-urlencoded").body(form)
         } else {
             let user = self.login.map(|login| (login.user.as_str(), &login.password));
             words.extend(user.map(|(user, _)| ("account", user)));
             server.query_pairs_mut().extend_pairs(words);
-            let request = self.way.client.get(server);
+            let request = self.endpoint.client.get(server);
             match user {
                 Some((user, password)) => request.basic_auth(user, Some(password)),
                 None => request,

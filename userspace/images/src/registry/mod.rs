@@ -1,4 +1,4 @@
-//! One way to one repository of a registry: what it answers, and why it does not.
+//! Registry client for one repository at one endpoint: requests, responses and errors.
 //!
 //! Only what a pull needs of the protocol. A library for all of it took any failure of a token
 //! server for a wrong login, and read manifests of any size.
@@ -17,14 +17,14 @@ use crate::config::{DESCRIPTION_MAX, Descriptor};
 use crate::digest::Digest;
 
 mod authorization;
+mod endpoints;
 mod insecure;
 mod login;
 mod trust;
-mod ways;
 
+use self::endpoints::Endpoint;
+pub(crate) use self::endpoints::Registries;
 pub use self::login::Login;
-pub(crate) use self::ways::Registries;
-use self::ways::Way;
 
 /// What we can read, best first.
 const MANIFESTS: &str = "application/vnd.oci.image.index.v1+json, \
@@ -55,7 +55,7 @@ pub(crate) enum RegistryError {
 
 /// A repository that answered.
 pub(crate) struct Repository {
-    way: Way,
+    endpoint: Endpoint,
     /// Of the way, in the order in which they are tried.
     number: usize,
     reference: Reference,
@@ -100,18 +100,21 @@ impl Repository {
         but: usize,
     ) -> Result<(Self, Vec<u8>), RegistryError> {
         let mut last = RegistryError::Away("no way to the registry".into());
-        for (number, way) in registries.ways(reference.domain()).await?.into_iter().enumerate() {
-            if number < but && way.is_mirror {
+        for (number, endpoint) in
+            registries.endpoints(reference.domain()).await?.into_iter().enumerate()
+        {
+            if number < but && endpoint.is_mirror {
                 continue;
             }
             // The login is for the registry alone.
-            let login = login.filter(|_| !way.is_mirror).cloned();
+            let login = login.filter(|_| !endpoint.is_mirror).cloned();
             let (reference, authorization) = (reference.clone(), Mutex::default());
-            let repository = Self { way, number, reference, login, authorization };
+            let repository = Self { endpoint, number, reference, login, authorization };
             match repository.named().await {
                 Ok(manifest) => return Ok((repository, manifest)),
-                Err(error) if repository.way.is_mirror => {
-                    tracing::debug!(%error, mirror = repository.way.base, "the registry is asked");
+                Err(error) if repository.endpoint.is_mirror => {
+                    let mirror = &repository.endpoint.base;
+                    tracing::debug!(%error, mirror, "the registry is asked");
                 }
                 // Perhaps it speaks the other protocol.
                 Err(error @ RegistryError::Away(_)) => last = error,
@@ -123,7 +126,7 @@ impl Repository {
 
     /// How many mirrors to pass over for the next one; `None` where this is the registry itself.
     pub(crate) fn next_mirror(&self) -> Option<usize> {
-        self.way.is_mirror.then_some(self.number + 1)
+        self.endpoint.is_mirror.then_some(self.number + 1)
     }
 
     /// The manifest that the reference names.
@@ -182,10 +185,10 @@ impl Repository {
 
     /// Asks, and once more with what the registry wants to see.
     async fn get(&self, what: &str, headers: HeaderMap) -> Result<Response, RegistryError> {
-        let url = format!("{}/v2/{}/{what}", self.way.base, self.reference.path());
+        let url = format!("{}/v2/{}/{what}", self.endpoint.base, self.reference.path());
         let mut has_been_told = false;
         loop {
-            let mut request = self.way.client.get(&url).headers(headers.clone());
+            let mut request = self.endpoint.client.get(&url).headers(headers.clone());
             if let Some(authorization) = self.authorization.lock().clone() {
                 request = request.header(AUTHORIZATION, authorization);
             }
@@ -200,7 +203,7 @@ impl Repository {
                 return Err(self.explain(answer).await);
             }
             let question = authorization::Question {
-                way: &self.way,
+                endpoint: &self.endpoint,
                 repository: self.reference.path(),
                 login: self.login.as_ref(),
             };

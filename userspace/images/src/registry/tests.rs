@@ -203,10 +203,10 @@ fn with_tls(certificate: &[PathBuf; 2], client: Option<&Path>) -> Registry {
 
 /// Asks as for a registry of another host: those of this one may have any certificate.
 async fn ask_by_tls(registry: &Registry, folder: &Path) -> Result<Vec<u8>, RegistryError> {
-    let way = Way::trusting(folder, &format!("https://{}", registry.addr))?;
+    let endpoint = Endpoint::trusting(folder, &format!("https://{}", registry.addr))?;
     let reference = Reference::parse(&registry.name("app")).unwrap();
     let authorization = Mutex::default();
-    Repository { way, number: 0, reference, login: None, authorization }.named().await
+    Repository { endpoint, number: 0, reference, login: None, authorization }.named().await
 }
 
 /// A file as it is, and as a shell of Windows writes it.

@@ -1,4 +1,4 @@
-//! The ways to a registry: its mirrors, itself by TLS, and plain where that is allowed.
+//! Endpoints of a registry: its mirrors, itself over TLS, and plain HTTP where that is allowed.
 //!
 //! Certificates are those that this host trusts, and what Docker's folder has for the registry:
 //! `HOST[:PORT]/*.crt` for its own authority, `NAME.cert` with `NAME.key` for who asks.
@@ -33,7 +33,7 @@ pub(crate) struct Registries {
 }
 
 /// Where to ask, and with what.
-pub(super) struct Way {
+pub(super) struct Endpoint {
     pub(super) client: Client,
     /// Up to the host and its port.
     pub(super) base: String,
@@ -42,7 +42,7 @@ pub(super) struct Way {
     pub(super) is_open: bool,
 }
 
-impl Way {
+impl Endpoint {
     /// To a registry that needs a certificate.
     #[cfg(test)]
     pub(super) fn trusting(folder: &Path, base: &str) -> Result<Self, RegistryError> {
@@ -60,23 +60,23 @@ impl Registries {
     }
 
     /// The ways to a registry, in the order in which they are tried.
-    pub(super) async fn ways(&self, domain: &str) -> Result<Vec<Way>, RegistryError> {
-        let mut ways = Vec::new();
+    pub(super) async fn endpoints(&self, domain: &str) -> Result<Vec<Endpoint>, RegistryError> {
+        let mut endpoints = Vec::new();
         for (base, is_mirror) in self.addresses(domain) {
             let host = base.split_once("://").map_or(base.as_str(), |(_, host)| host);
             let is_open = self.insecure.has(host).await;
             let client = client(&self.certificates.join(host), is_open)?;
-            let plain = Way {
+            let plain = Endpoint {
                 client: client.clone(),
                 base: base.replacen("https:", "http:", 1),
                 is_mirror,
                 is_open,
             };
             let has_plain = is_open && plain.base != base;
-            ways.push(Way { client, base, is_mirror, is_open });
-            ways.extend(has_plain.then_some(plain));
+            endpoints.push(Endpoint { client, base, is_mirror, is_open });
+            endpoints.extend(has_plain.then_some(plain));
         }
-        Ok(ways)
+        Ok(endpoints)
     }
 
     /// Who has a registry's images, and whether it is a mirror.
@@ -208,7 +208,7 @@ mod tests {
                 let text = format!("cannot use the certificates in {}: {reason}", folder.display());
                 RegistryError::Refused(text)
             });
-            assert_eq!(registries.ways(domain).await.err(), expected, "{domain}");
+            assert_eq!(registries.endpoints(domain).await.err(), expected, "{domain}");
         }
     }
 }
