@@ -23,7 +23,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use tracing::{debug, info};
 
 use crate::address_book::AddressBook;
-use crate::leader::{self, Command, Desk, LastHeard};
+use crate::leader::{self, Command, LastHeard, Mailbox};
 use crate::network;
 use crate::state_machine::Raft;
 use crate::state_machine::View;
@@ -46,7 +46,7 @@ pub struct Announcer {
     /// The addresses.
     pub book: Arc<AddressBook>,
     /// Where the leader's loop takes a new address.
-    pub desk: Desk,
+    pub mailbox: Mailbox,
     /// When a leader was heard.
     pub last_heard: LastHeard,
     /// This node's certificate.
@@ -106,7 +106,7 @@ impl Announcer {
 
     /// As the leader: gets the addresses that changed into the store.
     fn write_down(&self) {
-        if !self.desk.is_open() {
+        if !self.mailbox.is_open() {
             return;
         }
         let store = self.view.store();
@@ -125,7 +125,7 @@ impl Announcer {
             let write = Box::new(Write { write: Some(write::Write::Moved(address)) });
             // Nobody waits: what is not written now is found again in the next round.
             let (reply, _) = oneshot::channel();
-            drop(self.desk.send(Command::Write { write, reply }));
+            drop(self.mailbox.send(Command::Write { write, reply }));
         }
     }
 

@@ -42,7 +42,7 @@ use crate::force;
 use crate::founding::Founding;
 use crate::identity::{self, LOG, explain};
 use crate::keeper::Keeper;
-use crate::leader::{Clocks, Desk, LastHeard, Leadership, Reply};
+use crate::leader::{Clocks, LastHeard, Leadership, Mailbox, Reply};
 use crate::links::Links;
 use crate::log_store::{self, LogStore, OpenError};
 use crate::network::Network;
@@ -231,7 +231,7 @@ impl Manager {
             node_id,
             view: view.clone(),
             disk,
-            desk: Desk::default(),
+            mailbox: Mailbox::default(),
             last_heard: LastHeard::new(env.clone()),
             credentials: credentials.clone(),
             book: book.clone(),
@@ -246,7 +246,7 @@ impl Manager {
             raft: raft.clone(),
             view: view.clone(),
             book,
-            desk: shared.desk.clone(),
+            mailbox: shared.mailbox.clone(),
             last_heard: shared.last_heard.clone(),
             credentials,
             join_addrs,
@@ -268,7 +268,7 @@ impl Manager {
             env,
             raft_id,
             view,
-            desk: shared.desk.clone(),
+            mailbox: shared.mailbox.clone(),
             last_heard: shared.last_heard.clone(),
             clocks,
             bootstrap: founder.map(Founding::into_control),
@@ -364,7 +364,7 @@ impl Manager {
     /// Whether this manager leads and serves.
     #[must_use]
     pub fn is_leader(&self) -> bool {
-        self.shared.desk.is_open()
+        self.shared.mailbox.is_open()
     }
 
     /// Id under which it takes part in Raft.

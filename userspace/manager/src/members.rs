@@ -18,7 +18,7 @@ use shoal_control::Store;
 use tracing::{info, warn};
 
 use crate::deed::Deed;
-use crate::leader::{Command, Desk};
+use crate::leader::{Command, Mailbox};
 use crate::platform::{Env, Platform};
 use crate::state_machine::Raft;
 use crate::state_machine::View;
@@ -85,7 +85,7 @@ pub async fn reconcile<P: Platform>(
     raft: &Raft<P>,
     raft_id: u64,
     view: &View,
-    desk: &Desk,
+    mailbox: &Mailbox,
     env: &Env,
 ) -> Option<u64> {
     let mut metrics = raft.metrics();
@@ -104,7 +104,7 @@ pub async fn reconcile<P: Platform>(
         if let Some(members) = members {
             for raft_id in gone(&store, &members) {
                 // With a full queue it is told again after the next change.
-                drop(desk.send(Command::MemberRemoved { raft_id }));
+                drop(mailbox.send(Command::MemberRemoved { raft_id }));
             }
             if let Some(step) = next(&wanted(&store), &members, raft_id) {
                 let what = step.tell(view, &members);

@@ -3,7 +3,7 @@
 
 pub use crate::compaction::{Limits, run as compaction};
 pub use crate::deed::Deed;
-pub use crate::leader::{Clocks, Command, Desk, LastHeard, Leadership};
+pub use crate::leader::{Clocks, Command, LastHeard, Leadership, Mailbox};
 pub use crate::pacemaker::run as pacemaker;
 pub use crate::platform::{Env, Platform, Surroundings};
 pub use crate::shelf::Shelf;

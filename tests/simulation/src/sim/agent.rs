@@ -136,7 +136,7 @@ impl Agent {
             // The leader may learn of the broken stream, or only miss the heartbeats.
             let session_id = session.id;
             if let Some(running) = self.world.running(session.leader) {
-                drop(running.desk.send(Command::Close { session_id }));
+                drop(running.mailbox.send(Command::Close { session_id }));
             }
         }
         self.retry_at = SimInstant::now() + self.world.dice.between_ms(50, 800);
@@ -186,7 +186,7 @@ impl Agent {
                 }
                 let (messages, queue) = mpsc::channel(SESSION_QUEUE);
                 let open = Command::Open { session_id, request, messages };
-                let taken = running.desk.send(open).is_ok();
+                let taken = running.mailbox.send(open).is_ok();
                 Some(if taken { Opened::Session(queue) } else { Opened::NotLeader })
             }
         });
@@ -257,7 +257,7 @@ impl Agent {
             let (request, caller) = (request.clone(), node_id.clone());
             async move {
                 let (reply, known) = oneshot::channel();
-                running.desk.send(Command::Heartbeat { caller, request, reply }).ok()?;
+                running.mailbox.send(Command::Heartbeat { caller, request, reply }).ok()?;
                 known.await.ok()
             }
         });
@@ -282,7 +282,10 @@ impl Agent {
             let updates = updates.clone();
             async move {
                 let (reply, answer) = oneshot::channel();
-                running.desk.send(Command::Statuses { session_id, caller, updates, reply }).ok()?;
+                running
+                    .mailbox
+                    .send(Command::Statuses { session_id, caller, updates, reply })
+                    .ok()?;
                 answer.await.ok().map(|result| result.is_ok())
             }
         });

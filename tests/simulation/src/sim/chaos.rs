@@ -113,7 +113,7 @@ async fn liars_fail(world: &Arc<World>) {
         SimRuntime::sleep(TICK).await;
         let lies = |host: &&Arc<Host>| world.rules.lies(host.number);
         let follows = |host: &&Arc<Host>| {
-            world.running(host.number).is_some_and(|running| !running.desk.is_open())
+            world.running(host.number).is_some_and(|running| !running.mailbox.is_open())
         };
         let liars = world.hosts.values().filter(lies).filter(follows);
         if let Some(host) = world.dice.pick(&liars.cloned().collect::<Vec<_>>())

@@ -57,7 +57,7 @@ pub(super) async fn wait(world: &Arc<World>) {
 
 async fn check(world: &Arc<World>) -> Result<(), String> {
     let running = world.all_running();
-    let leaders: Vec<_> = running.iter().filter(|running| running.desk.is_open()).collect();
+    let leaders: Vec<_> = running.iter().filter(|running| running.mailbox.is_open()).collect();
     let [leader] = leaders[..] else { return Err(format!("{} leaders", leaders.len())) };
     let store = leader.view.store();
     members(leader, &running, &store)?;
@@ -69,7 +69,7 @@ async fn check(world: &Arc<World>) -> Result<(), String> {
     }
     services(world, &store)?;
     let (reply, progress) = oneshot::channel();
-    drop(leader.desk.send(Command::Progress { kernels: false, reply }));
+    drop(leader.mailbox.send(Command::Progress { kernels: false, reply }));
     let progress = progress.await.map_err(|_| "the leader has ended".to_owned())?;
     match progress.iter().find(|node| node.wanted_index != node.held_index) {
         None => Ok(()),

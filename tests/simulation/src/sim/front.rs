@@ -78,13 +78,13 @@ type Answer = oneshot::Receiver<Result<WriteResult, Refusal>>;
 fn hand_in(world: &World, running: &Running, write: &Write) -> Option<Answer> {
     let (reply, answer) = oneshot::channel();
     if world.rules.refuses_at_once
-        && running.desk.is_open()
+        && running.mailbox.is_open()
         && let Some(refusal) = broken::refusal(running.view.store(), &running.log.newest()?, write)
     {
         drop(reply.send(Err(refusal)));
         return Some(answer);
     }
-    let taken = running.desk.send(Command::Write { write: Box::new(write.clone()), reply });
+    let taken = running.mailbox.send(Command::Write { write: Box::new(write.clone()), reply });
     taken.ok().map(|()| answer)
 }
 

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use shoal_control::Founding;
 use shoal_manager::Timings;
 use shoal_manager::parts::{
-    Clocks, Desk, Env, LastHeard, Leadership, Limits, Metronome, Shelf as _, StateMachine, View,
+    Clocks, Env, LastHeard, Leadership, Limits, Mailbox, Metronome, Shelf as _, StateMachine, View,
     compaction, pacemaker,
 };
 
@@ -37,7 +37,7 @@ pub(super) struct Running {
     pub(super) raft_id: u64,
     pub(super) raft: Raft,
     pub(super) view: Arc<View>,
-    pub(super) desk: Desk,
+    pub(super) mailbox: Mailbox,
     pub(super) last_heard: LastHeard,
     pub(super) metronome: Metronome,
     pub(super) log: LogStore,
@@ -156,7 +156,7 @@ pub(super) async fn start(
         raft_id,
         raft: raft.clone(),
         view: view.clone(),
-        desk: Desk::default(),
+        mailbox: Mailbox::default(),
         last_heard: LastHeard::new(env.clone()),
         metronome: metronome.clone(),
         log,
@@ -185,7 +185,7 @@ pub(super) async fn start(
         env,
         raft_id,
         view,
-        desk: running.desk.clone(),
+        mailbox: running.mailbox.clone(),
         last_heard,
         clocks,
         bootstrap: founding,

@@ -28,10 +28,10 @@ use tracing::{debug, error, info, warn};
 
 use self::clock::Clock;
 pub use self::clock::Clocks;
-use self::desk::Inbox;
-pub use self::desk::{Command, Desk, LastHeard, Messages, NotServing, Reply};
 use self::held_up::watched;
 use self::kernels::Kernels;
+use self::mailbox::Inbox;
+pub use self::mailbox::{Command, LastHeard, Mailbox, Messages, NotServing, Reply};
 use self::reports::Reports;
 pub use self::supervisor::{Leadership, has_quorum};
 use crate::deed::Deed;
@@ -44,9 +44,9 @@ use crate::tempo::Metronome;
 use crate::types::{Outcome, Proposal};
 
 mod clock;
-mod desk;
 mod held_up;
 mod kernels;
+mod mailbox;
 mod reports;
 mod supervisor;
 

@@ -16,7 +16,7 @@ use shoal_loops::End;
 use tracing::{debug, warn};
 
 use super::clock::{Clock, Clocks};
-use super::{Desk, LastHeard, Leader, Reply, knows};
+use super::{LastHeard, Leader, Mailbox, Reply, knows};
 use crate::deed::Deed;
 use crate::members;
 use crate::platform::{Env, Platform};
@@ -47,7 +47,7 @@ pub struct Leadership<P: Platform = Real> {
     /// The store.
     pub view: Arc<View>,
     /// Where commands are handed in.
-    pub desk: Desk,
+    pub mailbox: Mailbox,
     /// The leader before.
     pub last_heard: LastHeard,
     /// What time the other managers have.
@@ -81,7 +81,7 @@ impl<P: Platform> Leadership<P> {
                 (leads && has_quorum(&now)).then_some(now.current_term)
             };
             if let Some(term) = term {
-                let commands = self.desk.open();
+                let commands = self.mailbox.open();
                 debug!(term, "leading");
                 self.env.witness(&Deed::Leads(term));
                 let mut leader = pin!(Leader::new(&self, term).run(commands));
@@ -92,7 +92,7 @@ impl<P: Platform> Leadership<P> {
                     () = &mut leader => {}
                     heir = self.reconcile() => if let Some(heir) = heir {
                         // What was taken is answered; what comes now waits for the next leader.
-                        self.desk.close();
+                        self.mailbox.close();
                         let drain = DRAIN + self.metronome.round_trip() * 3;
                         if self.env.timeout(drain, leader).await.is_none() {
                             warn!("some writes have no answer yet");
@@ -100,7 +100,7 @@ impl<P: Platform> Leadership<P> {
                         members::hand_over(&self.raft, heir, &self.env).await;
                     },
                 }
-                self.desk.close();
+                self.mailbox.close();
                 debug!(term, "not leading any more");
                 self.env.witness(&Deed::StopsLeading);
             }
@@ -119,7 +119,7 @@ impl<P: Platform> Leadership<P> {
                 return None;
             }
         }
-        members::reconcile(&self.raft, self.raft_id, &self.view, &self.desk, &self.env).await
+        members::reconcile(&self.raft, self.raft_id, &self.view, &self.mailbox, &self.env).await
     }
 
     /// Returns when this manager does not lead in `term` any more, or nobody follows: its nodes are

@@ -31,7 +31,7 @@ const SILENCE: Duration = Duration::from_secs(3);
 
 /// A manager that leads alone, all of it on the test's own thread.
 struct Alone {
-    desk: Desk,
+    mailbox: Mailbox,
     view: Arc<View>,
     token: String,
 }
@@ -71,13 +71,13 @@ impl Alone {
         let config = Arc::new(Timings::default().raft().validate().unwrap());
         let raft = Raft::new(1, config, network, log, machine).await.unwrap();
         raft.initialize(BTreeMap::from([(1, Peer::default())])).await.unwrap();
-        let desk = Desk::default();
+        let mailbox = Mailbox::default();
         let leadership = Leadership {
             raft,
             env: Env::default(),
             raft_id: 1,
             view: view.clone(),
-            desk: desk.clone(),
+            mailbox: mailbox.clone(),
             last_heard: LastHeard::new(Env::default()),
             clocks,
             bootstrap: Some(founding.into_control()),
@@ -87,7 +87,7 @@ impl Alone {
             metronome,
         };
         tokio::spawn(leadership.run());
-        let alone = Self { desk, view, token };
+        let alone = Self { mailbox, view, token };
         alone.until("it leads", |store| store.cluster().is_some()).await;
         alone
     }
@@ -104,7 +104,7 @@ impl Alone {
         let (reply, answer) = oneshot::channel();
         let write = Write { write: Some(write::Write::Join(request(number, &self.token))) };
         let write = Box::new(write);
-        self.desk.send(Command::Write { write, reply }).unwrap();
+        self.mailbox.send(Command::Write { write, reply }).unwrap();
         answer.await.unwrap().unwrap();
     }
 
@@ -114,7 +114,7 @@ impl Alone {
         tokio::spawn(async move { while taken.recv().await.is_some() {} });
         let request = SessionRequest { node_id: node(number), ..SessionRequest::default() };
         let session_id = session(number);
-        self.desk.send(Command::Open { session_id, request, messages }).unwrap();
+        self.mailbox.send(Command::Open { session_id, request, messages }).unwrap();
     }
 
     /// A sign of life, and whether the loop knew the session.
@@ -122,7 +122,7 @@ impl Alone {
         let (reply, known) = oneshot::channel();
         let request =
             HeartbeatRequest { session_id: session(number), ..HeartbeatRequest::default() };
-        self.desk.send(Command::Heartbeat { caller: node(number), request, reply }).unwrap();
+        self.mailbox.send(Command::Heartbeat { caller: node(number), request, reply }).unwrap();
         known
     }
 }

@@ -303,7 +303,7 @@ fn known(shared: &Shared, identity: Identity) -> Result<Identity, Status> {
     let store = shared.view.store();
     allowed(&store, &identity)?;
     // Only a leader's store is surely as new as the certificate; it is asked in the end.
-    if shared.desk.is_open() && store.node(&identity.node_id).is_none() {
+    if shared.mailbox.is_open() && store.node(&identity.node_id).is_none() {
         return Err(status::not_a_member(&identity.node_id));
     }
     Ok(identity)
@@ -320,7 +320,7 @@ fn manager_identity(shared: &Shared, connection: &Extensions) -> Result<Identity
 
 fn colleague_identity(shared: &Shared, connection: &Extensions) -> Result<Identity, Status> {
     let identity = manager_identity(shared, connection)?;
-    if shared.desk.is_open() && !is_manager(&shared.view.store(), &identity.node_id) {
+    if shared.mailbox.is_open() && !is_manager(&shared.view.store(), &identity.node_id) {
         return Err(status::not_a_manager(&identity.node_id));
     }
     Ok(identity)

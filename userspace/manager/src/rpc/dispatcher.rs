@@ -18,14 +18,14 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::{Request, Response, Status};
 
 use super::{Shared, caller, status, to_leader};
-use crate::leader::{Command, Desk, SESSION_QUEUE};
+use crate::leader::{Command, Mailbox, SESSION_QUEUE};
 
 /// The service.
 pub struct DispatcherRpc(pub Arc<Shared>);
 
 impl DispatcherRpc {
     fn send(&self, command: Command) -> Result<(), Status> {
-        self.0.desk.send(command).map_err(|_| not_here(&self.0))
+        self.0.mailbox.send(command).map_err(|_| not_here(&self.0))
     }
 }
 
@@ -54,7 +54,8 @@ impl Dispatcher for DispatcherRpc {
         let session_id = from_bits(rand::random());
         let (queue, messages) = mpsc::channel(SESSION_QUEUE);
         self.send(Command::Open { session_id: session_id.clone(), request, messages: queue })?;
-        let mut session = Session { session_id, messages, desk: self.0.desk.clone() }.peekable();
+        let mut session =
+            Session { session_id, messages, mailbox: self.0.mailbox.clone() }.peekable();
         // Until the loop has taken the request, the call counts against the node's quota.
         Pin::new(&mut session).peek().await.ok_or_else(|| not_here(&self.0))?;
         Ok(Response::new(session))
@@ -117,7 +118,7 @@ impl Dispatcher for DispatcherRpc {
 pub struct Session {
     session_id: String,
     messages: mpsc::Receiver<Result<SessionMessage, Status>>,
-    desk: Desk,
+    mailbox: Mailbox,
 }
 
 impl Stream for Session {
@@ -132,6 +133,6 @@ impl Drop for Session {
     fn drop(&mut self) {
         let session_id = std::mem::take(&mut self.session_id);
         // Without a loop there is no session to close; with a full queue its next message fails.
-        drop(self.desk.send(Command::Close { session_id }));
+        drop(self.mailbox.send(Command::Close { session_id }));
     }
 }

@@ -76,7 +76,7 @@ impl Leader for LeaderRpc {
         caller::colleague(&self.0, &request)?;
         let (reply, answer) = oneshot::channel();
         let StatusRequest { kernels } = request.into_inner();
-        self.0.desk.send(Command::Progress { kernels, reply }).map_err(|_| self.not_leader())?;
+        self.0.mailbox.send(Command::Progress { kernels, reply }).map_err(|_| self.not_leader())?;
         let nodes = answer.await.map_err(|_dropped| self.not_leader())?;
         let applied_index = *self.0.view.events.applied().borrow();
         let leader_id = self.0.node_id.clone();

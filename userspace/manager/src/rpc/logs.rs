@@ -83,7 +83,7 @@ fn stores(shared: Arc<Shared>) -> impl Stream<Item = Store> + Send {
             let _ = timeout(PATIENCE, applied.changed()).await;
         }
         applied.borrow_and_update();
-        let store = shared.desk.is_open().then(|| shared.view.store())?;
+        let store = shared.mailbox.is_open().then(|| shared.view.store())?;
         Some((store, (shared, applied, false)))
     })
 }
@@ -113,7 +113,7 @@ impl LogBroker for LogsRpc {
         request: Request<ListenRequest>,
     ) -> Result<Response<Subscriptions>, Status> {
         let Caller { node_id, .. } = caller::member(&self.0, &request)?;
-        if !self.0.desk.is_open() {
+        if !self.0.mailbox.is_open() {
             return Err(status::no_leader());
         }
         let still_member = Box::new(caller::still_member(&self.0, &request, &node_id));

@@ -36,7 +36,7 @@ use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 
 use crate::address_book::AddressBook;
-use crate::leader::{Desk, LastHeard};
+use crate::leader::{LastHeard, Mailbox};
 use crate::links::Links;
 use crate::log_broker::LogBroker;
 use crate::network::MAX_MESSAGE;
@@ -58,7 +58,7 @@ pub struct Shared {
     pub view: Arc<View>,
     /// Why the disk refuses writes.
     pub disk: watch::Receiver<Option<String>>,
-    pub desk: Desk,
+    pub mailbox: Mailbox,
     pub last_heard: LastHeard,
     /// This node's certificate.
     pub credentials: Credentials,
@@ -82,7 +82,8 @@ impl Shared {
     /// Whether this manager leads or was just led by another than this Raft member: its store then
     /// has all that happened but for the last moment.
     fn has_leader_beside(&self, raft_id: u64) -> bool {
-        self.desk.is_open() || self.last_heard.another_within(raft_id, self.metronome.tempo().lease)
+        self.mailbox.is_open()
+            || self.last_heard.another_within(raft_id, self.metronome.tempo().lease)
     }
 
     /// Node id of a Raft member.

@@ -83,7 +83,7 @@ impl ProxyBroker for ProxyRpc {
         request: Request<ListenToUsersRequest>,
     ) -> Result<Response<Self::ListenStream>, Status> {
         let Caller { node_id, .. } = caller::member(&self.0, &request)?;
-        if !self.0.desk.is_open() {
+        if !self.0.mailbox.is_open() {
             return Err(status::no_leader());
         }
         let still_member = caller::still_member(&self.0, &request, &node_id);

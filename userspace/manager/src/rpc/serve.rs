@@ -60,7 +60,7 @@ pub async fn write(
     caller: &Caller,
     write: Write,
 ) -> Result<WriteResult, Unserved> {
-    if !shared.desk.is_open() {
+    if !shared.mailbox.is_open() {
         return Err(Unserved::NotHere);
     }
     let store = shared.view.store();
@@ -70,7 +70,7 @@ pub async fn write(
     }
     let Prepared { write, wanted } = prepare(&store, write, now())?;
     let (reply, answer) = oneshot::channel();
-    shared.desk.send(Command::Write { write: Box::new(write), reply })?;
+    shared.mailbox.send(Command::Write { write: Box::new(write), reply })?;
     let result = match answer.await {
         Ok(Ok(result)) => result,
         Ok(Err(refusal)) => return Err(Unserved::Refused(status::refused(&refusal))),

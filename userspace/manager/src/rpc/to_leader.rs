@@ -70,7 +70,7 @@ pub enum Way {
 pub async fn way(shared: &Shared) -> Result<Way, Status> {
     let deadline = Instant::now() + LOOKING.max(shared.metronome.tempo().read);
     loop {
-        if shared.desk.is_open() {
+        if shared.mailbox.is_open() {
             return Ok(Way::Here);
         }
         if let Some((_, addr)) = leader(shared).filter(|(id, _)| *id != shared.raft_id)
@@ -176,7 +176,7 @@ pub async fn progress(
     let StatusRequest { kernels } = request;
     loop {
         let (reply, answer) = oneshot::channel();
-        if shared.desk.send(Command::Progress { kernels, reply }).is_ok() {
+        if shared.mailbox.send(Command::Progress { kernels, reply }).is_ok() {
             if let Ok(Ok(progress)) = timeout_at(deadline, answer).await {
                 return Ok(progress);
             }

@@ -1,5 +1,5 @@
-//! Where the RPC services hand in what the leader's loop must do, and the leader's last sign of
-//! life.
+//! Mailbox of the leader's loop, to which the RPC services send commands; and the time of the
+//! leader's last sign of life.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -85,7 +85,7 @@ pub enum Command {
 
 /// Commands for the loop, while it runs.
 #[derive(Clone, Default)]
-pub struct Desk(Arc<Mutex<Option<Queues>>>);
+pub struct Mailbox(Arc<Mutex<Option<Queues>>>);
 
 #[derive(Clone)]
 struct Queues {
@@ -105,7 +105,7 @@ pub(super) struct Inbox {
 #[derive(Debug)]
 pub struct NotServing;
 
-impl Desk {
+impl Mailbox {
     /// Hands a command to the loop.
     ///
     /// # Errors
@@ -137,7 +137,7 @@ impl Desk {
 }
 
 impl Inbox {
-    /// The next of either kind; `None` when the desk is closed and nothing waits any more.
+    /// The next of either kind; `None` when the mailbox is closed and nothing waits any more.
     pub(super) async fn next(&mut self) -> Option<Command> {
         tokio::select! {
             biased;
