@@ -21,7 +21,7 @@ mod founding;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod identity;
-mod keeper;
+mod key_rotation;
 mod leader;
 mod links;
 mod listeners;

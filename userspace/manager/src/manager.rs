@@ -41,7 +41,7 @@ use crate::error::ManagerError;
 use crate::force;
 use crate::founding::Founding;
 use crate::identity::{self, LOG, explain};
-use crate::keeper::Keeper;
+use crate::key_rotation::KeyRotation;
 use crate::leader::{Clocks, LastHeard, Leadership, Mailbox, Reply};
 use crate::links::Links;
 use crate::log_store::{self, LogStore, OpenError};
@@ -184,7 +184,7 @@ impl Manager {
         let disk = log.trouble();
         let machine = open_machine(&state_dir, &vault, &view, &log)?;
         let kept_log = log.clone();
-        let keeper = Keeper {
+        let key_rotation = KeyRotation {
             folder: state_dir.clone(),
             raft_id,
             vault,
@@ -280,7 +280,7 @@ impl Manager {
         let steps = Steps::default();
         let leadership = steps.clone().count(lasting("leader", leadership.run()));
         let leadership = runtime.spawn(leadership).abort_handle();
-        runtime.spawn(lasting("keeper", keeper.run()));
+        runtime.spawn(lasting("keeper", key_rotation.run()));
         Ok(Self { shared, leadership, steps, runtime })
     }
 

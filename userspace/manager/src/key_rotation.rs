@@ -1,4 +1,4 @@
-//! Keeps what lies on this manager's disk in step with what the cluster says.
+//! Key rotation on this manager's disk, and the removal of files that the cluster no longer needs.
 //!
 //! When the cluster's unlock key changes, the vault is locked by the new one, everything is sealed
 //! under a new data key, and then the old one is forgotten. A manager that was killed in between
@@ -25,7 +25,7 @@ use crate::vault::Vault;
 const RETRY: Duration = Duration::from_secs(2);
 
 /// What the task needs.
-pub struct Keeper {
+pub struct KeyRotation {
     /// The Raft folder.
     pub folder: PathBuf,
     /// This manager's id in Raft.
@@ -40,7 +40,7 @@ pub struct Keeper {
     pub view: Arc<View>,
 }
 
-impl Keeper {
+impl KeyRotation {
     /// Follows the store until the manager ends.
     pub async fn run(self) -> End {
         let mut applied = self.view.events.applied();
