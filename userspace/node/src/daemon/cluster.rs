@@ -7,9 +7,9 @@
 
 mod addresses;
 mod backups;
+mod cert_renewal;
 mod founding;
 mod joining;
-mod keeper;
 mod leaving;
 mod member;
 mod moving;

@@ -1,4 +1,5 @@
-//! Keeps this node's certificate valid, its roots those of the cluster, its role the wished one.
+//! Certificate renewal: keeps this node's certificate valid, with the cluster's roots and the
+//! desired role.
 //!
 //! One task for as long as the node is a member. It renews between 50 and 80 % of the certificate's
 //! life, and at once when the cluster wants another role or root (`Standing`). Connections live on.
