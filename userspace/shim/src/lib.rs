@@ -11,8 +11,8 @@ pub mod exec;
 mod executable;
 mod files;
 mod init;
+mod inject_secrets;
 pub mod launcher;
-mod lend;
 pub mod logs;
 mod mounting;
 mod mounts;
@@ -74,7 +74,7 @@ enum ShimError {
 ///
 /// In the place of `--dir`, `--launcher` starts the shims of all tasks (`launcher.rs`), `--exec`
 /// runs a further command in a task (`exec.rs`), and `--lend` gives a container of an engine its
-/// secrets and configs (`lend.rs`).
+/// secrets and configs (`inject_secrets.rs`).
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ! {
     priority::give_up();
     if let Err(error) = executable::run_read_only() {
@@ -85,7 +85,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ! {
     let flag = args.next().unwrap_or_default();
     let done = match flag.to_str() {
         Some("--exec") => exec::run(args),
-        Some("--lend") => lend::run(args).map(|()| 0),
+        Some("--lend") => inject_secrets::run(args).map(|()| 0),
         Some("--launcher") => launcher::run().map(|()| 0),
         Some("--dir") => directory(args).and_then(|dir| launch(&dir)).map(|()| 0),
         _ => Err(ShimError::Usage),

@@ -121,7 +121,11 @@ impl DockerController {
     }
 
     /// Gives a container that waits its secrets and configs.
-    async fn lend(&self, starter: &Starter, files: &[MemoryFile]) -> Result<(), ExecutorError> {
+    async fn inject_secrets(
+        &self,
+        starter: &Starter,
+        files: &[MemoryFile],
+    ) -> Result<(), ExecutorError> {
         if files.is_empty() {
             return Ok(());
         }
@@ -227,7 +231,7 @@ impl Controller for DockerController {
             self.fill_in(&mut body, image)?;
         }
         let (id, starter) = patiently(Some(PATIENCE), || self.make(body.clone())).await?;
-        self.lend(&starter, files).await?;
+        self.inject_secrets(&starter, files).await?;
         (self.id, self.starter) = (Some(id), Some(starter));
         Ok(())
     }

@@ -1,4 +1,5 @@
-//! Secrets and configs for a container that an engine made, and that waits for its start.
+//! Injection of secrets and configs into a container that an engine has created and that waits for
+//! its start.
 //!
 //! Started as `shoal shim --lend PID TASK_DIR FILES`, the files' places as [`File`]s in JSON and
 //! their data on standard input. An engine knows files of this host only, and shows them to whoever
