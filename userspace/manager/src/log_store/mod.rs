@@ -380,6 +380,6 @@ fn stopped() -> io::Error {
 }
 
 #[cfg(test)]
-mod power;
+mod power_loss_tests;
 #[cfg(test)]
 mod tests;

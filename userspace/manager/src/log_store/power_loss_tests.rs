@@ -1,4 +1,4 @@
-//! The log on a disk whose power is cut: what was acknowledged is there, and the rest whole or not.
+//! Power-loss tests of the log: what was acknowledged survives, and the rest is whole or absent.
 //!
 //! The disk under redb keeps what was flushed. Of all writes since, any may be missing, they may
 //! have reached the platter in any order, and each may be torn at any byte. A group of writes that
