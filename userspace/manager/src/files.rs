@@ -143,11 +143,11 @@ pub fn beside(path: &Path) -> PathBuf {
 }
 
 #[cfg(test)]
-pub mod power;
+pub mod crash_disk;
 
 #[cfg(test)]
 mod tests {
-    use super::power::PowerDisk;
+    use super::crash_disk::CrashDisk;
     use super::*;
 
     #[test]
@@ -189,7 +189,7 @@ mod tests {
         let mut cuts = 0;
         for seed in 0..100 {
             for cut in 0..40 {
-                let disk = PowerDisk::new(seed, Some(cut));
+                let disk = CrashDisk::new(seed, Some(cut));
                 let mut acknowledged = 0;
                 for version in &versions {
                     if replace(&disk, path, version).is_err() {
@@ -217,7 +217,7 @@ mod tests {
         let path = Path::new("/state/file");
         let (mut torn, mut lost) = (0, 0);
         for seed in 0..200 {
-            let disk = PowerDisk::new(seed, None);
+            let disk = CrashDisk::new(seed, None);
             let mut file = disk.create(&beside(path)).unwrap();
             file.write_all(&[7; 5_000]).unwrap();
             disk.rename(&beside(path), path).unwrap();

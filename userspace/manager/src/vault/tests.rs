@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::*;
-use crate::files::power::PowerDisk;
+use crate::files::crash_disk::CrashDisk;
 
 fn unlock(byte: u8) -> UnlockKey {
     UnlockKey::from_bytes([byte; 32])
@@ -139,7 +139,7 @@ fn a_power_cut_while_the_keys_change_leaves_the_old_ones_or_the_new_ones() {
     };
     for seed in 0..200 {
         for cut in 0..12 {
-            let disk = PowerDisk::new(seed, Some(cut));
+            let disk = CrashDisk::new(seed, Some(cut));
             let stored =
                 (1..=3).take_while(|keys| Vault::write_on(&disk, path, &state(*keys)).is_ok());
             let acknowledged = stored.count();

@@ -1,5 +1,5 @@
-//! A disk in memory whose power is cut: it keeps what was flushed and, of the rest, what chance
-//! keeps.
+//! Crash disk: an in-memory disk that simulates power loss. It keeps what was flushed, and a random
+//! part of the rest.
 //!
 //! Stricter than ext4: bytes of a file that were not flushed may be missing, cut off or zeros, and
 //! any of the names that were not flushed may be the old ones. Renames of one folder keep their
@@ -17,7 +17,7 @@ use super::Disk;
 
 /// The disk. Clones share it.
 #[derive(Clone)]
-pub struct PowerDisk(Arc<Mutex<State>>);
+pub struct CrashDisk(Arc<Mutex<State>>);
 
 struct State {
     chance: IdSource,
@@ -39,11 +39,11 @@ enum Change {
 
 /// An open file.
 pub struct Open {
-    disk: PowerDisk,
+    disk: CrashDisk,
     number: usize,
 }
 
-impl PowerDisk {
+impl CrashDisk {
     /// An empty disk.
     ///
     /// * `cut_after` - steps that it takes before the power is cut; none means never.
@@ -107,7 +107,7 @@ fn pick(chance: &mut IdSource, below: usize) -> usize {
     usize::try_from(chance.next_u64() % below).expect("below a small number")
 }
 
-impl Disk for PowerDisk {
+impl Disk for CrashDisk {
     type File = Open;
 
     fn create(&self, path: &Path) -> io::Result<Open> {
