@@ -28,11 +28,11 @@ use tracing::{debug, error, info, warn};
 
 use self::clock::Clock;
 pub use self::clock::Clocks;
-use self::held_up::watched;
 use self::kernels::Kernels;
 use self::mailbox::Inbox;
 pub use self::mailbox::{Command, LastHeard, Mailbox, Messages, NotServing, Reply};
 use self::reports::Reports;
+use self::stall::detect_stall;
 pub use self::supervisor::{Leadership, has_quorum};
 use crate::deed::Deed;
 use crate::members;
@@ -44,10 +44,10 @@ use crate::tempo::Metronome;
 use crate::types::{Outcome, Proposal};
 
 mod clock;
-mod held_up;
 mod kernels;
 mod mailbox;
 mod reports;
+mod stall;
 mod supervisor;
 
 /// Commands that one step takes in, so that their changes share a batch. A report counts as many
@@ -90,7 +90,7 @@ struct Leader<P: Platform> {
     inputs: Vec<Input>,
     reports: Reports,
     /// Since it listened last.
-    held_up: bool,
+    stalled: bool,
 }
 
 impl<P: Platform> Leader<P> {
@@ -117,7 +117,7 @@ impl<P: Platform> Leader<P> {
             managers: store.manager_addrs(),
             inputs: vec![Input::Leader { raft_id: leadership.raft_id }],
             reports: Reports::default(),
-            held_up: false,
+            stalled: false,
         };
         if store.cluster().is_none()
             && let Some(founding) = leadership.bootstrap.clone()
@@ -146,14 +146,15 @@ impl<P: Platform> Leader<P> {
             let deadlines = [self.control.deadline(), self.reports.deadline()];
             let deadline = deadlines.into_iter().flatten().min();
             let wait = deadline.map_or(Duration::MAX, |deadline| deadline.since(self.clock.now()));
-            let (next, held_up) = watched(&self.env, self.env.timeout(wait, inbox.next())).await;
+            let (next, stalled) =
+                detect_stall(&self.env, self.env.timeout(wait, inbox.next())).await;
             let mut next = match next {
                 Some(None) => return,
                 Some(first) => first,
                 // A deadline is due.
                 None => None,
             };
-            if std::mem::take(&mut self.held_up) || held_up {
+            if std::mem::take(&mut self.stalled) || stalled {
                 self.env.sleep(LISTEN).await;
             }
             for beat in inbox.beats() {
@@ -289,8 +290,8 @@ impl<P: Platform> Leader<P> {
         }
         let mut committed = None;
         if let Some(batch) = step.batch {
-            let (outcome, held_up) = watched(&self.env, self.propose(batch)).await;
-            self.held_up |= held_up;
+            let (outcome, stalled) = detect_stall(&self.env, self.propose(batch)).await;
+            self.stalled |= stalled;
             let outcome = outcome?;
             if let Some(conflict) = outcome.conflict {
                 // Only a fault in a role can do this; what it staged is dropped and made anew.

@@ -1,4 +1,4 @@
-//! Notices that this process did not get to its work: the machine was busy, or stood still.
+//! Stall detection: notices that this process did not run, because the machine was busy or paused.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -12,15 +12,15 @@ const LOOK: Duration = Duration::from_millis(250);
 const LATE: Duration = Duration::from_millis(250);
 
 /// Awaits something, and says beside it whether this process was held up meanwhile.
-pub(super) async fn watched<T>(env: &Env, work: impl Future<Output = T>) -> (T, bool) {
+pub(super) async fn detect_stall<T>(env: &Env, work: impl Future<Output = T>) -> (T, bool) {
     let mut work = pin!(work);
-    let mut held_up = false;
+    let mut stalled = false;
     loop {
         let since = env.now();
         let done = env.timeout(LOOK, &mut work).await;
-        held_up |= env.since(since) > LOOK + LATE;
+        stalled |= env.since(since) > LOOK + LATE;
         if let Some(done) = done {
-            return (done, held_up);
+            return (done, stalled);
         }
     }
 }
