@@ -103,7 +103,7 @@ impl Timings {
     pub fn raft(&self) -> openraft::Config {
         openraft::Config {
             cluster_name: "shoal".into(),
-            // `pacemaker` decides when heartbeats and elections are due. What is left of these
+            // `raft_tick` decides when heartbeats and elections are due. What is left of these
             // three is, in their order: the limit of a heartbeat, that of a vote, and the lease.
             heartbeat_interval: millis(self.lease * 9 / 10),
             election_timeout_min: millis(self.lease * 19 / 20),

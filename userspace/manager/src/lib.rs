@@ -30,11 +30,11 @@ mod log_store;
 mod manager;
 mod members;
 mod network;
-mod pacemaker;
 #[doc(hidden)]
 pub mod parts;
 mod platform;
 mod proxy_broker;
+mod raft_tick;
 mod rpc;
 mod shelf;
 mod size;

@@ -46,8 +46,8 @@ use crate::leader::{Clocks, LastHeard, Leadership, Mailbox, Reply};
 use crate::links::Links;
 use crate::log_store::{self, LogStore, OpenError};
 use crate::network::Network;
-use crate::pacemaker;
 use crate::platform::Env;
+use crate::raft_tick;
 use crate::rpc::{self, Shared};
 use crate::snapshot;
 use crate::state_machine::Raft;
@@ -255,9 +255,9 @@ impl Manager {
         let limits =
             compaction::Limits { interval: timings.snapshot_after, kept: timings.kept_entries };
         runtime.spawn(lasting("announcer", announcer.run()));
-        let pacemaker =
-            pacemaker::run(raft.clone(), shared.last_heard.clone(), metronome.clone(), env.clone());
-        runtime.spawn(lasting("pacemaker", pacemaker));
+        let raft_tick =
+            raft_tick::run(raft.clone(), shared.last_heard.clone(), metronome.clone(), env.clone());
+        runtime.spawn(lasting("pacemaker", raft_tick));
         runtime.spawn(lasting("links", links.follow(raft.clone())));
         runtime.spawn(lasting("chronicle", chronicle::run(shared.clone())));
         let fitting = move |upto, bytes| kept_log.fitting(upto, bytes);

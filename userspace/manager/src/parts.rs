@@ -4,8 +4,8 @@
 pub use crate::compaction::{Limits, run as compaction};
 pub use crate::deed::Deed;
 pub use crate::leader::{Clocks, Command, LastHeard, Leadership, Mailbox};
-pub use crate::pacemaker::run as pacemaker;
 pub use crate::platform::{Env, Platform, Surroundings};
+pub use crate::raft_tick::run as raft_tick;
 pub use crate::shelf::Shelf;
 pub use crate::state_machine::{Raft, StateMachine, View};
 pub use crate::tempo::{Metronome, Tempo};

@@ -1,7 +1,7 @@
 //! What the core of a manager takes from its machine: clocks, timers, chance, tasks, and a place
 //! for its snapshot.
 //!
-//! The leader's loop and its supervisor, the members, the pacemaker, the compaction and the state
+//! The leader's loop and its supervisor, the members, the Raft tick, the compaction and the state
 //! machine reach the machine only through these. So `tests/simulation` runs the same code under a
 //! seed. There, `tokio::select!` must be `biased`, and a `tokio::sync::watch` may have one waiter
 //! only: both draw numbers that no seed governs.

@@ -16,7 +16,7 @@ use shoal_control::Founding;
 use shoal_manager::Timings;
 use shoal_manager::parts::{
     Clocks, Env, LastHeard, Leadership, Limits, Mailbox, Metronome, Shelf as _, StateMachine, View,
-    compaction, pacemaker,
+    compaction, raft_tick,
 };
 
 use super::disk::Mount;
@@ -176,7 +176,7 @@ pub(super) async fn start(
     }
     *host.running.lock() = Some(running.clone());
     let last_heard = running.last_heard.clone();
-    let beats = pacemaker(raft.clone(), last_heard.clone(), metronome.clone(), env.clone());
+    let beats = raft_tick(raft.clone(), last_heard.clone(), metronome.clone(), env.clone());
     running.keep(world, "pacemaker", beats);
     let all_fit = |_upto, _bytes| u64::MAX;
     running.keep(world, "compaction", compaction(raft.clone(), all_fit, view.clone(), LIMITS));

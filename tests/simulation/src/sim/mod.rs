@@ -1,4 +1,4 @@
-//! A whole cluster under a seed, with Raft in it: the managers' own loop, members, pacemaker and
+//! A whole cluster under a seed, with Raft in it: the managers' own loop, members, Raft tick and
 //! state machine under the real openraft, on virtual time, on simulated disks and a simulated
 //! network.
 //!

@@ -1,4 +1,4 @@
-//! Sends the leader's heartbeats and starts elections, in place of Raft's own clock.
+//! Raft tick: sends the leader's heartbeats and starts elections, in place of openraft's own clock.
 //!
 //! The times of that clock are fixed when Raft starts, and it wakes an idle manager many times a
 //! second. These follow the [`Tempo`](crate::tempo::Tempo), and wake it only when something is due.
