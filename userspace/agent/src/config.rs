@@ -7,7 +7,7 @@ use shoal_images::Images;
 use shoal_transport::Credentials;
 
 use crate::executor::mixed::Runtime;
-use crate::reception::Answer;
+use crate::reverse_tunnel::TunnelHandler;
 
 /// What an agent needs to know.
 #[derive(Clone, Debug)]
@@ -47,5 +47,5 @@ pub struct Config {
     /// Docker gets an image from its registry only where it has none of that name.
     pub prefer_local_images: bool,
     /// Answers users who speak to this node through the managers.
-    pub answer: Answer,
+    pub answer: TunnelHandler,
 }

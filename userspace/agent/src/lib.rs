@@ -31,9 +31,9 @@ mod obstacle;
 mod peers;
 pub mod priority;
 mod publisher;
-mod reception;
 mod reporter;
 mod resolver;
+mod reverse_tunnel;
 mod secrets;
 mod session;
 mod task;
@@ -78,11 +78,11 @@ use crate::obstacle::Obstacles;
 pub use crate::peers::Peers;
 use crate::peers::Wiring;
 use crate::publisher::Publisher;
-pub use crate::reception::Answer;
-use crate::reception::Reception;
 use crate::reporter::Reporter;
 #[cfg(feature = "fuzzing")]
 pub use crate::resolver::fuzzing;
+use crate::reverse_tunnel::ReverseTunnel;
+pub use crate::reverse_tunnel::TunnelHandler;
 pub use crate::session::hold_session;
 use crate::session::{Farewell, Session};
 use crate::task::Sinks;
@@ -199,8 +199,8 @@ impl Agent {
             node_id: config.node_id.clone(),
             credentials: config.credentials.clone(),
         };
-        let reception =
-            Reception { answer: config.answer, credentials: config.credentials.clone() };
+        let reverse_tunnel =
+            ReverseTunnel { answer: config.answer, credentials: config.credentials.clone() };
         let node = NodeFacts {
             id: config.node_id.clone(),
             hostname: config.description.hostname.clone(),
@@ -234,7 +234,7 @@ impl Agent {
             managers,
             worker,
             publisher,
-            reception,
+            reverse_tunnel,
             kernel: kernel.clone(),
             reporter,
             data_path,

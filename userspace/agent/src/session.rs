@@ -40,8 +40,8 @@ use crate::news::News;
 use crate::obstacle::Obstacles;
 use crate::peers::Peers;
 use crate::publisher::Publisher;
-use crate::reception::Reception;
 use crate::reporter::Reporter;
+use crate::reverse_tunnel::ReverseTunnel;
 use crate::worker::Worker;
 
 /// Delays between tries to find a manager. A node is silent after three seconds: several tries must
@@ -65,7 +65,7 @@ pub(crate) struct Session {
     pub(crate) managers: Managers,
     pub(crate) worker: Worker,
     pub(crate) publisher: Publisher,
-    pub(crate) reception: Reception,
+    pub(crate) reverse_tunnel: ReverseTunnel,
     pub(crate) kernel: Kernel,
     pub(crate) reporter: Reporter,
     pub(crate) obstacles: Arc<Obstacles>,
@@ -195,9 +195,9 @@ impl Session {
         beats.spawn(heartbeat.run(client.clone(), start.clone()));
         let reporter = self.reporter.clone();
         let reports = report(client, &start, &reporter);
-        let (publisher, reception) = (self.publisher.clone(), self.reception.clone());
+        let (publisher, reverse_tunnel) = (self.publisher.clone(), self.reverse_tunnel.clone());
         let logs = publisher.run(channel.clone(), addr, &start.session_id);
-        let users = reception.run(channel, addr);
+        let users = reverse_tunnel.run(channel, addr);
         let assignments = self.receive(stream, served);
         let ended = tokio::select! {
             ended = beats.join_next() => ended.and_then(Result::ok).unwrap_or(Ended::Closed),

@@ -21,7 +21,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use anyhow::Context as _;
-use shoal_agent::{Agent, Answer, AttachedContainers, Kernel, LookupError, Peers, Ways};
+use shoal_agent::{Agent, AttachedContainers, Kernel, LookupError, Peers, TunnelHandler, Ways};
 use shoal_api::{FindTaskResponse, NodeDescription, NodeRole, Task};
 use shoal_cli::config::Config;
 use shoal_cli::sentence::sentence;
@@ -57,7 +57,7 @@ struct Inner {
     /// They stay when the node leaves.
     images: Images,
     /// Answers users who come through the managers.
-    answer: Answer,
+    answer: TunnelHandler,
     /// Tells this start of the daemon from others on copies of the same state.
     instance: String,
     gate: Gate,
@@ -135,7 +135,7 @@ impl Cluster {
         runtime: Chosen,
         state: StateDir,
         images: Images,
-        answer: Answer,
+        answer: TunnelHandler,
     ) -> Self {
         let inner = Inner {
             config,

@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context as _, bail, ensure};
 use nix::unistd::{Gid, Group, chown};
-use shoal_agent::Answer;
+use shoal_agent::TunnelHandler;
 use shoal_engine_api::ForOthers;
 use shoal_loops::{End, lasting};
 use shoal_shim::exec::{Exec, Streams};
@@ -110,9 +110,9 @@ impl Answers {
     }
 
     /// For the agent.
-    pub fn answer(&self) -> Answer {
+    pub fn answer(&self) -> TunnelHandler {
         let begun = self.begun.clone();
-        Answer::new(move |user| {
+        TunnelHandler::new(move |user| {
             let (answers, gone) = (begun.get().cloned(), user.gone());
             Box::pin(async move {
                 if let Some(answers) = answers {

@@ -85,7 +85,7 @@ impl Node {
             runtime: Runtime::Native,
             docker_socket: self.dir.path().join("no-docker.sock"),
             prefer_local_images: false,
-            answer: shoal_agent::Answer::new(|_| Box::pin(std::future::ready(()))),
+            answer: shoal_agent::TunnelHandler::new(|_| Box::pin(std::future::ready(()))),
         }
     }
 

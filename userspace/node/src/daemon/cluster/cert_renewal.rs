@@ -239,7 +239,7 @@ mod tests {
         let images = crate::daemon::images::of(&config);
         let native = Chosen { runtime: shoal_agent::Runtime::Native, release: None };
         let state = StateDir::open(dir).unwrap();
-        let answer = shoal_agent::Answer::new(|_| Box::pin(std::future::ready(())));
+        let answer = shoal_agent::TunnelHandler::new(|_| Box::pin(std::future::ready(())));
         let cluster = Cluster::new(config, native, state, images, answer);
         let root = Root::found(&[1; 32], issued);
         let key = Key::from_seed(&[2; 32]);

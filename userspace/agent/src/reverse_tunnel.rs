@@ -1,7 +1,7 @@
-//! Meets users who speak to this node through the managers.
+//! Reverse tunnel, by which users reach this node through the managers.
 //!
 //! One stream down says who wants it, and this node connects to the leader for each of them: it
-//! listens at no port itself. What is spoken is not this crate's: [`Answer`] has it.
+//! listens at no port itself. What is spoken is not this crate's: [`TunnelHandler`] has it.
 
 use std::fmt;
 use std::sync::Arc;
@@ -26,9 +26,9 @@ const USERS_MAX: usize = 256;
 
 /// Answers a user until one of them has enough.
 #[derive(Clone)]
-pub struct Answer(Arc<dyn Fn(Connection) -> BoxFuture<'static, ()> + Send + Sync>);
+pub struct TunnelHandler(Arc<dyn Fn(Connection) -> BoxFuture<'static, ()> + Send + Sync>);
 
-impl Answer {
+impl TunnelHandler {
     /// Answers by a function.
     #[must_use]
     pub fn new(
@@ -38,20 +38,20 @@ impl Answer {
     }
 }
 
-impl fmt::Debug for Answer {
+impl fmt::Debug for TunnelHandler {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Answer")
+        f.write_str("TunnelHandler")
     }
 }
 
 /// Meets them.
 #[derive(Clone)]
-pub(crate) struct Reception {
-    pub(crate) answer: Answer,
+pub(crate) struct ReverseTunnel {
+    pub(crate) answer: TunnelHandler,
     pub(crate) credentials: Credentials,
 }
 
-impl Reception {
+impl ReverseTunnel {
     /// Listens for the life of one session.
     ///
     /// * `addr` - the leader's.
