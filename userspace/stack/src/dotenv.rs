@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use crate::at::{At, Error};
 use crate::budget::Budget;
-use crate::fill::Variables;
+use crate::interpolate::Variables;
 
 /// Adds the variables of `.env`.
 ///
@@ -38,7 +38,7 @@ pub(crate) fn read(
         if name.is_empty() || name.contains(char::is_whitespace) {
             return Err(at.error(format!("'{name}' is no name of a variable: write NAME=value")));
         }
-        let filled = |text: &str| variables.fill(text, &at);
+        let filled = |text: &str| variables.interpolate(text, &at);
         let value = match value.trim_start().chars().next().filter(|c| ['"', '\''].contains(c)) {
             Some(quote) => {
                 // It may have several lines.

@@ -15,7 +15,7 @@ use crate::at::{self, At, Error, Note};
 use crate::budget::Budget;
 use crate::dotenv;
 use crate::fields::Fields;
-use crate::fill::Variables;
+use crate::interpolate::Variables;
 use crate::node::{Map, NODE_BYTES, Node, Value};
 use crate::outside::Outside;
 use crate::{ports, units, volumes};

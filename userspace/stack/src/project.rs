@@ -13,8 +13,8 @@ use std::sync::Arc;
 use crate::at::{self, At, Error, Note};
 use crate::budget::Budget;
 use crate::fields::Fields;
-use crate::fill::Variables;
 use crate::forms::{self, Origin};
+use crate::interpolate::Variables;
 use crate::node::{Map, Node, Value};
 use crate::outside::Outside;
 use crate::{dotenv, merge, print, volumes, yaml};
@@ -252,7 +252,7 @@ impl<'a> Loader<'a> {
         let mut node = node.clone();
         node.each_text(&mut |text, at| {
             if text.contains('$') {
-                *text = self.variables.fill(text, at)?;
+                *text = self.variables.interpolate(text, at)?;
                 self.budget.take(text.len(), at)?;
             }
             Ok(())

@@ -1,4 +1,4 @@
-//! Variables in a text: `$NAME`, `${NAME:-default}`, `${NAME:?message}`, `$$`.
+//! Interpolation of variables: `$NAME`, `${NAME:-default}`, `${NAME:?message}`, `$$`.
 //!
 //! Source: `docker/cli`, cli/compose/template; compose-spec, 12-interpolation.md. Where they
 //! differ, `$TAG-alpine` is the variable TAG and `-alpine`, and defaults may hold variables.
@@ -42,12 +42,12 @@ impl<'a> Variables<'a> {
     ///
     /// # Errors
     /// It is malformed, or a variable that it requires is not set.
-    pub(crate) fn fill(&self, text: &str, at: &At) -> Result<String, Error> {
+    pub(crate) fn interpolate(&self, text: &str, at: &At) -> Result<String, Error> {
         let get = |name: &str| self.get(name);
         let unset = |name: &str| {
             self.unset.borrow_mut().entry(name.to_owned()).or_insert_with(|| at.clone());
         };
-        fill(text, &get, &unset, 0).map_err(|why| at.error(why))
+        interpolate(text, &get, &unset, 0).map_err(|why| at.error(why))
     }
 
     /// Variables that stand for nothing.
@@ -66,7 +66,12 @@ impl<'a> Variables<'a> {
 ///
 /// # Errors
 /// One sentence about what is wrong.
-fn fill(text: &str, get: Lookup<'_>, unset: &dyn Fn(&str), depth: usize) -> Result<String, String> {
+fn interpolate(
+    text: &str,
+    get: Lookup<'_>,
+    unset: &dyn Fn(&str),
+    depth: usize,
+) -> Result<String, String> {
     if depth > DEPTH_MAX {
         return Err(format!("variables are more than {DEPTH_MAX} deep in each other's defaults"));
     }
@@ -141,12 +146,12 @@ fn braced(
         None => (false, rest),
     };
     let set = get(name).filter(|value| !(counts_empty && value.is_empty()));
-    let fill = |text: &str| fill(text, get, unset, depth + 1);
+    let interpolate = |text: &str| interpolate(text, get, unset, depth + 1);
     match (rest.chars().next(), rest.get(1..).unwrap_or_default()) {
         _ if name.is_empty() => {}
         (None, _) if !counts_empty => return Ok(value(name, get, unset)),
-        (Some('-'), default) => return set.map_or_else(|| fill(default), Ok),
-        (Some('+'), other) => return set.map_or_else(|| Ok(String::new()), |_| fill(other)),
+        (Some('-'), default) => return set.map_or_else(|| interpolate(default), Ok),
+        (Some('+'), other) => return set.map_or_else(|| Ok(String::new()), |_| interpolate(other)),
         (Some('?'), message) => {
             return set.ok_or_else(|| {
                 let colon = if message.is_empty() { "" } else { ": " };
@@ -171,7 +176,7 @@ mod tests {
             "EMPTY" => Some(String::new()),
             _ => None,
         };
-        fill(text, &get, &|_| {}, 0)
+        interpolate(text, &get, &|_| {}, 0)
     }
 
     #[test]
@@ -219,7 +224,7 @@ mod tests {
         assert!(filled(&nested).unwrap_err().contains("more than 16 deep"));
         let long = "x".repeat(100_000);
         let get = |_: &str| Some(long.clone());
-        let error = fill(&"$A".repeat(100), &get, &|_| {}, 0).unwrap_err();
+        let error = interpolate(&"$A".repeat(100), &get, &|_| {}, 0).unwrap_err();
         assert!(error.contains("larger than 4 MiB"), "{error}");
     }
 }
