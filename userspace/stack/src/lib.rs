@@ -10,7 +10,7 @@
 //! 3. `merge` lays later files over earlier ones. That is possible because all have one form.
 //! 4. `service`, `deploy` and `objects` make specs of what is there then.
 //!
-//! `roll` names secrets and configs by their data.
+//! `secret_versions` names secrets and configs by their data.
 //!
 //! What a key means is what `docker stack deploy` makes of it. Where that would lose something that
 //! the author cares for, as a typing error in a key, there is an error with file and line instead.
@@ -32,7 +32,7 @@ mod outside;
 mod ports;
 mod print;
 mod project;
-mod roll;
+mod secret_versions;
 mod service;
 mod stack;
 pub mod units;
@@ -45,6 +45,6 @@ pub use names::{IMAGE_LABEL, NAMESPACE_LABEL, check_name};
 pub use objects::{File, Network, Origin};
 pub use outside::Outside;
 pub use project::{Project, SERVICES_MAX, Text};
-pub use roll::{DATA_LABEL, FILE_LABEL};
+pub use secret_versions::{DATA_LABEL, FILE_LABEL};
 pub use service::{Condition, Service};
 pub use stack::Stack;
