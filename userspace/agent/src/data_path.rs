@@ -18,7 +18,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use shoal_api::{KernelReport, Way, WayState};
-use shoal_loops::{End, lasting};
+use shoal_loops::{End, supervise};
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -126,7 +126,7 @@ impl DataPath {
                     last: [own.ip(); 2],
                     carries_foreign: false,
                 };
-                looking.spawn(lasting("data-path", prober.run()));
+                looking.spawn(supervise("data-path", prober.run()));
             }
             Some((_, Err(error))) => tracing::warn!(%error, "the data path is not watched"),
         }

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rustix::fs::{StatVfs, statvfs};
-use shoal_loops::lasting;
+use shoal_loops::supervise;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -81,7 +81,7 @@ impl DiskMonitor {
         let writers = Writers::default();
         let mut watching = JoinSet::new();
         let watched = Arc::clone(&writers);
-        watching.spawn(lasting("room", async move {
+        watching.spawn(supervise("room", async move {
             let mut pause = LOOK;
             loop {
                 sleep(pause).await;

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_api::{Assignments, KernelReport};
-use shoal_loops::lasting;
+use shoal_loops::supervise;
 use shoal_routing::lower::Filter;
 use shoal_routing::plan::Gap;
 use shoal_routing::{Directory, Lower, Names, Outlook, TaskLink, Unhealthy};
@@ -135,7 +135,7 @@ impl Kernel {
             health: outputs.health.subscribe(),
             wants_probe,
         };
-        tokio::spawn(lasting("kernel", Owner::new(lower, setup, outputs).run(inbox)));
+        tokio::spawn(supervise("kernel", Owner::new(lower, setup, outputs).run(inbox)));
         kernel
     }
 

@@ -49,7 +49,7 @@ use std::time::{Duration, SystemTime};
 
 use shoal_api::template::NodeFacts;
 use shoal_api::{SessionRequest, Standing};
-use shoal_loops::lasting;
+use shoal_loops::supervise;
 use shoal_routing::Lower;
 pub use shoal_routing::directory::{Directory, Task as TaskPlace};
 use tokio::sync::{oneshot, watch};
@@ -245,7 +245,7 @@ impl Agent {
         let (remove, removed) = oneshot::channel();
         Ok(Self {
             kernel,
-            session: tokio::spawn(lasting("session", session.run(removed))),
+            session: tokio::spawn(supervise("session", session.run(removed))),
             remove: Some(remove),
             standing,
             refused,

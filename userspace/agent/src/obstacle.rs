@@ -13,7 +13,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rustix::fs::{StatVfs, StatVfsMountFlags, statvfs};
 use shoal_api::Obstacle;
-use shoal_loops::{End, lasting};
+use shoal_loops::{End, supervise};
 use tokio::sync::watch;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep};
@@ -53,7 +53,7 @@ impl Obstacles {
         let (tell, seen) = watch::channel(on_disk(&state_dir, false));
         let disks = Disks(Arc::new(Mutex::new(vec![state_dir])));
         let mut looking = JoinSet::new();
-        looking.spawn(lasting("obstacles", look(engine, disks.clone(), tell.clone())));
+        looking.spawn(supervise("obstacles", look(engine, disks.clone(), tell.clone())));
         Self { seen, tell, disks, _looking: looking }
     }
 

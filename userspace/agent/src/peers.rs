@@ -17,7 +17,7 @@ use std::time::{Instant, SystemTime};
 
 use parking_lot::Mutex;
 use shoal_api::Reachability;
-use shoal_loops::lasting_thread;
+use shoal_loops::supervise_thread;
 use shoal_routing::Outlook;
 use shoal_routing::lower::ProbeResponses;
 use shoal_routing::suspicion::Detector;
@@ -65,7 +65,7 @@ impl Peers {
         if let Some((own, responses)) = own.zip(responses) {
             let start = || {
                 let watcher = Watcher::open(own, responses, wiring, Arc::clone(&findings))?;
-                let run = move || lasting_thread("reachability", || watcher.run(&inbox));
+                let run = move || supervise_thread("reachability", || watcher.run(&inbox));
                 std::thread::Builder::new().name("reachability".into()).spawn(run)?;
                 io::Result::Ok(())
             };

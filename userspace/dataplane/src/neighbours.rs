@@ -26,7 +26,7 @@ use rtnetlink::packet_route::route::{
 };
 use rtnetlink::{MulticastGroup, RouteMessageBuilder};
 use shoal_datapath::abi::{Address, L3_MAC, Mac};
-use shoal_loops::{End, lasting};
+use shoal_loops::{End, supervise};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tracing::{debug, warn};
@@ -78,7 +78,7 @@ impl Neighbours {
     /// Takes the maps over as they are and starts to keep them fresh.
     pub(crate) fn start(nodes: Nodes, uplinks: Arc<Uplinks>) -> Self {
         let shared = Arc::new(Shared { nodes: Mutex::new(nodes), uplinks, changed: Notify::new() });
-        let task = tokio::spawn(lasting("neighbours", keep_fresh(Arc::clone(&shared))));
+        let task = tokio::spawn(supervise("neighbours", keep_fresh(Arc::clone(&shared))));
         Self { shared, task }
     }
 

@@ -1,7 +1,7 @@
 //! Faults at a test's word, in debug builds alone.
 //!
-//! Where `SHOAL_TEST_FAULTS` names a folder, each lasting loop leaves a file of its name there. One
-//! whose file is taken away panics; one whose file says "stuck" begins a step that never ends.
+//! Where `SHOAL_TEST_FAULTS` names a folder, each supervised loop leaves a file of its name there.
+//! One whose file is taken away panics; one whose file says "stuck" begins a step that never ends.
 
 use std::collections::HashSet;
 use std::path::PathBuf;

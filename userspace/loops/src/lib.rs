@@ -1,10 +1,10 @@
-//! Loops that live as long as the daemon.
+//! Supervision of the loops that live as long as the daemon.
 //!
 //! A daemon that has lost one of them looks alive and leaves a part of its work undone. So whoever
-//! starts such a loop wraps it in [`lasting`]: when it ends unasked, by a panic or by an error, the
-//! daemon hears the reason from [`failed`] and ends, and its service manager starts it again. Tasks
-//! and forwarding outlive that. What serves one call, one connection or one task is no such loop:
-//! its fault stays with it.
+//! starts such a loop wraps it in [`supervise`]: when it ends unasked, by a panic or by an error,
+//! the daemon hears the reason from [`failed`] and ends, and its service manager starts it again.
+//! Tasks and forwarding outlive that. What serves one call, one connection or one task is no such
+//! loop: its fault stays with it.
 
 #[cfg(debug_assertions)]
 mod fault;
@@ -22,7 +22,7 @@ pub use steps::Steps;
 /// Why this process cannot go on; the first reason stays.
 static FAILURE: LazyLock<watch::Sender<Option<String>>> = LazyLock::new(watch::Sender::default);
 
-/// How a lasting loop ended.
+/// How a supervised loop ended.
 #[derive(Debug)]
 pub enum End {
     /// It was told to, or what it worked for is over.
@@ -34,18 +34,18 @@ pub enum End {
 /// Runs a loop that is to live as long as the daemon. One that is aborted was told to end.
 ///
 /// * `name` - what people read when it fails: "the loop NAME".
-pub async fn lasting(name: &'static str, work: impl Future<Output = End>) {
+pub async fn supervise(name: &'static str, work: impl Future<Output = End>) {
     #[cfg(debug_assertions)]
     let work = fault::among(name, work);
     ended(name, AssertUnwindSafe(work).catch_unwind().await);
 }
 
-/// [`lasting`] for a loop that has a thread of its own.
-pub fn lasting_thread(name: &'static str, work: impl FnOnce() -> End) {
+/// [`supervise`] for a loop that has a thread of its own.
+pub fn supervise_thread(name: &'static str, work: impl FnOnce() -> End) {
     ended(name, catch_unwind(AssertUnwindSafe(work)));
 }
 
-/// Tests can have a lasting thread fail here; in a release nothing happens.
+/// Tests can have a supervised thread fail here; in a release nothing happens.
 pub fn may_fail(name: &'static str) {
     #[cfg(debug_assertions)]
     fault::strike(name);
@@ -92,15 +92,15 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_loop_that_ends_unasked_ends_the_daemon_and_the_first_reason_stays() {
-        lasting("told", async { End::Told }).await;
-        let aborted = tokio::spawn(lasting("aborted", std::future::pending()));
+        supervise("told", async { End::Told }).await;
+        let aborted = tokio::spawn(supervise("aborted", std::future::pending()));
         aborted.abort();
         assert!(aborted.await.is_err());
         assert!(failed().now_or_never().is_none());
 
-        lasting("leader", async { panic!("no entry {}", 7) }).await;
-        lasting_thread("log", || panic!("too late"));
-        lasting("port", async { End::Failed("too late".into()) }).await;
+        supervise("leader", async { panic!("no entry {}", 7) }).await;
+        supervise_thread("log", || panic!("too late"));
+        supervise("port", async { End::Failed("too late".into()) }).await;
         assert_eq!(failed().await, "its loop \"leader\" has failed: no entry 7");
     }
 }

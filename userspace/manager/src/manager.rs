@@ -22,7 +22,7 @@ use shoal_api::{
 };
 use shoal_control::Store;
 use shoal_identity::BackupKey;
-use shoal_loops::{Steps, lasting};
+use shoal_loops::{Steps, supervise};
 use tokio::runtime::Runtime;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::{AbortHandle, JoinHandle};
@@ -254,15 +254,15 @@ impl Manager {
         };
         let limits =
             compaction::Limits { interval: timings.snapshot_after, kept: timings.kept_entries };
-        runtime.spawn(lasting("announcer", announcer.run()));
+        runtime.spawn(supervise("announcer", announcer.run()));
         let raft_tick =
             raft_tick::run(raft.clone(), shared.last_heard.clone(), metronome.clone(), env.clone());
-        runtime.spawn(lasting("pacemaker", raft_tick));
-        runtime.spawn(lasting("links", links.follow(raft.clone())));
-        runtime.spawn(lasting("chronicle", chronicle::run(shared.clone())));
+        runtime.spawn(supervise("pacemaker", raft_tick));
+        runtime.spawn(supervise("links", links.follow(raft.clone())));
+        runtime.spawn(supervise("chronicle", chronicle::run(shared.clone())));
         let fitting = move |upto, bytes| kept_log.fitting(upto, bytes);
         let compaction = compaction::run(raft.clone(), fitting, view.clone(), limits);
-        runtime.spawn(lasting("compaction", compaction));
+        runtime.spawn(supervise("compaction", compaction));
         let leadership = Leadership {
             raft,
             env,
@@ -278,9 +278,9 @@ impl Manager {
             metronome,
         };
         let steps = Steps::default();
-        let leadership = steps.clone().count(lasting("leader", leadership.run()));
+        let leadership = steps.clone().count(supervise("leader", leadership.run()));
         let leadership = runtime.spawn(leadership).abort_handle();
-        runtime.spawn(lasting("keeper", key_rotation.run()));
+        runtime.spawn(supervise("keeper", key_rotation.run()));
         Ok(Self { shared, leadership, steps, runtime })
     }
 

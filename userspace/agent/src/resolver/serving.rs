@@ -19,7 +19,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use nix::sched::{CloneFlags, setns};
-use shoal_loops::{End, lasting};
+use shoal_loops::{End, supervise};
 use shoal_routing::NAME_SERVER_PORT;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net;
@@ -81,9 +81,9 @@ impl Resolver {
         let resolver = Arc::new(self);
         let mut serving = JoinSet::new();
         let datagrams = datagrams(net::UdpSocket::from_std(udp)?, Arc::clone(&resolver));
-        serving.spawn(lasting("names-by-udp", datagrams));
+        serving.spawn(supervise("names-by-udp", datagrams));
         let connections = connections(net::TcpListener::from_std(tcp)?, Arc::clone(&resolver));
-        serving.spawn(lasting("names-by-tcp", connections));
+        serving.spawn(supervise("names-by-tcp", connections));
         Ok(Serving { resolver, _loops: serving })
     }
 }

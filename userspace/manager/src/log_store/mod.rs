@@ -27,7 +27,7 @@ use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use parking_lot::Mutex;
 use prost::Message;
 use redb::Database;
-use shoal_loops::lasting_thread;
+use shoal_loops::supervise_thread;
 use tokio::sync::{oneshot, watch};
 
 use self::place::{OsPlace, Place};
@@ -211,7 +211,7 @@ impl LogStore {
             trouble,
         };
         thread.renew_left_open();
-        let write = move || lasting_thread(LOOP, || thread.run(&commands));
+        let write = move || supervise_thread(LOOP, || thread.run(&commands));
         thread::Builder::new().name(LOOP.into()).spawn(write)?;
         Ok(Self { memory, writer, trouble: trouble_seen })
     }

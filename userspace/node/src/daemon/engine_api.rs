@@ -13,7 +13,7 @@ use anyhow::{Context as _, bail, ensure};
 use nix::unistd::{Gid, Group, chown};
 use shoal_agent::TunnelHandler;
 use shoal_engine_api::ForOthers;
-use shoal_loops::{End, lasting};
+use shoal_loops::{End, supervise};
 use shoal_shim::exec::{Exec, Streams};
 use tokio::task::JoinHandle;
 use tonic::service::Routes;
@@ -89,8 +89,8 @@ impl EngineApi {
                 Err(error) => End::Failed(error.to_string()),
             }
         };
-        let remote = self.remote.map(|remote| lasting("engine-api-remote", remote.serve()));
-        let serving = std::iter::once(tokio::spawn(lasting("engine-api", serving)));
+        let remote = self.remote.map(|remote| supervise("engine-api-remote", remote.serve()));
+        let serving = std::iter::once(tokio::spawn(supervise("engine-api", serving)));
         let serving = serving.chain(remote.map(tokio::spawn)).collect();
         Serving { _socket: self.socket, serving }
     }

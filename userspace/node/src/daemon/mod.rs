@@ -30,7 +30,7 @@ use std::thread;
 use std::time::Duration;
 
 use shoal_cli::config::{Config, LogFormat};
-use shoal_loops::lasting;
+use shoal_loops::supervise;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 use tracing_subscriber::EnvFilter;
@@ -83,7 +83,7 @@ async fn run(config: Config) -> anyhow::Result<()> {
     let images = images::of(&config);
     let runtime = runtime::choose(&config).await;
     let service_manager = ServiceManager::new(config.notify_socket.clone());
-    let tidying = lasting("images", images::tidy(images.clone(), config.image_keep));
+    let tidying = supervise("images", images::tidy(images.clone(), config.image_keep));
     let tidying = tokio::spawn(tidying);
     let answers = engine_api::Answers::new(&config);
     let cluster = Cluster::new(config, runtime, state, images.clone(), answers.answer());
@@ -98,7 +98,7 @@ async fn run(config: Config) -> anyhow::Result<()> {
     let serving = socket.serve(services.clone());
     let engine_api = engine_api.map(|api| api.serve(services));
     info!(socket = %socket.path().display(), version = env!("CARGO_PKG_VERSION"), "daemon serves");
-    let moving = tokio::spawn(lasting("address", cluster.clone().follow_address()));
+    let moving = tokio::spawn(supervise("address", cluster.clone().follow_address()));
     service_manager.ready();
     let reason = tokio::select! {
         _ = terminate.recv() => None,

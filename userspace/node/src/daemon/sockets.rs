@@ -15,7 +15,7 @@ use shoal_api::images_server::ImagesServer;
 use shoal_api::local_server::LocalServer;
 use shoal_api::logs_server::LogsServer;
 use shoal_api::proxy_server::ProxyServer;
-use shoal_loops::{End, lasting};
+use shoal_loops::{End, supervise};
 use shoal_transport::Credentials;
 use tokio::net::{TcpListener, UnixListener, UnixStream};
 use tokio::task::JoinHandle;
@@ -138,7 +138,7 @@ impl LocalSocket {
             };
             over(served)
         };
-        tokio::spawn(lasting("local-socket", serving))
+        tokio::spawn(supervise("local-socket", serving))
     }
 }
 
@@ -206,7 +206,7 @@ pub async fn listen(addr: SocketAddr) -> Result<TcpListener, DoorError> {
 pub fn serve(listener: TcpListener, credentials: &Credentials, routes: Routes) -> JoinHandle<()> {
     let credentials = credentials.clone();
     let serving = async move { over(shoal_transport::serve(listener, &credentials, routes).await) };
-    tokio::spawn(lasting("port", serving))
+    tokio::spawn(supervise("port", serving))
 }
 
 /// A door is open until it is aborted.

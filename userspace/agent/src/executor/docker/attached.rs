@@ -24,7 +24,7 @@ use shoal_api::{
     AttachRequest, ContainerSpec, Mount, MountType, PrepareContainerRequest,
     PrepareContainerResponse, Task, TaskSpec, id,
 };
-use shoal_loops::{End, lasting};
+use shoal_loops::{End, supervise};
 use shoal_transport::Credentials;
 use tokio::net::UnixListener;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -161,7 +161,7 @@ impl AttachedContainers {
         let shared =
             Arc::new(Shared { node, kernel, credentials, managers, connecting: ().into() });
         let (prepared, inbox) = mpsc::channel(1);
-        let serving = lasting("attached-containers", Arc::clone(&shared).serve(inbox));
+        let serving = supervise("attached-containers", Arc::clone(&shared).serve(inbox));
         let serving = Arc::new(Serving(tokio::spawn(serving)));
         Self { shared, prepared, _serving: serving }
     }

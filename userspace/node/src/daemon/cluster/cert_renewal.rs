@@ -10,7 +10,7 @@ use anyhow::Context as _;
 use shoal_api::{NodeRole, RenewRequest, RenewResponse, Standing};
 use shoal_cli::sentence::sentence;
 use shoal_identity::Key;
-use shoal_loops::{End, lasting};
+use shoal_loops::{End, supervise};
 use shoal_manager::Manager;
 use shoal_transport::Credentials;
 use tokio::sync::watch;
@@ -48,7 +48,7 @@ impl Cluster {
         let heard = Heard { standing: agent.standing(), refused: agent.refused() };
         let cluster = self.clone();
         let keeping = async move { cluster.keep_on(heard).await };
-        running.watchers.push(tokio::spawn(lasting("certificates", keeping)));
+        running.watchers.push(tokio::spawn(supervise("certificates", keeping)));
     }
 
     async fn keep_on(&self, mut heard: Heard) -> End {

@@ -13,7 +13,7 @@ use shoal_api::JoinRequest;
 use shoal_cli::sentence::sentence;
 use shoal_dataplane::Dataplane;
 use shoal_identity::{JoinToken, Key};
-use shoal_loops::{End, lasting};
+use shoal_loops::{End, supervise};
 use shoal_manager::{Manager, Vault};
 use tokio::net::{TcpListener, lookup_host};
 use tokio::sync::oneshot;
@@ -175,7 +175,7 @@ impl Cluster {
             }
             End::Told
         };
-        let joining = tokio::spawn(lasting("joining", joining));
+        let joining = tokio::spawn(supervise("joining", joining));
         self.0.running.lock().await.watchers.push(joining);
         Ok(())
     }

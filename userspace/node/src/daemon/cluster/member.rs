@@ -11,7 +11,7 @@ use shoal_agent::{Agent, Kernel};
 use shoal_api::{JoinRequest, NodeSpec};
 use shoal_cli::config::{ImagePull, Replies, Xdp};
 use shoal_dataplane::{Dataplane, Options, ReplyMode, XdpMode};
-use shoal_loops::{End, lasting};
+use shoal_loops::{End, supervise};
 use shoal_manager::{Manager, Vault};
 use shoal_transport::Credentials;
 use tokio::net::TcpListener;
@@ -177,7 +177,7 @@ impl Cluster {
             manager: Arc::clone(manager),
             vault,
             port: sockets::serve(listener, credentials, manager.services()),
-            watchers: vec![tokio::spawn(lasting("manager", watcher))],
+            watchers: vec![tokio::spawn(supervise("manager", watcher))],
         });
     }
 
@@ -201,7 +201,7 @@ impl Cluster {
             End::Told
         };
         if let Some(serving) = &mut self.0.running.lock().await.manager {
-            serving.watchers.push(tokio::spawn(lasting("entrance", waiting)));
+            serving.watchers.push(tokio::spawn(supervise("entrance", waiting)));
         }
     }
 
