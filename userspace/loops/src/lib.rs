@@ -8,7 +8,7 @@
 
 #[cfg(debug_assertions)]
 mod fault;
-mod steps;
+mod watchdog;
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -17,7 +17,7 @@ use std::sync::LazyLock;
 use futures::FutureExt as _;
 use tokio::sync::watch;
 
-pub use steps::Steps;
+pub use watchdog::Watchdog;
 
 /// Why this process cannot go on; the first reason stays.
 static FAILURE: LazyLock<watch::Sender<Option<String>>> = LazyLock::new(watch::Sender::default);

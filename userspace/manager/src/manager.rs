@@ -22,7 +22,7 @@ use shoal_api::{
 };
 use shoal_control::Store;
 use shoal_identity::BackupKey;
-use shoal_loops::{Steps, supervise};
+use shoal_loops::{Watchdog, supervise};
 use tokio::runtime::Runtime;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::{AbortHandle, JoinHandle};
@@ -83,7 +83,7 @@ pub struct Manager {
     shared: Arc<Shared>,
     leadership: AbortHandle,
     /// Of the leader's loop.
-    steps: Steps,
+    watchdog: Watchdog,
     runtime: RaftRuntime,
 }
 
@@ -277,11 +277,11 @@ impl Manager {
             agent_heartbeat: timings.agent_heartbeat,
             metronome,
         };
-        let steps = Steps::default();
-        let leadership = steps.clone().count(supervise("leader", leadership.run()));
+        let watchdog = Watchdog::default();
+        let leadership = watchdog.clone().count(supervise("leader", leadership.run()));
         let leadership = runtime.spawn(leadership).abort_handle();
         runtime.spawn(supervise("keeper", key_rotation.run()));
-        Ok(Self { shared, leadership, steps, runtime })
+        Ok(Self { shared, leadership, watchdog, runtime })
     }
 
     /// What to serve at the advertised address. Turn Nagle's algorithm off there: Raft waits for
@@ -390,7 +390,7 @@ impl Manager {
     pub async fn stopped(&self) -> String {
         tokio::select! {
             reason = self.raft_stopped() => reason,
-            () = self.steps.stuck(STEP) => "the leader's loop is stuck".into(),
+            () = self.watchdog.stuck(STEP) => "the leader's loop is stuck".into(),
         }
     }
 

@@ -1,4 +1,4 @@
-//! Finds a loop that is stuck in one of its steps: alive, and yet doing nothing for anybody.
+//! Watchdog: detects a loop that is alive, but stuck in one of its steps.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -10,12 +10,12 @@ use tokio::time::{MissedTickBehavior, interval};
 /// Between two looks.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// The steps of a loop: what it does between two waits. While it waits, for a disk or for others,
-/// it is not stuck. Odd within a step.
+/// Counts the steps of a loop: what it does between two waits. While it waits, for a disk or for
+/// others, it is not stuck. Odd within a step.
 #[derive(Clone, Debug, Default)]
-pub struct Steps(Arc<AtomicU64>);
+pub struct Watchdog(Arc<AtomicU64>);
 
-impl Steps {
+impl Watchdog {
     /// Runs a loop and counts its steps.
     pub async fn count<T>(self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
@@ -64,28 +64,31 @@ mod tests {
 
     #[tokio::test]
     async fn a_loop_that_waits_is_not_stuck_and_one_in_an_endless_step_is() {
-        let steps = Steps::default();
-        let waits = tokio::spawn(steps.clone().count(std::future::pending::<()>()));
+        let watchdog = Watchdog::default();
+        let waits = tokio::spawn(watchdog.clone().count(std::future::pending::<()>()));
         tokio::task::yield_now().await;
-        assert!(timeout(2 * LIMIT, steps.stuck_by(LIMIT, LOOK)).await.is_err(), "it only waits");
+        assert!(timeout(2 * LIMIT, watchdog.stuck_by(LIMIT, LOOK)).await.is_err(), "it only waits");
         waits.abort();
 
-        let steps = Steps::default();
+        let watchdog = Watchdog::default();
         let (end, ended) = mpsc::channel::<()>();
         let (begin, begun) = mpsc::channel();
         let thread = std::thread::spawn({
-            let steps = steps.clone();
+            let watchdog = watchdog.clone();
             move || {
                 let endless = async {
                     begin.send(()).unwrap();
                     ended.recv().unwrap_err();
                 };
-                steps.count(endless).now_or_never()
+                watchdog.count(endless).now_or_never()
             }
         });
         begun.recv().unwrap();
-        assert!(timeout(LIMIT / 2, steps.stuck_by(LIMIT, LOOK)).await.is_err(), "it may end yet");
-        timeout(PATIENCE, steps.stuck_by(LIMIT, LOOK)).await.expect("it is seen");
+        assert!(
+            timeout(LIMIT / 2, watchdog.stuck_by(LIMIT, LOOK)).await.is_err(),
+            "it may end yet"
+        );
+        timeout(PATIENCE, watchdog.stuck_by(LIMIT, LOOK)).await.expect("it is seen");
         drop(end);
         assert!(thread.join().unwrap().is_some());
     }
