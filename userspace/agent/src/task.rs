@@ -19,11 +19,11 @@ use tokio::time::{sleep, timeout};
 use crate::accepting::{Accepting, Refusal};
 use crate::backoff::Backoff;
 use crate::conditions::Conditions;
+use crate::desired_state::{DesiredState, DesiredTask, reached, reconnected};
 use crate::disk::TaskFiles;
 use crate::eviction::{DiskMonitor, DiskPressure, Writer};
 use crate::executor::health::{Monitor, Unhealthy};
 use crate::executor::{Controller, Executor, ExecutorError, Exit, Standing};
-use crate::goal::{Goal, Wish, reached, reconnected};
 use crate::kernel::{Kernel, KernelError};
 use crate::listening;
 use crate::network::{self, NetworkError};
@@ -53,7 +53,7 @@ pub(crate) struct TaskLoop {
     /// Why they could not be.
     pub(crate) refusal: Option<TemplateError>,
     pub(crate) status: TaskStatus,
-    pub(crate) goal: watch::Receiver<Wish>,
+    pub(crate) desired: watch::Receiver<DesiredTask>,
     pub(crate) executor: Arc<dyn Executor>,
     pub(crate) controller: Box<dyn Controller>,
     pub(crate) kernel: Kernel,
@@ -84,7 +84,7 @@ impl TaskLoop {
     pub(crate) async fn run(mut self) {
         if !self.status.state().is_terminal() {
             if self.status.state() >= TaskState::Starting {
-                self.held = Some(self.volumes.keep(&self.task, &self.goal));
+                self.held = Some(self.volumes.keep(&self.task, &self.desired));
             }
             let end = self.live().await;
             self.held = None;
@@ -94,7 +94,7 @@ impl TaskLoop {
         // It would keep the task's namespace.
         self.name_server = None;
         self.clean().await;
-        self.reached(Goal::Remove).await;
+        self.reached(DesiredState::Remove).await;
         self.forget().await;
         if let Err(error) = self.sinks.files.remove(&self.task.id) {
             tracing::warn!(task.id = %self.task.id, %error, "a removed task's files are left");
@@ -121,7 +121,7 @@ impl TaskLoop {
             Standing::Absent => false,
             Standing::Created { .. } => true,
         };
-        if self.goal.borrow().goal >= Goal::Stop {
+        if self.desired.borrow().state >= DesiredState::Stop {
             return self.stop_unstarted().await;
         }
         self.advance(TaskState::Preparing, "preparing", 0);
@@ -129,20 +129,22 @@ impl TaskLoop {
             return End::rejected(refusal.to_string());
         }
         if !is_prepared {
-            let mut goal = self.goal.clone();
+            let mut desired = self.desired.clone();
             let fetched = tokio::select! {
                 fetched = self.fetch() => fetched,
-                () = reached(&mut goal, Goal::Stop) => return self.stop_unstarted().await,
+                () = reached(&mut desired, DesiredState::Stop) => {
+                    return self.stop_unstarted().await;
+                }
             };
             if let Err(error) = fetched {
                 return self.rejected(&error).await;
             }
         }
         // A daemon that has just started waits for a manager to send them anew.
-        let mut goal = self.goal.clone();
+        let mut desired = self.desired.clone();
         let files = tokio::select! {
             files = self.secrets.files(&self.task) => files,
-            () = reached(&mut goal, Goal::Stop) => return self.stop_unstarted().await,
+            () = reached(&mut desired, DesiredState::Stop) => return self.stop_unstarted().await,
         };
         let files = match files {
             Ok(files) => files,
@@ -156,13 +158,13 @@ impl TaskLoop {
             return End::rejected(format!("attaching the network failed: {error}"));
         }
         self.advance(TaskState::Ready, "prepared", 0);
-        self.reached(Goal::Run).await;
-        let mut goal = self.goal.clone();
+        self.reached(DesiredState::Run).await;
+        let mut desired = self.desired.clone();
         tokio::select! {
-            held = self.volumes.take(&self.task, &self.goal) => self.held = Some(held),
-            () = reached(&mut goal, Goal::Stop) => return self.stop_unstarted().await,
+            held = self.volumes.take(&self.task, &self.desired) => self.held = Some(held),
+            () = reached(&mut desired, DesiredState::Stop) => return self.stop_unstarted().await,
         }
-        if self.goal.borrow().goal >= Goal::Stop {
+        if self.desired.borrow().state >= DesiredState::Stop {
             return self.stop_unstarted().await;
         }
         self.advance(TaskState::Starting, "starting", 0);
@@ -195,7 +197,7 @@ impl TaskLoop {
     /// From the command's start on: the task runs for others once it can serve.
     async fn started(&mut self, pid: u32, adopted: bool) -> End {
         let mut health = self.health(false);
-        let mut goal = self.goal.clone();
+        let mut desired = self.desired.clone();
         let evicted = self.evicted();
         let serves = async {
             let missing = listening::wait(pid, &self.task.ports).await;
@@ -209,7 +211,7 @@ impl TaskLoop {
                 Ok(missing) => missing,
                 Err(unhealthy) => return self.stop_unhealthy(unhealthy).await,
             },
-            () = reached(&mut goal, Goal::Stop) => return self.stop().await,
+            () = reached(&mut desired, DesiredState::Stop) => return self.stop().await,
             (pressure, writer) = evicted => return self.evict(pressure, writer).await,
             exit = wait(&mut *self.controller, &self.task.id) => return End::exited(exit),
         };
@@ -229,7 +231,7 @@ impl TaskLoop {
         let netns = if adopted { self.controller.netns().await.ok() } else { None };
         let mut attaching = netns.is_some();
         let mut attached = pin!(self.attach_again(netns));
-        let mut goal = self.goal.clone();
+        let mut desired = self.desired.clone();
         let mut evicted = pin!(self.evicted());
         let (pid, ports) = (self.status.pid, self.task.ports.clone());
         let mut listens = pin!(async move { listening::later(pid, &ports).await });
@@ -259,7 +261,7 @@ impl TaskLoop {
                     refusing = refusal;
                     self.refuses(refusal);
                 }
-                () = reached(&mut goal, Goal::Stop) => return self.stop().await,
+                () = reached(&mut desired, DesiredState::Stop) => return self.stop().await,
                 unhealthy = &mut unhealthy => return self.stop_unhealthy(unhealthy).await,
                 (pressure, writer) = &mut evicted => {
                     return self.evict(pressure, writer).await;
@@ -272,7 +274,7 @@ impl TaskLoop {
                     self.attached(name_server);
                     attaching = false;
                 }
-                attachments = reconnected(self.goal.clone(), &self.task) => {
+                attachments = reconnected(self.desired.clone(), &self.task) => {
                     if let Ok(netns) = self.controller.netns().await {
                         self.task.attachments = attachments;
                         attached.set(self.attach_again(Some(netns)));
@@ -315,7 +317,7 @@ impl TaskLoop {
         if let Err(error) = self.controller.shutdown().await {
             tracing::warn!(task.id = %id, %error, "cannot ask the task to stop");
         }
-        let grace = self.goal.borrow().grace;
+        let grace = self.desired.borrow().grace;
         let exit = match timeout(grace, wait(&mut *self.controller, id)).await {
             Ok(exit) => exit,
             Err(_) => {
@@ -472,8 +474,8 @@ impl TaskLoop {
         }
     }
 
-    async fn reached(&mut self, goal: Goal) {
-        reached(&mut self.goal, goal).await;
+    async fn reached(&mut self, state: DesiredState) {
+        reached(&mut self.desired, state).await;
     }
 
     /// Takes the next state, if it is one.

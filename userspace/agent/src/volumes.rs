@@ -13,7 +13,7 @@ use shoal_api::{MountType, Task};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::goal::{Goal, Wish};
+use crate::desired_state::{DesiredState, DesiredTask};
 
 /// Between two looks at who has a volume.
 const LOOK: Duration = Duration::from_millis(50);
@@ -28,7 +28,7 @@ struct Writer {
     name: String,
     /// Names of volumes and folders of the host.
     sources: BTreeSet<String>,
-    goal: watch::Receiver<Wish>,
+    desired: watch::Receiver<DesiredTask>,
 }
 
 /// A task's volumes, as long as this is there.
@@ -40,14 +40,14 @@ pub(crate) struct Held {
 
 impl Volumes {
     /// Takes the volumes of a task that runs already.
-    pub(crate) fn keep(&self, task: &Task, goal: &watch::Receiver<Wish>) -> Held {
-        let writer = Writer { name: task.name(), sources: sources(task), goal: goal.clone() };
+    pub(crate) fn keep(&self, task: &Task, desired: &watch::Receiver<DesiredTask>) -> Held {
+        let writer = Writer { name: task.name(), sources: sources(task), desired: desired.clone() };
         self.0.lock().insert(task.id.clone(), writer);
         Held { volumes: self.clone(), task_id: task.id.clone() }
     }
 
     /// Takes a task's volumes as soon as no task that it replaces has them.
-    pub(crate) async fn take(&self, task: &Task, goal: &watch::Receiver<Wish>) -> Held {
+    pub(crate) async fn take(&self, task: &Task, desired: &watch::Receiver<DesiredTask>) -> Held {
         let (name, own) = (task.name(), sources(task));
         let mut is_told = false;
         while let Some(other) = self.former_writer(&name, &own) {
@@ -56,7 +56,7 @@ impl Volumes {
             }
             sleep(LOOK).await;
         }
-        self.keep(task, goal)
+        self.keep(task, desired)
     }
 
     /// A task of this name that is to stop, and has not yet.
@@ -64,7 +64,7 @@ impl Volumes {
         let writers = self.0.lock();
         let is_former = |writer: &Writer| {
             writer.name == name
-                && writer.goal.borrow().goal >= Goal::Stop
+                && writer.desired.borrow().state >= DesiredState::Stop
                 && !writer.sources.is_disjoint(sources)
         };
         writers.iter().find(|(_, writer)| is_former(writer)).map(|(id, _)| id.clone())
@@ -104,14 +104,15 @@ mod tests {
     #[tokio::test]
     async fn a_task_begins_when_the_one_that_it_replaces_has_left_its_volume() {
         let volumes = Volumes::default();
-        let runs = Wish { goal: Goal::Run, grace: Duration::ZERO, attachments: None };
-        let (goal, of_old) = watch::channel(runs.clone());
-        let (_goal, of_new) = watch::channel(runs);
+        let runs =
+            DesiredTask { state: DesiredState::Run, grace: Duration::ZERO, attachments: None };
+        let (desired, of_old) = watch::channel(runs.clone());
+        let (_desired, of_new) = watch::channel(runs);
         let old = volumes.keep(&task("old", "db", "data"), &of_old);
         let begins =
             async |task: Task| timeout(LOOK * 3, volumes.take(&task, &of_new)).await.is_ok();
         assert!(begins(task("new", "db", "data")).await, "with start-first both run");
-        goal.send_modify(|wish| wish.goal = Goal::Stop);
+        desired.send_modify(|newest| newest.state = DesiredState::Stop);
         assert!(!begins(task("new", "db", "data")).await);
         assert!(begins(task("new", "db", "other")).await);
         assert!(begins(task("new", "backup", "data")).await, "a volume may be shared");

@@ -15,10 +15,10 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::backoff::Backoff;
+use crate::desired_state::{DesiredState, DesiredTask};
 use crate::disk::usable_id;
 use crate::eviction::DiskMonitor;
 use crate::executor::Executor;
-use crate::goal::{Goal, Wish};
 use crate::kernel::Kernel;
 use crate::obstacle::Obstacles;
 use crate::secrets::Secrets;
@@ -42,7 +42,7 @@ pub(crate) struct Worker {
     obstacles: Arc<Obstacles>,
     volumes: Volumes,
     secrets: Secrets,
-    goals: HashMap<String, watch::Sender<Wish>>,
+    desired: HashMap<String, watch::Sender<DesiredTask>>,
     loops: JoinSet<()>,
 }
 
@@ -56,8 +56,19 @@ impl Worker {
         obstacles: Arc<Obstacles>,
     ) -> Self {
         let (eviction, secrets) = (Arc::new(eviction), Secrets::new(node.clone()));
-        let (volumes, goals, loops) = (Volumes::default(), HashMap::new(), JoinSet::new());
-        Self { node, executor, kernel, sinks, eviction, obstacles, volumes, secrets, goals, loops }
+        let (volumes, desired, loops) = (Volumes::default(), HashMap::new(), JoinSet::new());
+        Self {
+            node,
+            executor,
+            kernel,
+            sinks,
+            eviction,
+            obstacles,
+            volumes,
+            secrets,
+            desired,
+            loops,
+        }
     }
 
     /// Takes over what an earlier daemon left.
@@ -78,7 +89,7 @@ impl Worker {
     /// Makes the tasks those that are assigned.
     pub(crate) fn assign(&mut self, assignments: &Assignments) {
         while self.loops.try_join_next().is_some() {}
-        self.goals.retain(|_, goal| !goal.is_closed());
+        self.desired.retain(|_, desired| !desired.is_closed());
         self.secrets.assign(assignments);
         let mut named = HashSet::new();
         for change in &assignments.changes {
@@ -92,7 +103,7 @@ impl Worker {
         }
         if assignments.r#type() == AssignmentsType::Complete {
             let gone: Vec<String> =
-                self.goals.keys().filter(|id| !named.contains(id.as_str())).cloned().collect();
+                self.desired.keys().filter(|id| !named.contains(id.as_str())).cloned().collect();
             for id in gone {
                 self.remove(&id);
             }
@@ -110,8 +121,8 @@ impl Worker {
         let grace =
             tasks.iter().filter_map(|(task, _)| Some(task.spec.as_ref()?.stop_grace_period()));
         let limit = grace.max().unwrap_or_default() + kill;
-        for goal in self.goals.values() {
-            goal.send_modify(|known| known.goal = Goal::Remove);
+        for desired in self.desired.values() {
+            desired.send_modify(|known| known.state = DesiredState::Remove);
         }
         let all = async { while self.loops.join_next().await.is_some() {} };
         if timeout(limit, all).await.is_err() {
@@ -119,12 +130,12 @@ impl Worker {
             tracing::warn!(tasks, "tasks do not end; what is left of them stays");
             self.loops.shutdown().await;
         }
-        self.goals.clear();
+        self.desired.clear();
     }
 
     fn put(&mut self, task: &Task) {
-        if let Some(goal) = self.goals.get(&task.id) {
-            if goal.send_if_modified(|known| known.follow(Wish::of(task))) {
+        if let Some(desired) = self.desired.get(&task.id) {
+            if desired.send_if_modified(|known| known.follow(DesiredTask::of(task))) {
                 self.keep(task);
             }
             return;
@@ -145,8 +156,8 @@ impl Worker {
     }
 
     fn remove(&mut self, task_id: &str) {
-        if let Some(goal) = self.goals.get(task_id) {
-            goal.send_modify(|known| known.goal = Goal::Remove);
+        if let Some(desired) = self.desired.get(task_id) {
+            desired.send_modify(|known| known.state = DesiredState::Remove);
         }
     }
 
@@ -169,8 +180,8 @@ impl Worker {
     }
 
     fn start(&mut self, mut task: Task, status: TaskStatus) {
-        let (goal, wanted) = watch::channel(Wish::of(&task));
-        self.goals.insert(task.id.clone(), goal);
+        let (desired, wanted) = watch::channel(DesiredTask::of(&task));
+        self.desired.insert(task.id.clone(), desired);
         let refusal = self.fill_in(&mut task).err();
         let (executor, kernel) = (Arc::clone(&self.executor), self.kernel.clone());
         let (sinks, secrets) = (self.sinks.clone(), self.secrets.clone());
@@ -180,7 +191,7 @@ impl Worker {
             task: task.clone(),
             refusal: refusal.clone(),
             status,
-            goal: wanted.clone(),
+            desired: wanted.clone(),
             executor: Arc::clone(&executor),
             controller: executor.controller(&task),
             kernel: kernel.clone(),
