@@ -40,13 +40,13 @@ pub(crate) struct Publisher {
 
 /// One user's subscription.
 #[derive(Default)]
-struct Wish {
+struct ActiveSubscription {
     connection: Arc<OnceCell<Channel>>,
     streams: Vec<AbortHandle>,
 }
 
 impl Publisher {
-    /// Serves the leader's wishes for the life of one session.
+    /// Serves the leader's subscriptions for the life of one session.
     ///
     /// * `addr` - the leader's.
     pub(crate) async fn run(
@@ -69,22 +69,22 @@ impl Publisher {
         let mut wanted = client.listen(request).await?.into_inner();
         // Dropped with this call, and with them all streams.
         let mut streams = JoinSet::new();
-        let mut wishes: BTreeMap<String, Wish> = BTreeMap::new();
+        let mut active: BTreeMap<String, ActiveSubscription> = BTreeMap::new();
         while let Some(subscription) = wanted.message().await? {
             while streams.try_join_next().is_some() {}
-            wishes.retain(|_, wish| {
-                wish.streams.retain(|stream| !stream.is_finished());
-                !wish.streams.is_empty()
+            active.retain(|_, entry| {
+                entry.streams.retain(|stream| !stream.is_finished());
+                !entry.streams.is_empty()
             });
             if subscription.close {
-                for stream in wishes.remove(&subscription.id).unwrap_or_default().streams {
+                for stream in active.remove(&subscription.id).unwrap_or_default().streams {
                     stream.abort();
                 }
             } else if streams.len() < STREAMS_MAX {
-                let wish = wishes.entry(subscription.id.clone()).or_default();
-                let connection = wish.connection.clone();
+                let entry = active.entry(subscription.id.clone()).or_default();
+                let connection = entry.connection.clone();
                 let published = self.clone().publish(connection, addr, subscription, session_id);
-                wish.streams.push(streams.spawn(published));
+                entry.streams.push(streams.spawn(published));
             } else {
                 tracing::warn!(subscription.id, "too many log subscriptions at once");
             }

@@ -47,7 +47,7 @@ pub(super) use connect::Connections;
 /// Folder in the daemon's with one folder for each of them.
 pub(crate) const DIR: &str = "attached";
 /// File there with what was asked for.
-const WISH: &str = "networks";
+const DESIRED_NETWORKS: &str = "networks";
 /// File in the task's folder with the container's first process.
 const PID: &str = "attached.pid";
 /// Label with the key of a container's folder.
@@ -145,7 +145,7 @@ struct Shared {
     kernel: Kernel,
     credentials: Credentials,
     managers: watch::Receiver<Vec<String>>,
-    /// Held while a container's wish is changed.
+    /// Held while a container's desired networks are changed.
     connecting: tokio::sync::Mutex<()>,
 }
 
@@ -178,7 +178,7 @@ impl AttachedContainers {
         let key = id::from_bits(rand::random());
         let (state_dir, dir) = (&self.shared.node.options.state_dir, self.shared.dir(&key));
         fs::create_dir_all(&dir)?;
-        fs::write(dir.join(WISH), request.encode_to_vec())?;
+        fs::write(dir.join(DESIRED_NETWORKS), request.encode_to_vec())?;
         starter::install(state_dir, &dir)?;
         let listener = starter::listen(&dir)?;
         // Without its reader the agent has ended, and the container finds nobody.
@@ -324,9 +324,10 @@ impl Shared {
         let container = patiently(None, || self.node.engine.with_label(LABEL, key)).await;
         let (id, name) = container.map_err(text)?.ok_or("the container is gone")?;
         let dir = self.dir(key);
-        let wish = fs::read(dir.join(WISH)).map_err(|error| error.to_string())?;
-        let wish = PrepareContainerRequest::decode(&*wish).map_err(|error| error.to_string())?;
-        let request = attach_request(&id, name, wish);
+        let desired = fs::read(dir.join(DESIRED_NETWORKS)).map_err(|error| error.to_string())?;
+        let desired =
+            PrepareContainerRequest::decode(&*desired).map_err(|error| error.to_string())?;
+        let request = attach_request(&id, name, desired);
         let (begun, has_begun) = oneshot::channel();
         if let Some(starter) = starter.take() {
             let key = key.to_owned();
@@ -371,17 +372,17 @@ impl Shared {
 }
 
 /// Asks for a new task that gives the container with this id what it is to have.
-fn attach_request(id: &str, name: String, wish: PrepareContainerRequest) -> AttachRequest {
+fn attach_request(id: &str, name: String, desired: PrepareContainerRequest) -> AttachRequest {
     let short_id = || id.chars().take(SHORT_ID).collect();
-    let hostname = Some(wish.hostname).filter(|name| !name.is_empty());
+    let hostname = Some(desired.hostname).filter(|name| !name.is_empty());
     let container = ContainerSpec {
         hostname: hostname.unwrap_or_else(short_id),
-        dns: wish.dns,
+        dns: desired.dns,
         ..ContainerSpec::default()
     };
     let spec = TaskSpec {
         container: Some(container),
-        networks: wish.networks,
+        networks: desired.networks,
         attached_container: id.to_owned(),
         ..TaskSpec::default()
     };

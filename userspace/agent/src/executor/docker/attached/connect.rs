@@ -12,8 +12,8 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::{
-    AttachedContainers, EngineError, LABEL, PATIENCE, PrepareError, RETRY, Shared, WISH,
-    attach_request,
+    AttachedContainers, DESIRED_NETWORKS, EngineError, LABEL, PATIENCE, PrepareError, RETRY,
+    Shared, attach_request,
 };
 use crate::disk::{replace, usable_id};
 
@@ -65,21 +65,21 @@ impl AttachedContainers {
             return Err(PrepareError::Unknown);
         }
         let _alone = self.shared.connecting.lock().await;
-        let file = self.shared.dir(&request.key).join(WISH);
-        let before = fs::read(&file).ok().and_then(|wish| Message::decode(&*wish).ok());
+        let file = self.shared.dir(&request.key).join(DESIRED_NETWORKS);
+        let before = fs::read(&file).ok().and_then(|desired| Message::decode(&*desired).ok());
         let before: PrepareContainerRequest = before.ok_or(PrepareError::Unknown)?;
-        let wish = match self.shared.changed(before.clone(), &request) {
-            Ok(wish) => wish,
+        let desired = match self.shared.changed(before.clone(), &request) {
+            Ok(desired) => desired,
             Err(refusal) => {
                 // So that it is true: a daemon may have been killed within this very change.
                 let reached = self.shared.reconnect(&request.key, &before, &before).await;
                 return Err(reached.err().map_or(refusal, PrepareError::Unchanged));
             }
         };
-        self.check(&wish)?;
+        self.check(&desired)?;
         // First, for a container that starts meanwhile.
-        replace(&file, &wish.encode_to_vec())?;
-        if let Err(why) = self.shared.reconnect(&request.key, &before, &wish).await {
+        replace(&file, &desired.encode_to_vec())?;
+        if let Err(why) = self.shared.reconnect(&request.key, &before, &desired).await {
             replace(&file, &before.encode_to_vec())?;
             return Err(PrepareError::Unchanged(why));
         }
@@ -90,7 +90,7 @@ impl AttachedContainers {
 impl Shared {
     fn changed(
         &self,
-        mut wish: PrepareContainerRequest,
+        mut desired: PrepareContainerRequest,
         request: &ConnectContainerRequest,
     ) -> Result<PrepareContainerRequest, PrepareError> {
         let network = request.network.clone().unwrap_or_default();
@@ -99,22 +99,22 @@ impl Shared {
             names.borrow().network(word).map_or_else(|| word.to_owned(), |it| it.name.clone())
         };
         let wanted = name(&network.target);
-        let known = wish.networks.iter().position(|it| name(&it.target) == wanted);
+        let known = desired.networks.iter().position(|it| name(&it.target) == wanted);
         let refused = |why| Err(PrepareError::Connected(why));
         match (known, request.disconnect) {
-            (None, false) => wish.networks.push(network),
-            (Some(_), true) if wish.networks.len() == 1 => {
+            (None, false) => desired.networks.push(network),
+            (Some(_), true) if desired.networks.len() == 1 => {
                 return refused(format!(
                     "network {wanted} is the container's only one: remove it instead"
                 ));
             }
-            (Some(at), true) => drop(wish.networks.remove(at)),
+            (Some(at), true) => drop(desired.networks.remove(at)),
             (Some(_), false) => {
                 return refused(format!("the container is on network {wanted} already"));
             }
             (None, true) => return refused(format!("the container is not on network {wanted}")),
         }
-        Ok(wish)
+        Ok(desired)
     }
 
     /// Gives a container other networks, if it runs.
@@ -122,17 +122,20 @@ impl Shared {
         &self,
         key: &str,
         before: &PrepareContainerRequest,
-        wish: &PrepareContainerRequest,
+        desired: &PrepareContainerRequest,
     ) -> Result<(), String> {
         let (engine, connections) = (&self.node.engine, &self.node.connections);
         let text = |error: EngineError| error.to_string();
         let Some((id, name)) = engine.with_label(LABEL, key).await.map_err(text)? else {
             return Ok(());
         };
-        let ask = |task_id, wish: &PrepareContainerRequest| {
-            self.ask(AttachRequest { task_id, ..attach_request(&id, name.clone(), wish.clone()) })
+        let ask = |task_id, desired: &PrepareContainerRequest| {
+            self.ask(AttachRequest {
+                task_id,
+                ..attach_request(&id, name.clone(), desired.clone())
+            })
         };
-        let wanted = self.vnis(wish);
+        let wanted = self.vnis(desired);
         let reach = async {
             let (mut news, mut asked) = (connections.0.subscribe(), None);
             // It may stop meanwhile, or start anew with another task.
@@ -140,7 +143,7 @@ impl Shared {
                 match connections.of(&id) {
                     Some(now) if now.networks == wanted => break,
                     Some(now) if asked.as_ref() != Some(&now.task_id) => {
-                        ask(now.task_id.clone(), wish).await?;
+                        ask(now.task_id.clone(), desired).await?;
                         asked = Some(now.task_id);
                     }
                     _ => drop(timeout(RETRY, news.changed()).await),
@@ -159,9 +162,9 @@ impl Shared {
         reached
     }
 
-    fn vnis(&self, wish: &PrepareContainerRequest) -> BTreeSet<u32> {
+    fn vnis(&self, desired: &PrepareContainerRequest) -> BTreeSet<u32> {
         let names = self.kernel.names();
         let names = names.borrow();
-        wish.networks.iter().filter_map(|it| Some(names.network(&it.target)?.vni)).collect()
+        desired.networks.iter().filter_map(|it| Some(names.network(&it.target)?.vni)).collect()
     }
 }
