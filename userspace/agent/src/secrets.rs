@@ -36,11 +36,11 @@ pub(crate) enum FileError {
 #[derive(Clone, Debug)]
 pub(crate) struct Secrets {
     node: Arc<NodeFacts>,
-    held: Arc<watch::Sender<Held>>,
+    held: Arc<watch::Sender<CurrentSecrets>>,
 }
 
 #[derive(Debug, Default)]
-struct Held {
+struct CurrentSecrets {
     files: HashMap<(FileKind, String), FileSpec>,
     /// By task.
     logins: HashMap<String, PullOptions>,
@@ -48,7 +48,7 @@ struct Held {
     complete: bool,
 }
 
-impl Held {
+impl CurrentSecrets {
     /// Notes a task's login; whether that may be news for somebody.
     fn log_in(&mut self, task: &Task, gone: bool) -> bool {
         let login = task.spec.as_ref().and_then(|spec| spec.login()).filter(|_| !gone);
@@ -68,7 +68,7 @@ impl Held {
 impl Secrets {
     /// * `node` - for placeholders.
     pub(crate) fn new(node: NodeFacts) -> Self {
-        Self { node: Arc::new(node), held: Arc::new(watch::Sender::new(Held::default())) }
+        Self { node: Arc::new(node), held: Arc::new(watch::Sender::new(CurrentSecrets::default())) }
     }
 
     /// Takes in what the managers say that this node needs. To be called before tasks hear of
@@ -78,7 +78,7 @@ impl Secrets {
         self.held.send_if_modified(|held| {
             let mut changed = complete;
             if complete {
-                *held = Held { complete, ..Held::default() };
+                *held = CurrentSecrets { complete, ..CurrentSecrets::default() };
             }
             for change in &assignments.changes {
                 let (key, spec) = match &change.item {
@@ -131,7 +131,7 @@ impl Secrets {
 
     fn expand(
         &self,
-        held: &Held,
+        held: &CurrentSecrets,
         task: &Task,
         container: &ContainerSpec,
     ) -> Result<Vec<MemoryFile>, FileError> {

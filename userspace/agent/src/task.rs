@@ -31,7 +31,7 @@ use crate::obstacle::Obstacles;
 use crate::reporter::Reporter;
 use crate::resolver::{self, Serving};
 use crate::secrets::Secrets;
-use crate::volumes::{Held, Volumes};
+use crate::volumes::{VolumeGuard, Volumes};
 
 /// Tries to attach a new task's network before it is given up.
 const ATTACH_TRIES: u32 = 4;
@@ -65,7 +65,7 @@ pub(crate) struct TaskLoop {
     pub(crate) obstacles: Arc<Obstacles>,
     pub(crate) volumes: Volumes,
     /// From before the command's start to its end.
-    pub(crate) held: Option<Held>,
+    pub(crate) volume_guard: Option<VolumeGuard>,
 }
 
 /// How a task ends.
@@ -84,10 +84,10 @@ impl TaskLoop {
     pub(crate) async fn run(mut self) {
         if !self.status.state().is_terminal() {
             if self.status.state() >= TaskState::Starting {
-                self.held = Some(self.volumes.keep(&self.task, &self.desired));
+                self.volume_guard = Some(self.volumes.keep(&self.task, &self.desired));
             }
             let end = self.live().await;
-            self.held = None;
+            self.volume_guard = None;
             self.end(end);
         }
         self.sinks.conditions.set(&self.task.id, Some(Condition::Ended));
@@ -161,7 +161,7 @@ impl TaskLoop {
         self.reached(DesiredState::Run).await;
         let mut desired = self.desired.clone();
         tokio::select! {
-            held = self.volumes.take(&self.task, &self.desired) => self.held = Some(held),
+            volume_guard = self.volumes.take(&self.task, &self.desired) => self.volume_guard = Some(volume_guard),
             () = reached(&mut desired, DesiredState::Stop) => return self.stop_unstarted().await,
         }
         if self.desired.borrow().state >= DesiredState::Stop {

@@ -33,21 +33,25 @@ struct Writer {
 
 /// A task's volumes, as long as this is there.
 #[derive(Debug)]
-pub(crate) struct Held {
+pub(crate) struct VolumeGuard {
     volumes: Volumes,
     task_id: String,
 }
 
 impl Volumes {
     /// Takes the volumes of a task that runs already.
-    pub(crate) fn keep(&self, task: &Task, desired: &watch::Receiver<DesiredTask>) -> Held {
+    pub(crate) fn keep(&self, task: &Task, desired: &watch::Receiver<DesiredTask>) -> VolumeGuard {
         let writer = Writer { name: task.name(), sources: sources(task), desired: desired.clone() };
         self.0.lock().insert(task.id.clone(), writer);
-        Held { volumes: self.clone(), task_id: task.id.clone() }
+        VolumeGuard { volumes: self.clone(), task_id: task.id.clone() }
     }
 
     /// Takes a task's volumes as soon as no task that it replaces has them.
-    pub(crate) async fn take(&self, task: &Task, desired: &watch::Receiver<DesiredTask>) -> Held {
+    pub(crate) async fn take(
+        &self,
+        task: &Task,
+        desired: &watch::Receiver<DesiredTask>,
+    ) -> VolumeGuard {
         let (name, own) = (task.name(), sources(task));
         let mut is_told = false;
         while let Some(other) = self.former_writer(&name, &own) {
@@ -71,7 +75,7 @@ impl Volumes {
     }
 }
 
-impl Drop for Held {
+impl Drop for VolumeGuard {
     fn drop(&mut self) {
         self.volumes.0.lock().remove(&self.task_id);
     }

@@ -201,7 +201,7 @@ impl Worker {
             eviction: Arc::clone(&eviction),
             obstacles: Arc::clone(&obstacles),
             volumes: volumes.clone(),
-            held: None,
+            volume_guard: None,
         };
         self.loops.spawn(attend(take_over, status));
     }

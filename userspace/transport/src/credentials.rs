@@ -23,14 +23,14 @@ use crate::verify::{self, CredentialsError, Managers, Members};
 pub struct Credentials(Arc<Inner>);
 
 struct Inner {
-    held: ArcSwap<Held>,
+    held: ArcSwap<CurrentCredentials>,
     /// Replacing is one at a time.
     writing: Mutex<()>,
     changes: watch::Sender<u64>,
 }
 
 /// One content.
-pub(crate) struct Held {
+pub(crate) struct CurrentCredentials {
     certificate: Certificate,
     issuer_digest: String,
     roots_pem: String,
@@ -51,7 +51,7 @@ impl Credentials {
     /// # Errors
     /// When one of them cannot be read, or the key is not the certificate's.
     pub fn new(chain_pem: &str, key: &Key, roots_pem: &str) -> Result<Self, CredentialsError> {
-        let held = Held::new(own(chain_pem, key)?, roots_pem)?;
+        let held = CurrentCredentials::new(own(chain_pem, key)?, roots_pem)?;
         Ok(Self(Arc::new(Inner {
             held: ArcSwap::from_pointee(held),
             writing: Mutex::default(),
@@ -70,7 +70,7 @@ impl Credentials {
         key: &Key,
         roots_pem: &str,
     ) -> Result<(), CredentialsError> {
-        let held = Held::new(own(chain_pem, key)?, roots_pem)?;
+        let held = CurrentCredentials::new(own(chain_pem, key)?, roots_pem)?;
         let (expected, found) = (self.identity(), &held.certificate.identity);
         if (&expected.node_id, &expected.cluster_id) != (&found.node_id, &found.cluster_id) {
             let name = |of: &Identity| format!("{}/{}", of.node_id, of.cluster_id);
@@ -91,7 +91,7 @@ impl Credentials {
     pub fn trust(&self, roots_pem: &str) -> Result<(), CredentialsError> {
         let _writing = self.0.writing.lock();
         let own = Arc::clone(&self.held().own);
-        self.put(Held::new(own, roots_pem)?);
+        self.put(CurrentCredentials::new(own, roots_pem)?);
         Ok(())
     }
 
@@ -133,11 +133,11 @@ impl Credentials {
         *self.0.changes.borrow()
     }
 
-    pub(crate) fn held(&self) -> Arc<Held> {
+    pub(crate) fn held(&self) -> Arc<CurrentCredentials> {
         self.0.held.load_full()
     }
 
-    fn put(&self, held: Held) {
+    fn put(&self, held: CurrentCredentials) {
         self.0.held.store(Arc::new(held));
         self.0.changes.send_modify(|count| *count += 1);
     }
@@ -149,7 +149,7 @@ impl fmt::Debug for Credentials {
     }
 }
 
-impl Held {
+impl CurrentCredentials {
     fn new(own: Arc<CertifiedKey>, roots_pem: &str) -> Result<Self, CredentialsError> {
         let certificate = Certificate::from_der(&own.cert[0])
             .map_err(|error| CredentialsError::Certificate { reason: error.to_string() })?;

@@ -16,7 +16,7 @@ pub enum Event {
 }
 
 #[derive(Debug, Default)]
-pub struct Held {
+pub struct CurrentMaps {
     pub plan: Option<Plan>,
     /// Link and the namespace's inode, by task.
     pub links: BTreeMap<String, (TaskLink, u64)>,
@@ -29,7 +29,7 @@ pub struct Held {
 
 /// The lower half of one node; clones share what is held, as daemons share a kernel.
 #[derive(Clone, Debug, Default)]
-pub struct Memory(pub Arc<Mutex<Held>>);
+pub struct Memory(pub Arc<Mutex<CurrentMaps>>);
 
 #[derive(Debug, thiserror::Error)]
 #[error("the kernel said no")]
