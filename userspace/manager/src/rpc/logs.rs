@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::to_leader::{Way, way};
+use super::to_leader::{BrokerRoute, broker_route};
 use super::{Shared, caller, quota, status};
 use crate::listeners::Wanted;
 use crate::log_broker::{self, Listening};
@@ -48,10 +48,10 @@ impl Logs for LogsRpc {
         let reader = caller::manager(&self.0, &request).await?;
         let connection = caller::connection(&self.0, &request);
         let request = request.into_inner();
-        let lines = match way(&self.0).await? {
-            Way::Here => own_lines(&self.0, request),
+        let lines = match broker_route(&self.0).await? {
+            BrokerRoute::Here => own_lines(&self.0, request),
             // The leader knows this manager by its certificate, and this manager the user.
-            Way::There(channel) => {
+            BrokerRoute::There(channel) => {
                 Box::pin(LogsClient::new(channel).subscribe(request).await?.into_inner())
             }
         };

@@ -15,7 +15,7 @@ use shoal_api::{Caller, ListenToUsersRequest, ProxyConnection, ProxyPiece};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::to_leader::{Way, way};
+use super::to_leader::{BrokerRoute, broker_route};
 use super::{Shared, caller, quota, status};
 use crate::proxy_broker::Pieces;
 
@@ -57,10 +57,10 @@ impl Proxy for ProxyRpc {
         let user = caller::manager(&self.0, &request).await?;
         let connection = caller::connection(&self.0, &request);
         let (first, pieces) = begun(pieces).await?;
-        let answer = match way(&self.0).await? {
-            Way::Here => self.0.proxy.open(&first.node_id, pieces).await?,
+        let answer = match broker_route(&self.0).await? {
+            BrokerRoute::Here => self.0.proxy.open(&first.node_id, pieces).await?,
             // The leader knows this manager by its certificate, and this manager the user.
-            Way::There(channel) => {
+            BrokerRoute::There(channel) => {
                 ProxyClient::new(channel).open(Onward(pieces)).await?.into_inner().boxed()
             }
         };

@@ -56,7 +56,7 @@ pub fn leader(shared: &Shared) -> Option<(u64, String)> {
 }
 
 /// Where the leader's brokers are.
-pub enum Way {
+pub enum BrokerRoute {
     /// This manager leads.
     Here,
     /// Another does, by a connection of its own: what nobody reads must not hold up other calls.
@@ -67,16 +67,16 @@ pub enum Way {
 ///
 /// # Errors
 /// There is none.
-pub async fn way(shared: &Shared) -> Result<Way, Status> {
+pub async fn broker_route(shared: &Shared) -> Result<BrokerRoute, Status> {
     let deadline = Instant::now() + LOOKING.max(shared.metronome.tempo().read);
     loop {
         if shared.mailbox.is_open() {
-            return Ok(Way::Here);
+            return Ok(BrokerRoute::Here);
         }
         if let Some((_, addr)) = leader(shared).filter(|(id, _)| *id != shared.raft_id)
             && let Ok(channel) = network::connect(&shared.credentials, &addr).await
         {
-            return Ok(Way::There(channel));
+            return Ok(BrokerRoute::There(channel));
         }
         if Instant::now() >= deadline {
             return Err(status::no_leader());
