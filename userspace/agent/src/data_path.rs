@@ -71,15 +71,15 @@ impl Paths {
     }
 }
 
-/// A look at the ways to the other nodes, to be kept apart from the agent.
+/// Status of the data paths to the other nodes, to be kept apart from the agent.
 #[derive(Clone, Debug)]
-pub struct Ways {
+pub struct PathStatus {
     found: watch::Receiver<Paths>,
     nodes: watch::Receiver<Nodes>,
     port: u16,
 }
 
-impl Ways {
+impl PathStatus {
     /// Those that are not known to be open.
     #[must_use]
     pub fn in_doubt(&self) -> Vec<Way> {
@@ -134,8 +134,8 @@ impl DataPath {
     }
 
     /// For those who ask this node.
-    pub(crate) fn ways(&self, kernel: &Kernel, port: u16) -> Ways {
-        Ways { found: self.found.clone(), nodes: kernel.nodes(), port }
+    pub(crate) fn ways(&self, kernel: &Kernel, port: u16) -> PathStatus {
+        PathStatus { found: self.found.clone(), nodes: kernel.nodes(), port }
     }
 }
 

@@ -58,7 +58,7 @@ use tokio::task::JoinHandle;
 use crate::conditions::Conditions;
 pub use crate::config::Config;
 use crate::data_path::DataPath;
-pub use crate::data_path::Ways;
+pub use crate::data_path::PathStatus;
 use crate::disk::TaskFiles;
 use crate::eviction::DiskMonitor;
 use crate::executor::Executor;
@@ -116,7 +116,7 @@ pub struct Agent {
     managers: watch::Receiver<Vec<String>>,
     state_dir: PathBuf,
     attached_containers: Option<AttachedContainers>,
-    ways: Ways,
+    ways: PathStatus,
     peers: Peers,
     alone_since: watch::Receiver<Option<SystemTime>>,
     farewell: watch::Sender<Farewell>,
@@ -293,7 +293,7 @@ impl Agent {
 
     /// How this node's packets get to the others, to be kept apart from the agent.
     #[must_use]
-    pub fn ways(&self) -> Ways {
+    pub fn ways(&self) -> PathStatus {
         self.ways.clone()
     }
 

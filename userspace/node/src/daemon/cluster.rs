@@ -21,7 +21,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use anyhow::Context as _;
-use shoal_agent::{Agent, AttachedContainers, Kernel, LookupError, Peers, TunnelHandler, Ways};
+use shoal_agent::{
+    Agent, AttachedContainers, Kernel, LookupError, PathStatus, Peers, TunnelHandler,
+};
 use shoal_api::{FindTaskResponse, NodeDescription, NodeRole, Task};
 use shoal_cli::config::Config;
 use shoal_cli::sentence::sentence;
@@ -82,7 +84,7 @@ pub struct Seen {
     /// Gives networks to containers of users.
     pub attached_containers: Option<AttachedContainers>,
     /// How this node's packets get to the others.
-    pub ways: Option<Ways>,
+    pub ways: Option<PathStatus>,
     /// What this node's probes find.
     pub peers: Option<Peers>,
     /// Since when the node has had no manager.
