@@ -8,7 +8,6 @@
 mod address_book;
 mod announce;
 pub mod backup;
-mod chronicle;
 mod compaction;
 mod config;
 mod deed;
@@ -23,6 +22,7 @@ pub mod fuzzing;
 mod identity;
 mod key_rotation;
 mod leader;
+mod leadership_log;
 mod links;
 mod listeners;
 mod log_broker;

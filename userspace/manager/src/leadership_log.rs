@@ -1,5 +1,6 @@
-//! Logs each change of the leader, and each loss and return of the quorum, as one line with host
-//! names. Every manager tells what it sees itself, and says nothing while that stays the same.
+//! Leadership log: one line with host names for each change of the leader, and for each loss and
+//! return of the quorum. Every manager logs what it sees itself, and nothing while that stays the
+//! same.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ const LOOK: Duration = Duration::from_secs(1);
 
 /// What was told so far.
 #[derive(Default)]
-struct Story {
+struct Logged {
     /// Raft id and host name of the last leader.
     leader: Option<(u64, String)>,
     /// Since when no leader with a quorum is known.
@@ -28,7 +29,7 @@ struct Story {
     lost: bool,
 }
 
-impl Story {
+impl Logged {
     /// A leader has a quorum: the line, if that is news.
     fn led(&mut self, raft_id: u64, name: String, now: Instant) -> Option<String> {
         let unled = self.unled.take().map_or(0, |since| (now - since).as_secs());
@@ -55,7 +56,7 @@ impl Story {
 /// Runs until Raft ends.
 pub async fn run(shared: Arc<Shared>) -> End {
     let mut metrics = shared.raft.server_metrics();
-    let mut story = Story::default();
+    let mut logged = Logged::default();
     loop {
         let members = metrics.borrow_and_update().membership_config.clone();
         let voters: BTreeSet<u64> = members.membership().voter_ids().collect();
@@ -66,11 +67,11 @@ pub async fn run(shared: Arc<Shared>) -> End {
         if let Some(leader) = leader(&shared, reaches_majority).await {
             // A manager that joins hears the leader before it has the names.
             let line = shared.view.host_name(leader);
-            if let Some(line) = line.and_then(|name| story.led(leader, name, Instant::now())) {
+            if let Some(line) = line.and_then(|name| logged.led(leader, name, Instant::now())) {
                 info!("{line}");
             }
         } else if voters.contains(&shared.raft_id)
-            && story.unled(tempo.election + tempo.spread + tempo.campaign, Instant::now())
+            && logged.unled(tempo.election + tempo.spread + tempo.campaign, Instant::now())
         {
             let name = |id: u64| {
                 let name = shared.view.host_name(id).or_else(|| shared.book.addr(id));
@@ -120,24 +121,24 @@ mod tests {
 
     #[test]
     fn a_fail_over_is_one_line() {
-        let (mut story, now) = (Story::default(), Instant::now());
-        assert_eq!(story.led(1, "n1".into(), now).unwrap(), "n1 is the leader");
-        assert_eq!(story.led(1, "n1".into(), now), None);
-        assert!(!story.unled(PATIENCE, now));
-        assert!(!story.unled(PATIENCE, now + PATIENCE / 2));
-        assert_eq!(story.led(2, "n2".into(), now).unwrap(), "n2 is the leader in place of n1");
-        assert!(!story.unled(PATIENCE, now + PATIENCE * 9), "the wait begins anew");
+        let (mut logged, now) = (Logged::default(), Instant::now());
+        assert_eq!(logged.led(1, "n1".into(), now).unwrap(), "n1 is the leader");
+        assert_eq!(logged.led(1, "n1".into(), now), None);
+        assert!(!logged.unled(PATIENCE, now));
+        assert!(!logged.unled(PATIENCE, now + PATIENCE / 2));
+        assert_eq!(logged.led(2, "n2".into(), now).unwrap(), "n2 is the leader in place of n1");
+        assert!(!logged.unled(PATIENCE, now + PATIENCE * 9), "the wait begins anew");
     }
 
     #[test]
     fn a_lost_quorum_is_told_once_and_so_is_its_return() {
-        let (mut story, now) = (Story::default(), Instant::now());
-        story.led(1, "n1".into(), now);
-        let told = [0, 1, 2, 3].map(|times| story.unled(PATIENCE, now + PATIENCE * times));
+        let (mut logged, now) = (Logged::default(), Instant::now());
+        logged.led(1, "n1".into(), now);
+        let told = [0, 1, 2, 3].map(|times| logged.unled(PATIENCE, now + PATIENCE * times));
         assert_eq!(told, [false, true, false, false]);
-        let back = story.led(1, "n1".into(), now + PATIENCE * 4).unwrap();
+        let back = logged.led(1, "n1".into(), now + PATIENCE * 4).unwrap();
         assert_eq!(back, "the managers have a quorum again after 8 s: n1 is the leader");
-        assert_eq!(story.led(1, "n1".into(), now + PATIENCE * 5), None);
+        assert_eq!(logged.led(1, "n1".into(), now + PATIENCE * 5), None);
         assert_eq!(
             loss("n1", &["n2".into(), "n3".into()], 3),
             "the managers have no quorum, which takes 2 of 3: n1 does not reach n2, n3"
