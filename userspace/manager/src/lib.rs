@@ -10,7 +10,6 @@ mod announce;
 pub mod backup;
 mod compaction;
 mod config;
-mod deed;
 mod error;
 mod events;
 mod external_ca;
@@ -30,6 +29,7 @@ mod log_store;
 mod manager;
 mod members;
 mod network;
+mod observation;
 #[doc(hidden)]
 pub mod parts;
 mod platform;

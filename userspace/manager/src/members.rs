@@ -17,8 +17,8 @@ use shoal_api::escape::terminal;
 use shoal_control::Store;
 use tracing::{info, warn};
 
-use crate::deed::Deed;
 use crate::leader::{Command, Mailbox};
+use crate::observation::Observation;
 use crate::platform::{Env, Platform};
 use crate::state_machine::Raft;
 use crate::state_machine::View;
@@ -121,7 +121,7 @@ pub async fn reconcile<P: Platform>(
                     }
                     env.sleep(RETRY).await;
                 } else {
-                    env.witness(&Deed::ChangedMembers(&what));
+                    env.witness(&Observation::ChangedMembers(&what));
                 }
                 continue;
             }

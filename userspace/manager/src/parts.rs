@@ -2,8 +2,8 @@
 //! Everybody else takes [`Manager`](crate::Manager).
 
 pub use crate::compaction::{Limits, run as compaction};
-pub use crate::deed::Deed;
 pub use crate::leader::{Clocks, Command, LastHeard, Leadership, Mailbox};
+pub use crate::observation::Observation;
 pub use crate::platform::{Env, Platform, Surroundings};
 pub use crate::raft_tick::run as raft_tick;
 pub use crate::shelf::Shelf;

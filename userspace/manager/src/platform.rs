@@ -13,7 +13,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use futures::future::BoxFuture;
 use shoal_api::time::Timestamp;
 
-use crate::deed::Deed;
+use crate::observation::Observation;
 use crate::shelf::{Folder, Shelf};
 use crate::types::{Real, Runs};
 
@@ -36,7 +36,7 @@ pub trait Surroundings: Send + Sync {
     /// Runs a task beside the caller.
     fn spawn(&self, task: BoxFuture<'static, ()>);
     /// Hears what the manager does, to check it.
-    fn witness(&self, _deed: &Deed<'_>) {}
+    fn witness(&self, _deed: &Observation<'_>) {}
 }
 
 /// Shared [`Surroundings`]; by default those of this process.

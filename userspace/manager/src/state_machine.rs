@@ -19,8 +19,8 @@ use shoal_api::escape::terminal;
 use shoal_control::{Claim, Store};
 use tracing::{debug, error};
 
-use crate::deed::Deed;
 use crate::events::Events;
+use crate::observation::Observation;
 use crate::platform::{Env, Platform};
 use crate::shelf::{Folder, Shelf as _};
 use crate::size::Size;
@@ -151,7 +151,7 @@ impl<P: Platform> StateMachine<P> {
         };
         if let Some(bytes) = stored {
             let (meta, store) = snapshot::decode(bytes)?;
-            machine.env.witness(&Deed::Restores { meta: &meta, store: &store, sent: false });
+            machine.env.witness(&Observation::Restores { meta: &meta, store: &store, sent: false });
             machine.take(&meta, store, bytes.len());
             *machine.current.write() = Some(Current { meta, bytes: Weak::new() });
         }
@@ -220,7 +220,7 @@ impl<P: Platform> RaftStateMachine<Types<P>> for StateMachine<P> {
         S: Stream<Item = io::Result<EntryResponder<Types<P>>>> + Unpin + Send,
     {
         while let Some((entry, responder)) = entries.try_next().await? {
-            self.env.witness(&Deed::Applies { before: self.applied, entry: &entry });
+            self.env.witness(&Observation::Applies { before: self.applied, entry: &entry });
             let index = entry.log_id.index;
             let mut outcome = Outcome { index, ..Outcome::default() };
             let (mut at_ns, mut bytes) = (0, 0);
@@ -236,7 +236,7 @@ impl<P: Platform> RaftStateMachine<Types<P>> for StateMachine<P> {
                         Err(conflict) => {
                             debug!(index, %conflict, "a batch was refused");
                             let conflict = outcome.conflict.insert(conflict.to_string());
-                            self.env.witness(&Deed::Refuses(index, conflict));
+                            self.env.witness(&Observation::Refuses(index, conflict));
                         }
                     }
                 }
@@ -264,7 +264,7 @@ impl<P: Platform> RaftStateMachine<Types<P>> for StateMachine<P> {
         let (_, store) = snapshot::decode(&bytes)?;
         let length = bytes.len();
         self.save(meta, bytes).await;
-        self.env.witness(&Deed::Restores { meta, store: &store, sent: true });
+        self.env.witness(&Observation::Restores { meta, store: &store, sent: true });
         self.take(meta, store, length);
         Ok(())
     }

@@ -6,13 +6,13 @@ use openraft::{AsyncRuntime, EntryPayload};
 use openraft_rt_sim::SimRuntime;
 use shoal_api::{Batch, Write, write};
 use shoal_control::{Refusal, Store};
-use shoal_manager::parts::{Deed, Proposal};
+use shoal_manager::parts::{Observation, Proposal};
 
 use super::invariants::Event;
 use super::types::{Entry, Raft};
 use super::world::World;
 
-/// Follows one manager's deeds.
+/// Follows one manager's observations.
 #[derive(Default)]
 pub(super) struct Breaker {
     /// The newest proposal, and the term of its loop.
@@ -21,16 +21,22 @@ pub(super) struct Breaker {
 
 impl Breaker {
     /// * `last_index` - of the manager's log.
-    pub(super) fn after(&mut self, world: &World, raft: &Raft, last_index: u64, deed: &Deed<'_>) {
-        match *deed {
-            Deed::Proposes(term, _) if world.rules.answers_before_commit => {
+    pub(super) fn after(
+        &mut self,
+        world: &World,
+        raft: &Raft,
+        last_index: u64,
+        observation: &Observation<'_>,
+    ) {
+        match *observation {
+            Observation::Proposes(term, _) if world.rules.answers_before_commit => {
                 let raft_id = raft.metrics().borrow_watched().id;
                 world.judge.observe(&Event::Acknowledged { raft_id, term, index: last_index + 1 });
             }
-            Deed::Proposes(term, batch) if world.rules.never_steps_down => {
+            Observation::Proposes(term, batch) if world.rules.never_steps_down => {
                 self.proposed = Some((term, batch.clone()));
             }
-            Deed::Leads(term) => {
+            Observation::Leads(term) => {
                 if let Some((_, batch)) = self.proposed.take_if(|(of, _)| *of < term) {
                     let raft = raft.clone();
                     drop(SimRuntime::spawn(async move {

@@ -1,4 +1,4 @@
-//! What a manager's own code sees of its simulated host, and how its deeds reach the judge.
+//! What a manager's own code sees of its simulated host, and how observations reach the judge.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use openraft::AsyncRuntime;
 use openraft_rt_sim::SimRuntime;
 use parking_lot::Mutex;
 use shoal_api::time::Timestamp;
-use shoal_manager::parts::{Deed, Surroundings};
+use shoal_manager::parts::{Observation, Surroundings};
 
 use super::broken::Breaker;
 use super::disk::Mount;
@@ -63,38 +63,40 @@ impl Surroundings for Seat {
         drop(SimRuntime::spawn(task));
     }
 
-    fn witness(&self, deed: &Deed<'_>) {
+    fn witness(&self, observation: &Observation<'_>) {
         let Some(world) = self.world.upgrade().filter(|_| self.mount.is_live()) else { return };
         let (raft_id, judge) = (self.raft_id, &world.judge);
-        match *deed {
-            Deed::Leads(term) => {
+        match *observation {
+            Observation::Leads(term) => {
                 world.trace.note(format_args!("{raft_id} leads in term {term}"));
                 world.seen.lock().led(term, raft_id);
             }
-            Deed::StopsLeading => world.trace.note(format_args!("{raft_id} leads no more")),
-            Deed::Proposes(term, batch) => {
+            Observation::StopsLeading => world.trace.note(format_args!("{raft_id} leads no more")),
+            Observation::Proposes(term, batch) => {
                 let troubled = &world.probes.troubled(self.host.number);
                 judge.observe(&Event::Proposed { term, batch, troubled });
             }
-            Deed::Waits => world.seen.lock().waited += 1,
-            Deed::Answers { term, index } => {
+            Observation::Waits => world.seen.lock().waited += 1,
+            Observation::Answers { term, index } => {
                 judge.observe(&Event::Acknowledged { raft_id, term, index });
             }
-            Deed::ChangedMembers(what) => {
+            Observation::ChangedMembers(what) => {
                 world.trace.note(format_args!("members by {raft_id}: {what}"));
                 world.seen.lock().member_changes += 1;
             }
-            Deed::Applies { before, entry } => {
+            Observation::Applies { before, entry } => {
                 judge.observe(&Event::Applied { raft_id, before, entry });
             }
-            Deed::Refuses(index, conflict) => judge.observe(&Event::Refused { index, conflict }),
-            Deed::Restores { meta, store, sent } => {
+            Observation::Refuses(index, conflict) => {
+                judge.observe(&Event::Refused { index, conflict });
+            }
+            Observation::Restores { meta, store, sent } => {
                 judge.observe(&Event::Restored { raft_id, meta, store });
                 world.seen.lock().snapshots += u64::from(sent);
             }
         }
         if let Some(running) = world.running(self.host.number) {
-            self.breaker.lock().after(&world, &running.raft, running.log.last_index(), deed);
+            self.breaker.lock().after(&world, &running.raft, running.log.last_index(), observation);
         }
     }
 }

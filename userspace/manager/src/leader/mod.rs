@@ -34,8 +34,8 @@ pub use self::mailbox::{Command, LastHeard, Mailbox, Messages, NotServing, Reply
 use self::reports::Reports;
 use self::stall::detect_stall;
 pub use self::supervisor::{Leadership, has_quorum};
-use crate::deed::Deed;
 use crate::members;
+use crate::observation::Observation;
 use crate::platform::{Env, Platform};
 use crate::rpc::status;
 use crate::state_machine::Raft;
@@ -345,7 +345,7 @@ impl<P: Platform> Leader<P> {
             }
         };
         if let Some(index) = committed {
-            self.env.witness(&Deed::Answers { term: self.term, index });
+            self.env.witness(&Observation::Answers { term: self.term, index });
             return tell();
         }
         let raft = self.raft.clone();
@@ -358,7 +358,7 @@ impl<P: Platform> Leader<P> {
 
     /// Proposes until Raft takes the batch: a starved machine's lease may be in doubt for a moment.
     async fn propose(&self, batch: Batch) -> Option<Outcome> {
-        self.env.witness(&Deed::Proposes(self.term, &batch));
+        self.env.witness(&Observation::Proposes(self.term, &batch));
         loop {
             let (responder, complete) = ProgressResponder::complete_only();
             let write = self.raft.write(Proposal(batch.clone()));
@@ -371,7 +371,7 @@ impl<P: Platform> Leader<P> {
                 // It was refused before it entered the log, so it may be proposed again.
                 Ok(Err(ClientWriteError::ForwardToLeader(reason))) => {
                     debug!(%reason, "the proposal must wait");
-                    self.env.witness(&Deed::Waits);
+                    self.env.witness(&Observation::Waits);
                     self.env.sleep(RETRY).await;
                 }
                 Ok(Err(failure)) => {

@@ -17,8 +17,8 @@ use tracing::{debug, warn};
 
 use super::clock::{Clock, Clocks};
 use super::{LastHeard, Leader, Mailbox, Reply, knows};
-use crate::deed::Deed;
 use crate::members;
+use crate::observation::Observation;
 use crate::platform::{Env, Platform};
 use crate::state_machine::Raft;
 use crate::state_machine::View;
@@ -83,7 +83,7 @@ impl<P: Platform> Leadership<P> {
             if let Some(term) = term {
                 let commands = self.mailbox.open();
                 debug!(term, "leading");
-                self.env.witness(&Deed::Leads(term));
+                self.env.witness(&Observation::Leads(term));
                 let mut leader = pin!(Leader::new(&self, term).run(commands));
                 tokio::select! {
                     biased;
@@ -102,7 +102,7 @@ impl<P: Platform> Leadership<P> {
                 }
                 self.mailbox.close();
                 debug!(term, "not leading any more");
-                self.env.witness(&Deed::StopsLeading);
+                self.env.witness(&Observation::StopsLeading);
             }
             if metrics.changed().await.is_err() {
                 return End::Told;

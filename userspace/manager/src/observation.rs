@@ -1,5 +1,6 @@
-//! What the core of a manager tells a witness. A real machine has none; the simulation checks its
-//! invariants on these. Nothing that the manager does may depend on them.
+//! Observations that a manager's core reports to the simulation, which checks its invariants on
+//! them. On a real machine nobody receives them, and nothing that the manager does may depend on
+//! them.
 
 use shoal_api::Batch;
 use shoal_control::Store;
@@ -7,7 +8,7 @@ use shoal_control::Store;
 use crate::types::{Entry, LogId, SnapshotMeta};
 
 /// Something that a manager does, told at that moment.
-pub enum Deed<'a> {
+pub enum Observation<'a> {
     /// The leader's loop starts in this term.
     Leads(u64),
     /// It has ended.
