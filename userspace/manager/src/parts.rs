@@ -6,7 +6,7 @@ pub use crate::leader::{Clocks, Command, LastHeard, Leadership, Mailbox};
 pub use crate::observation::Observation;
 pub use crate::platform::{Env, Platform, Surroundings};
 pub use crate::raft_tick::run as raft_tick;
-pub use crate::shelf::Shelf;
+pub use crate::snapshot_store::SnapshotStore;
 pub use crate::state_machine::{Raft, StateMachine, View};
 pub use crate::tempo::{Metronome, Tempo};
 pub use crate::types::{Entry, LogId, Peer, Proposal, Runs, Snapshot, SnapshotMeta, Types, Vote};

@@ -14,13 +14,13 @@ use futures::future::BoxFuture;
 use shoal_api::time::Timestamp;
 
 use crate::observation::Observation;
-use crate::shelf::{Folder, Shelf};
+use crate::snapshot_store::{Folder, SnapshotStore};
 use crate::types::{Real, Runs};
 
 /// The types that differ between a real machine and a simulated one.
 pub trait Platform: Runs {
     /// Where the snapshot is kept.
-    type Shelf: Shelf;
+    type SnapshotStore: SnapshotStore;
 }
 
 /// One machine's clocks, chance and tasks.
@@ -75,7 +75,7 @@ impl Deref for Env {
 }
 
 impl Platform for Real {
-    type Shelf = Folder;
+    type SnapshotStore = Folder;
 }
 
 impl Surroundings for Real {

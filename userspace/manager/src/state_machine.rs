@@ -22,9 +22,9 @@ use tracing::{debug, error};
 use crate::events::Events;
 use crate::observation::Observation;
 use crate::platform::{Env, Platform};
-use crate::shelf::{Folder, Shelf as _};
 use crate::size::Size;
 use crate::snapshot::{self, older};
+use crate::snapshot_store::{Folder, SnapshotStore as _};
 use crate::types::{LogId, Outcome, Real, Snapshot, SnapshotMeta, StoredMembership, Types};
 use crate::vault::Vault;
 
@@ -85,7 +85,7 @@ pub type Raft<P = Real> = openraft::Raft<Types<P>, StateMachine<P>>;
 #[derive(Clone)]
 pub struct StateMachine<P: Platform = Real> {
     view: Arc<View>,
-    shelf: P::Shelf,
+    snapshot_store: P::SnapshotStore,
     env: Env,
     applied: Option<LogId>,
     membership: StoredMembership,
@@ -116,7 +116,7 @@ impl StateMachine {
     /// The disk refused.
     pub async fn reseal(&self) -> io::Result<()> {
         let _only_one = self.saving.lock().await;
-        self.shelf.reseal().await
+        self.snapshot_store.reseal().await
     }
 
     /// Takes away all but the newest `count` of the snapshots beside the newest.
@@ -125,24 +125,24 @@ impl StateMachine {
     /// The disk refused.
     pub async fn prune_older(&self, count: usize) -> io::Result<()> {
         let _only_one = self.saving.lock().await;
-        self.shelf.prune_older(count).await
+        self.snapshot_store.prune_older(count).await
     }
 }
 
 impl<P: Platform> StateMachine<P> {
-    /// Starts from the snapshot that is `stored` on the shelf, or empty.
+    /// Starts from the snapshot that is `stored` in the snapshot store, or empty.
     ///
     /// # Errors
     /// The snapshot is damaged.
     pub fn new(
-        shelf: P::Shelf,
+        snapshot_store: P::SnapshotStore,
         stored: Option<&[u8]>,
         view: Arc<View>,
         env: Env,
     ) -> io::Result<Self> {
         let mut machine = Self {
             view,
-            shelf,
+            snapshot_store,
             env,
             applied: None,
             membership: StoredMembership::default(),
@@ -193,7 +193,7 @@ impl<P: Platform> StateMachine<P> {
         }
         let last = self.current.read().as_ref().and_then(|current| current.meta.last_log_id);
         let keep = older::wanted(&self.view.store()).unwrap_or(0);
-        self.shelf.save(bytes.clone(), last.map(|last| last.index), keep).await?;
+        self.snapshot_store.save(bytes.clone(), last.map(|last| last.index), keep).await?;
         *self.current.write() = Some(Current { meta: meta.clone(), bytes: Arc::downgrade(bytes) });
         Ok(())
     }
@@ -283,7 +283,7 @@ impl<P: Platform> RaftStateMachine<Types<P>> for StateMachine<P> {
         if let Some(snapshot) = known {
             return Ok(Some(Snapshot { meta, snapshot }));
         }
-        let bytes = self.shelf.load().await?;
+        let bytes = self.snapshot_store.load().await?;
         let bytes = Arc::new(bytes.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?);
         *self.current.write() = Some(Current { meta: meta.clone(), bytes: Arc::downgrade(&bytes) });
         Ok(Some(Snapshot { meta, snapshot: bytes }))

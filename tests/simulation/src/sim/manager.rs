@@ -15,15 +15,15 @@ use parking_lot::Mutex;
 use shoal_control::Founding;
 use shoal_manager::Timings;
 use shoal_manager::parts::{
-    Clocks, Env, LastHeard, Leadership, Limits, Mailbox, Metronome, Shelf as _, StateMachine, View,
-    compaction, raft_tick,
+    Clocks, Env, LastHeard, Leadership, Limits, Mailbox, Metronome, SnapshotStore as _,
+    StateMachine, View, compaction, raft_tick,
 };
 
 use super::disk::Mount;
 use super::host::Host;
 use super::log_store::LogStore;
 use super::raft_net::Network;
-use super::shelf::SnapshotFile;
+use super::snapshot_store::SnapshotFile;
 use super::surroundings::Seat;
 use super::types::{Raft, host_of, peer_on};
 use super::world::World;
@@ -130,9 +130,9 @@ pub(super) async fn start(
     }));
     let log = LogStore::open(world, &mount, raft_id).map_err(|e| fail(&e))?;
     let view = Arc::new(View::default());
-    let shelf = SnapshotFile(mount.clone());
-    let stored = shelf.load().await.map_err(|e| fail(&e))?;
-    let machine = StateMachine::new(shelf, stored.as_deref(), view.clone(), env.clone());
+    let snapshot_store = SnapshotFile(mount.clone());
+    let stored = snapshot_store.load().await.map_err(|e| fail(&e))?;
+    let machine = StateMachine::new(snapshot_store, stored.as_deref(), view.clone(), env.clone());
     let machine = machine.map_err(|e| fail(&e))?;
     let timings = Timings::default();
     // Raft reads the runtime's clock, which is right; this host's is not.

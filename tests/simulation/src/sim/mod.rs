@@ -28,7 +28,7 @@ mod manager;
 mod network;
 mod probes;
 mod raft_net;
-mod shelf;
+mod snapshot_store;
 mod surroundings;
 mod trace;
 mod types;

@@ -6,7 +6,7 @@ pub(super) use shoal_manager::parts::{
 };
 use shoal_manager::parts::{Platform, Runs, Types};
 
-use super::shelf::SnapshotFile;
+use super::snapshot_store::SnapshotFile;
 
 /// Virtual time and a simulated disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,7 +20,7 @@ impl Runs for Simulated {
 }
 
 impl Platform for Simulated {
-    type Shelf = SnapshotFile;
+    type SnapshotStore = SnapshotFile;
 }
 
 pub(super) fn peer_on(host: u32) -> Peer {

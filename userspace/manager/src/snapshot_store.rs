@@ -1,5 +1,5 @@
-//! Where the state machine keeps its snapshot: in the manager's directory, sealed, off Raft's
-//! threads.
+//! Snapshot store of the state machine: encrypted files in the manager's directory, accessed off
+//! Raft's threads.
 
 use std::io;
 use std::path::PathBuf;
@@ -11,7 +11,7 @@ use crate::snapshot::{self, older};
 use crate::vault::Vault;
 
 /// The place of a manager's snapshot.
-pub trait Shelf: Clone + Send + Sync + 'static {
+pub trait SnapshotStore: Clone + Send + Sync + 'static {
     /// The snapshot, if there is one.
     fn load(&self) -> impl Future<Output = io::Result<Option<Vec<u8>>>> + Send;
 
@@ -64,7 +64,7 @@ impl Folder {
     }
 }
 
-impl Shelf for Folder {
+impl SnapshotStore for Folder {
     async fn load(&self) -> io::Result<Option<Vec<u8>>> {
         self.blocking(|folder| snapshot::load(&folder.path, &folder.vault)).await
     }

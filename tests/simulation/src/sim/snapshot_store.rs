@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use openraft::AsyncRuntime;
 use openraft_rt_sim::SimRuntime;
-use shoal_manager::parts::Shelf;
+use shoal_manager::parts::SnapshotStore;
 
 use super::disk::Mount;
 
@@ -16,7 +16,7 @@ const NEW: &str = "snapshot.new";
 #[derive(Clone)]
 pub(super) struct SnapshotFile(pub(super) Mount);
 
-impl Shelf for SnapshotFile {
+impl SnapshotStore for SnapshotFile {
     async fn load(&self) -> io::Result<Option<Vec<u8>>> {
         self.0.read(FILE)
     }
