@@ -27,7 +27,7 @@ use crate::leader::{self, Command, LastHeard, Mailbox};
 use crate::network;
 use crate::state_machine::Raft;
 use crate::state_machine::View;
-use crate::tempo::Metronome;
+use crate::timing::AdaptiveTiming;
 use crate::types::TypeConfig;
 
 /// Between two rounds: fast enough for a cluster that is down, and a handful of small calls.
@@ -54,7 +54,7 @@ pub struct Announcer {
     /// Names by which the managers were found once.
     pub join_addrs: Vec<String>,
     /// How long a leader may be silent.
-    pub metronome: Metronome,
+    pub timing: AdaptiveTiming,
 }
 
 impl Announcer {
@@ -99,7 +99,7 @@ impl Announcer {
             _ => {
                 let own = self.book.own();
                 let moved = self.book.moved().iter().any(|moved| moved.raft_id == own.raft_id);
-                moved || !self.last_heard.within(self.metronome.tempo().lease)
+                moved || !self.last_heard.within(self.timing.current().lease)
             }
         }
     }

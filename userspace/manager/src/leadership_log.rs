@@ -63,7 +63,7 @@ pub async fn run(shared: Arc<Shared>) -> End {
         let mut silent = &voters - &shared.links.connected();
         silent.remove(&shared.raft_id);
         let reaches_majority = silent.len() * 2 < voters.len();
-        let tempo = shared.metronome.tempo();
+        let current = shared.timing.current();
         if let Some(leader) = leader(&shared, reaches_majority).await {
             // A manager that joins hears the leader before it has the names.
             let line = shared.view.host_name(leader);
@@ -71,7 +71,7 @@ pub async fn run(shared: Arc<Shared>) -> End {
                 info!("{line}");
             }
         } else if voters.contains(&shared.raft_id)
-            && logged.unled(tempo.election + tempo.spread + tempo.campaign, Instant::now())
+            && logged.unled(current.election + current.spread + current.campaign, Instant::now())
         {
             let name = |id: u64| {
                 let name = shared.view.host_name(id).or_else(|| shared.book.addr(id));
@@ -96,12 +96,12 @@ async fn leader(shared: &Shared, reaches_majority: bool) -> Option<u64> {
         }
         now.current_leader?
     };
-    let tempo = shared.metronome.tempo();
-    if !shared.last_heard.within(tempo.election) {
+    let current = shared.timing.current();
+    if !shared.last_heard.within(current.election) {
         return None;
     }
     // A leader sends heartbeats without a quorum, too; only it can tell whether it has one.
-    let deadline = Instant::now() + tempo.read;
+    let deadline = Instant::now() + current.read;
     (reaches_majority || to_leader::read_index(shared, deadline).await.is_some()).then_some(leader)
 }
 

@@ -40,7 +40,7 @@ mod size;
 mod snapshot;
 mod snapshot_store;
 mod state_machine;
-mod tempo;
+mod timing;
 mod types;
 mod vault;
 

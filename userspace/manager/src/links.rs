@@ -25,7 +25,7 @@ use tracing::debug;
 use crate::address_book::AddressBook;
 use crate::rpc::status;
 use crate::state_machine::Raft;
-use crate::tempo::Metronome;
+use crate::timing::AdaptiveTiming;
 
 /// Between two probes, and between two tries to connect that nobody waits for. With
 /// [`RETRY`] it is shorter than the transport's keep-alive, so a probe takes the place of a ping.
@@ -49,7 +49,7 @@ pub fn dial() -> Dial {
 pub struct Links {
     book: Arc<AddressBook>,
     credentials: Credentials,
-    metronome: Metronome,
+    timing: AdaptiveTiming,
     by_id: Arc<Mutex<BTreeMap<u64, Kept>>>,
 }
 
@@ -91,8 +91,8 @@ enum Probed {
 
 impl Links {
     /// None yet.
-    pub fn new(book: Arc<AddressBook>, credentials: Credentials, metronome: Metronome) -> Self {
-        Self { book, credentials, metronome, by_id: Arc::default() }
+    pub fn new(book: Arc<AddressBook>, credentials: Credentials, timing: AdaptiveTiming) -> Self {
+        Self { book, credentials, timing, by_id: Arc::default() }
     }
 
     /// The link to a member, which the membership has at `addr`.
@@ -106,7 +106,7 @@ impl Links {
                 open: watch::Sender::new(None),
                 wanted: Notify::new(),
             });
-            let tend = link.clone().tend(self.credentials.clone(), self.metronome.clone());
+            let tend = link.clone().tend(self.credentials.clone(), self.timing.clone());
             Kept { link, _tending: AbortOnDropHandle::new(tokio::spawn(tend)) }
         });
         kept.link.clone()
@@ -132,7 +132,7 @@ impl Links {
                 // Raft may still use it, or use it before its metrics show the member.
                 let stays = members.get_node(id).is_some() || Arc::strong_count(&kept.link) > 2;
                 if !stays {
-                    self.metronome.forget(*id);
+                    self.timing.forget(*id);
                 }
                 stays
             });
@@ -177,7 +177,7 @@ impl Link {
         });
     }
 
-    async fn tend(self: Arc<Self>, credentials: Credentials, metronome: Metronome) {
+    async fn tend(self: Arc<Self>, credentials: Credentials, timing: AdaptiveTiming) {
         loop {
             let (addr, generation) = (self.addr(), credentials.generation());
             let open = self.open.borrow().clone();
@@ -186,7 +186,7 @@ impl Link {
                     self.give_up(&open);
                     false
                 }
-                Some(open) => match self.probe(&open, &metronome).await {
+                Some(open) => match self.probe(&open, &timing).await {
                     Probed::Answered => open.generation == generation,
                     Probed::Silent => false,
                     Probed::Broken => {
@@ -198,7 +198,7 @@ impl Link {
             };
             if !is_good && let Some(open) = self.connect(&credentials, addr, generation).await {
                 // The round trip is wanted before the first election.
-                self.probe(&open, &metronome).await;
+                self.probe(&open, &timing).await;
             }
             sleep(RETRY).await;
             timeout(PROBE, self.wanted.notified()).await.ok();
@@ -227,9 +227,9 @@ impl Link {
     }
 
     /// An announcement of nothing: every release answers it, without Raft or the disk.
-    async fn probe(&self, open: &Open, metronome: &Metronome) -> Probed {
+    async fn probe(&self, open: &Open, timing: &AdaptiveTiming) -> Probed {
         let mut client = LeaderClient::new(open.channel.clone());
-        let (sent, limit) = (Instant::now(), ANSWER + metronome.round_trip() * 2);
+        let (sent, limit) = (Instant::now(), ANSWER + timing.round_trip() * 2);
         match timeout(limit, client.announce(AnnounceRequest { from: None })).await {
             Ok(Err(failure))
                 if failure.source().is_some() || status::wants_new_connection(&failure) =>
@@ -238,7 +238,7 @@ impl Link {
             }
             // A refusal has come the whole way, too.
             Ok(_) => {
-                metronome.measured(self.raft_id, sent.elapsed());
+                timing.measured(self.raft_id, sent.elapsed());
                 Probed::Answered
             }
             Err(_late) => Probed::Silent,

@@ -52,7 +52,7 @@ use crate::rpc::{self, Shared};
 use crate::snapshot;
 use crate::state_machine::Raft;
 use crate::state_machine::{StateMachine, View};
-use crate::tempo::Metronome;
+use crate::timing::AdaptiveTiming;
 use crate::types::Identity;
 use crate::types::{Peer, SnapshotMeta, TypeConfig};
 use crate::vault::Vault;
@@ -201,8 +201,8 @@ impl Manager {
         let runtime = RaftRuntime::new().map_err(|e| ManagerError::io("run", &state_dir, e))?;
         let env = Env::default();
         let clocks = Clocks::new(env.clone());
-        let metronome = Metronome::new(timings.clone(), view.clone());
-        let links = Links::new(book.clone(), credentials.clone(), metronome.clone());
+        let timing = AdaptiveTiming::new(timings.clone(), view.clone());
+        let links = Links::new(book.clone(), credentials.clone(), timing.clone());
         let raft = {
             let network = Network {
                 id: raft_id,
@@ -210,7 +210,7 @@ impl Manager {
                 links: links.clone(),
                 credentials: credentials.clone(),
                 clocks: clocks.clone(),
-                metronome: metronome.clone(),
+                timing: timing.clone(),
             };
             let start = Raft::new(raft_id, Arc::new(raft_config), network, log, machine);
             runtime.spawn(start).await.map_err(ManagerError::raft)?
@@ -240,7 +240,7 @@ impl Manager {
             proxy: Arc::default(),
             snapshots: Semaphore::new(rpc::raft::SNAPSHOTS),
             links: links.clone(),
-            metronome: metronome.clone(),
+            timing: timing.clone(),
         });
         let announcer = Announcer {
             raft: raft.clone(),
@@ -250,13 +250,13 @@ impl Manager {
             last_heard: shared.last_heard.clone(),
             credentials,
             join_addrs,
-            metronome: metronome.clone(),
+            timing: timing.clone(),
         };
         let limits =
             compaction::Limits { interval: timings.snapshot_after, kept: timings.kept_entries };
         runtime.spawn(supervise("announcer", announcer.run()));
         let raft_tick =
-            raft_tick::run(raft.clone(), shared.last_heard.clone(), metronome.clone(), env.clone());
+            raft_tick::run(raft.clone(), shared.last_heard.clone(), timing.clone(), env.clone());
         runtime.spawn(supervise("pacemaker", raft_tick));
         runtime.spawn(supervise("links", links.follow(raft.clone())));
         runtime.spawn(supervise("chronicle", leadership_log::run(shared.clone())));
@@ -275,7 +275,7 @@ impl Manager {
             forced,
             founding: Mutex::new(founding),
             agent_heartbeat: timings.agent_heartbeat,
-            metronome,
+            timing,
         };
         let watchdog = Watchdog::default();
         let leadership = watchdog.clone().count(supervise("leader", leadership.run()));

@@ -28,7 +28,7 @@ use tonic::{Request, Response, Status};
 use crate::leader::Clocks;
 use crate::links::{Link, Links, RETRY, dial};
 use crate::state_machine::View;
-use crate::tempo::Metronome;
+use crate::timing::AdaptiveTiming;
 use crate::types::{ENCODING, Peer, Snapshot, TypeConfig, Vote, from_message, to_message};
 
 /// Messages may be larger than gRPC's default of 4 MiB: a few hundred entries go in one.
@@ -68,7 +68,7 @@ pub struct Network {
     /// What time the others have.
     pub clocks: Clocks,
     /// How far away they are.
-    pub metronome: Metronome,
+    pub timing: AdaptiveTiming,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
@@ -127,8 +127,7 @@ impl Connection {
         let message = self.message(request).map_err(|e| network(&e))?;
         let bytes = message.payload.len();
         let windows = u32::try_from(bytes / WINDOW).unwrap_or(u32::MAX).saturating_add(WARM_UP);
-        let ttl =
-            ttl + self.network.metronome.round_trip() * if bytes > SHORT { windows } else { 2 };
+        let ttl = ttl + self.network.timing.round_trip() * if bytes > SHORT { windows } else { 2 };
         let answer = async {
             if bytes > SHORT {
                 let answer = send(client(self.bulk()?), message).await;

@@ -8,6 +8,6 @@ pub use crate::platform::{Env, Platform, Surroundings};
 pub use crate::raft_tick::run as raft_tick;
 pub use crate::snapshot_store::SnapshotStore;
 pub use crate::state_machine::{Raft, StateMachine, View};
-pub use crate::tempo::{Metronome, Tempo};
+pub use crate::timing::{AdaptiveTiming, Timing};
 pub use crate::types::{Entry, LogId, Peer, Proposal, Runs, Snapshot, SnapshotMeta, Types, Vote};
 pub use crate::types::{decode, encode, invalid};

@@ -1,7 +1,8 @@
 //! Raft tick: sends the leader's heartbeats and starts elections, in place of openraft's own clock.
 //!
 //! The times of that clock are fixed when Raft starts, and it wakes an idle manager many times a
-//! second. These follow the [`Tempo`](crate::tempo::Tempo), and wake it only when something is due.
+//! second. These follow the [`Timing`](crate::timing::Timing), and wake it only when something is
+//! due.
 
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
@@ -12,13 +13,13 @@ use shoal_loops::End;
 use crate::leader::LastHeard;
 use crate::platform::{Env, Platform};
 use crate::state_machine::Raft;
-use crate::tempo::Metronome;
+use crate::timing::AdaptiveTiming;
 
 /// Runs until Raft ends.
 pub async fn run<P: Platform>(
     raft: Raft<P>,
     last_heard: LastHeard,
-    metronome: Metronome,
+    timing: AdaptiveTiming,
     env: Env,
 ) -> End {
     let mut dice = StdRng::from_seed(env.random());
@@ -41,16 +42,16 @@ pub async fn run<P: Platform>(
         // An only voter's campaign waits for nothing but its disk, and a second one would undo it.
         // Raft's own clock knows whether one is under way.
         raft.runtime_config().tick(is_only_voter && !leads);
-        let tempo = metronome.tempo();
+        let current = timing.current();
         let due = match state {
             ServerState::Shutdown => return End::Told,
-            ServerState::Leader => acted + tempo.heartbeat,
+            ServerState::Leader => acted + current.heartbeat,
             ServerState::Follower if is_only_voter && is_start => acted,
-            _ if is_only_voter => env.now() + tempo.election,
+            _ if is_only_voter => env.now() + current.election,
             _ => {
-                let again = acted + tempo.campaign;
-                let silent = last_heard.at().map_or(again, |heard| heard + tempo.election);
-                again.max(silent) + tempo.spread.mul_f64(share)
+                let again = acted + current.campaign;
+                let silent = last_heard.at().map_or(again, |heard| heard + current.election);
+                again.max(silent) + current.spread.mul_f64(share)
             }
         };
         if due <= env.now() {
@@ -64,7 +65,7 @@ pub async fn run<P: Platform>(
             continue;
         }
         // A shorter time that is set meanwhile holds from the next look on.
-        let look = due.saturating_duration_since(env.now()).min(tempo.lease * 2);
+        let look = due.saturating_duration_since(env.now()).min(current.lease * 2);
         if let Some(Err(_ended)) = env.timeout(look, metrics.changed()).await {
             return End::Told;
         }

@@ -33,7 +33,7 @@ pub(super) enum End {
 
 /// Does a write on the leader.
 pub(super) async fn write(world: Arc<World>, running: Arc<Running>, write: Write) -> End {
-    let deadline = SimInstant::now() + running.metronome.tempo().write;
+    let deadline = SimInstant::now() + running.timing.current().write;
     loop {
         if let Some(answer) = hand_in(&world, &running, &write) {
             return match SimRuntime::timeout_at(deadline, answer).await {
@@ -90,7 +90,7 @@ fn hand_in(world: &World, running: &Running, write: &Write) -> Option<Answer> {
 
 /// This manager's store, once it holds all that was acknowledged before the call.
 pub(super) async fn read(world: Arc<World>, running: Arc<Running>) -> Option<Store> {
-    let deadline = SimInstant::now() + running.metronome.tempo().read;
+    let deadline = SimInstant::now() + running.timing.current().read;
     if world.rules.reads_at_once {
         return Some(running.view.store());
     }
@@ -105,7 +105,7 @@ pub(super) async fn read(world: Arc<World>, running: Arc<Running>) -> Option<Sto
                 let ttl = (ANSWER + world.rules.round_trip * 3).min(deadline - SimInstant::now());
                 let sending = Sending { from: running.host.number, to, ttl, doubles: false };
                 let asked = call(&world, sending, |running: Arc<Running>| async move {
-                    let deadline = SimInstant::now() + running.metronome.tempo().read;
+                    let deadline = SimInstant::now() + running.timing.current().read;
                     Some(own_read_index(&running, deadline).await)
                 });
                 if let Ok(Some(index)) = asked.await {
@@ -144,7 +144,7 @@ async fn pause(running: &Running, deadline: SimInstant) -> bool {
 
 /// A write through the manager on a host.
 pub(super) async fn write_through(world: &Arc<World>, from: u32, to: u32, write: Write) -> End {
-    let sending = Sending { from, to, ttl: world.tempo().write + ANSWER, doubles: false };
+    let sending = Sending { from, to, ttl: world.timing().write + ANSWER, doubles: false };
     let inner = world.clone();
     let asked = call(world, sending, move |running: Arc<Running>| {
         let (world, write) = (inner.clone(), write.clone());
@@ -159,7 +159,7 @@ pub(super) async fn write_through(world: &Arc<World>, from: u32, to: u32, write:
 
 /// A linearizable read through the manager on a host.
 pub(super) async fn read_through(world: &Arc<World>, from: u32, to: u32) -> Option<Store> {
-    let sending = Sending { from, to, ttl: world.tempo().read + ANSWER, doubles: false };
+    let sending = Sending { from, to, ttl: world.timing().read + ANSWER, doubles: false };
     let inner = world.clone();
     let asked = call(world, sending, move |running: Arc<Running>| {
         let world = inner.clone();

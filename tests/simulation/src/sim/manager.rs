@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use shoal_control::Founding;
 use shoal_manager::Timings;
 use shoal_manager::parts::{
-    Clocks, Env, LastHeard, Leadership, Limits, Mailbox, Metronome, SnapshotStore as _,
+    AdaptiveTiming, Clocks, Env, LastHeard, Leadership, Limits, Mailbox, SnapshotStore as _,
     StateMachine, View, compaction, raft_tick,
 };
 
@@ -39,7 +39,7 @@ pub(super) struct Running {
     pub(super) view: Arc<View>,
     pub(super) mailbox: Mailbox,
     pub(super) last_heard: LastHeard,
-    pub(super) metronome: Metronome,
+    pub(super) timing: AdaptiveTiming,
     pub(super) log: LogStore,
     mount: Mount,
     loops: Mutex<Vec<AbortHandle>>,
@@ -138,9 +138,9 @@ pub(super) async fn start(
     // Raft reads the runtime's clock, which is right; this host's is not.
     let skewed = Timings { lease: host.clock.takes(timings.lease), ..timings.clone() };
     let config = Arc::new(skewed.raft().validate().map_err(|e| fail(&e))?);
-    let metronome = Metronome::new(timings.clone(), view.clone());
+    let timing = AdaptiveTiming::new(timings.clone(), view.clone());
     // The probes that measure it are gRPC calls, and not simulated.
-    metronome.measured(0, world.rules.round_trip);
+    timing.measured(0, world.rules.round_trip);
     let clocks = Clocks::new(env.clone());
     let network = Network {
         world: Arc::downgrade(world),
@@ -158,7 +158,7 @@ pub(super) async fn start(
         view: view.clone(),
         mailbox: Mailbox::default(),
         last_heard: LastHeard::new(env.clone()),
-        metronome: metronome.clone(),
+        timing: timing.clone(),
         log,
         mount,
         loops: Mutex::default(),
@@ -176,7 +176,7 @@ pub(super) async fn start(
     }
     *host.running.lock() = Some(running.clone());
     let last_heard = running.last_heard.clone();
-    let beats = raft_tick(raft.clone(), last_heard.clone(), metronome.clone(), env.clone());
+    let beats = raft_tick(raft.clone(), last_heard.clone(), timing.clone(), env.clone());
     running.keep(world, "pacemaker", beats);
     let all_fit = |_upto, _bytes| u64::MAX;
     running.keep(world, "compaction", compaction(raft.clone(), all_fit, view.clone(), LIMITS));
@@ -192,7 +192,7 @@ pub(super) async fn start(
         forced: None,
         founding: Mutex::new(None),
         agent_heartbeat: timings.agent_heartbeat,
-        metronome,
+        timing,
     };
     running.keep(world, "leader", leadership.run());
     Ok(())

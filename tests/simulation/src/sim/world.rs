@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use shoal_api::{JoinRequest, JoinTokens, NodeRole, NodeSpec, RootCa, SigningCa, token};
 use shoal_control::Founding;
 use shoal_manager::Timings;
-use shoal_manager::parts::{Metronome, Tempo};
+use shoal_manager::parts::{AdaptiveTiming, Timing};
 
 use super::Rules;
 use super::dice::Dice;
@@ -158,10 +158,10 @@ impl World {
     }
 
     /// How long managers wait at this run's latency.
-    pub(super) fn tempo(&self) -> Tempo {
-        let metronome = Metronome::new(Timings::default(), Arc::default());
-        metronome.measured(0, self.rules.round_trip);
-        metronome.tempo()
+    pub(super) fn timing(&self) -> Timing {
+        let timing = AdaptiveTiming::new(Timings::default(), Arc::default());
+        timing.measured(0, self.rules.round_trip);
+        timing.current()
     }
 
     /// A number that no other spec carries.

@@ -40,7 +40,7 @@ use crate::platform::{Env, Platform};
 use crate::rpc::status;
 use crate::state_machine::Raft;
 use crate::state_machine::View;
-use crate::tempo::Metronome;
+use crate::timing::AdaptiveTiming;
 use crate::types::{Outcome, Proposal};
 
 mod clock;
@@ -80,7 +80,7 @@ struct Leader<P: Platform> {
     control: Control,
     /// Where the cluster's spec says nothing.
     usual_heartbeat: Duration,
-    metronome: Metronome,
+    timing: AdaptiveTiming,
     sessions: BTreeMap<String, Session>,
     kernels: Kernels,
     /// Who waits for the answer to a ticket.
@@ -109,7 +109,7 @@ impl<P: Platform> Leader<P> {
             clock,
             control,
             usual_heartbeat: leadership.agent_heartbeat,
-            metronome: leadership.metronome.clone(),
+            timing: leadership.timing.clone(),
             sessions: BTreeMap::new(),
             kernels: Kernels::default(),
             waiting: BTreeMap::new(),
@@ -264,7 +264,7 @@ impl<P: Platform> Leader<P> {
     /// Which managers' nodes answer this leader.
     fn reachable(&self, store: &Store) -> BTreeSet<String> {
         let metrics = self.raft.metrics();
-        let lease = self.metronome.tempo().lease;
+        let lease = self.timing.current().lease;
         let reachable = members::reachable(&metrics.borrow_watched(), lease);
         let nodes = store.managers().filter(|node| {
             node.manager.as_ref().is_some_and(|manager| reachable.contains(&manager.raft_id))

@@ -22,7 +22,7 @@ use crate::observation::Observation;
 use crate::platform::{Env, Platform};
 use crate::state_machine::Raft;
 use crate::state_machine::View;
-use crate::tempo::Metronome;
+use crate::timing::AdaptiveTiming;
 use crate::types::{Real, Types};
 
 /// How long a leader goes on without a word of a quorum: longer than its lease, which a starved
@@ -61,7 +61,7 @@ pub struct Leadership<P: Platform = Real> {
     /// How often an agent must send a heartbeat, where the cluster's spec says nothing.
     pub agent_heartbeat: Duration,
     /// How long the other managers are waited for.
-    pub metronome: Metronome,
+    pub timing: AdaptiveTiming,
 }
 
 impl<P: Platform> Leadership<P> {
@@ -93,7 +93,7 @@ impl<P: Platform> Leadership<P> {
                     heir = self.reconcile() => if let Some(heir) = heir {
                         // What was taken is answered; what comes now waits for the next leader.
                         self.mailbox.close();
-                        let drain = DRAIN + self.metronome.round_trip() * 3;
+                        let drain = DRAIN + self.timing.round_trip() * 3;
                         if self.env.timeout(drain, leader).await.is_none() {
                             warn!("some writes have no answer yet");
                         }
@@ -150,7 +150,7 @@ impl<P: Platform> Leadership<P> {
         // Used once: nobody led since whom this manager followed.
         let Some((raft_id, heard)) = self.last_heard.take() else { return BTreeMap::new() };
         // A session takes four round trips to open.
-        let back = HEARD_AT_MOST.saturating_sub(self.metronome.round_trip() * 4);
+        let back = HEARD_AT_MOST.saturating_sub(self.timing.round_trip() * 4);
         let of_old_leader = |node: &shoal_api::Node| {
             node.manager.as_ref().is_some_and(|manager| manager.raft_id == raft_id)
         };

@@ -59,14 +59,14 @@ impl Alone {
         let log = LogStore::open(&folder.join(LOG), &vault, &identity).unwrap();
         let machine = StateMachine::open(folder.into(), vault, view.clone()).unwrap();
         let book = Arc::new(AddressBook::new(shoal_api::ManagerAddress::default()));
-        let metronome = Metronome::new(Timings::default(), view.clone());
+        let timing = AdaptiveTiming::new(Timings::default(), view.clone());
         let network = RaftNetwork {
             id: 1,
             view: view.clone(),
-            links: Links::new(book, credentials.clone(), metronome.clone()),
+            links: Links::new(book, credentials.clone(), timing.clone()),
             credentials,
             clocks: clocks.clone(),
-            metronome: metronome.clone(),
+            timing: timing.clone(),
         };
         let config = Arc::new(Timings::default().raft().validate().unwrap());
         let raft = Raft::new(1, config, network, log, machine).await.unwrap();
@@ -84,7 +84,7 @@ impl Alone {
             forced: None,
             founding: Mutex::new(None),
             agent_heartbeat: Duration::from_secs(1),
-            metronome,
+            timing,
         };
         tokio::spawn(leadership.run());
         let alone = Self { mailbox, view, token };

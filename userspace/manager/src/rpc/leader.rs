@@ -61,7 +61,7 @@ impl Leader for LeaderRpc {
         request: Request<ReadIndexRequest>,
     ) -> Result<Response<ReadIndexResponse>, Status> {
         caller::colleague(&self.0, &request)?;
-        let deadline = Instant::now() + self.0.metronome.tempo().read;
+        let deadline = Instant::now() + self.0.timing.current().read;
         let caught = to_leader::own_read_index(&self.0, deadline).await;
         let caught = caught.ok_or_else(|| self.not_leader())?;
         let leader_id = self.0.node_id.clone();

@@ -43,7 +43,7 @@ use crate::network::MAX_MESSAGE;
 use crate::proxy_broker::ProxyBroker;
 use crate::state_machine::Raft;
 use crate::state_machine::View;
-use crate::tempo::Metronome;
+use crate::timing::AdaptiveTiming;
 
 /// Longest request for a certificate: a few kilobytes are usual, and anybody may send one.
 const MAX_JOIN: usize = 64 << 10;
@@ -75,7 +75,7 @@ pub struct Shared {
     /// To the other managers.
     pub links: Links,
     /// How long they are waited for.
-    pub metronome: Metronome,
+    pub timing: AdaptiveTiming,
 }
 
 impl Shared {
@@ -83,7 +83,7 @@ impl Shared {
     /// has all that happened but for the last moment.
     fn has_leader_beside(&self, raft_id: u64) -> bool {
         self.mailbox.is_open()
-            || self.last_heard.another_within(raft_id, self.metronome.tempo().lease)
+            || self.last_heard.another_within(raft_id, self.timing.current().lease)
     }
 
     /// Node id of a Raft member.

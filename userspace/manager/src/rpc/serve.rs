@@ -203,7 +203,7 @@ pub async fn stopgap(shared: &Shared, csr: &[u8]) -> Result<IssuedCertificate, S
     // After a start the store is read from the disk first.
     let mut applied = shared.view.events.applied();
     let known = applied.wait_for(|_| shared.view.store().cluster().is_some());
-    let known = tokio::time::timeout(shared.metronome.tempo().read, known).await;
+    let known = tokio::time::timeout(shared.timing.current().read, known).await;
     drop(known.map_err(|_late| status::no_leader())?);
     let store = shared.view.store();
     let root_ca = store.cluster().and_then(|cluster| cluster.root_ca.clone()).unwrap_or_default();

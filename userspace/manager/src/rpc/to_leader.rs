@@ -68,7 +68,7 @@ pub enum BrokerRoute {
 /// # Errors
 /// There is none.
 pub async fn broker_route(shared: &Shared) -> Result<BrokerRoute, Status> {
-    let deadline = Instant::now() + LOOKING.max(shared.metronome.tempo().read);
+    let deadline = Instant::now() + LOOKING.max(shared.timing.current().read);
     loop {
         if shared.mailbox.is_open() {
             return Ok(BrokerRoute::Here);
@@ -87,7 +87,7 @@ pub async fn broker_route(shared: &Shared) -> Result<BrokerRoute, Status> {
 
 /// Does a write on the leader.
 pub async fn write(shared: &Shared, caller: Caller, write: Write) -> Result<WriteResult, Status> {
-    let deadline = Instant::now() + shared.metronome.tempo().write;
+    let deadline = Instant::now() + shared.timing.current().write;
     loop {
         match timeout_at(deadline, serve::write(shared, &caller, write.clone())).await {
             Ok(Ok(result)) => return Ok(result),
@@ -122,7 +122,7 @@ pub async fn write(shared: &Shared, caller: Caller, write: Write) -> Result<Writ
 
 /// Waits until this manager's store holds all that was acknowledged before the call.
 pub async fn catch_up(shared: &Shared) -> Result<Caught, Status> {
-    let deadline = Instant::now() + shared.metronome.tempo().read;
+    let deadline = Instant::now() + shared.timing.current().read;
     let caught = loop {
         if let Some(caught) = read_index(shared, deadline).await {
             break caught;
@@ -163,7 +163,7 @@ pub async fn own_read_index(shared: &Shared, deadline: Instant) -> Option<Caught
     let read = shared.raft.get_read_log_id(ReadPolicy::ReadIndex);
     let (read_log_id, _) = timeout_at(deadline, read).await.ok()?.ok()?;
     let metrics = shared.raft.metrics();
-    let reachable = members::reachable(&metrics.borrow_watched(), shared.metronome.tempo().lease);
+    let reachable = members::reachable(&metrics.borrow_watched(), shared.timing.current().lease);
     Some(Caught { index: read_log_id.log_id().index, reachable })
 }
 
@@ -172,7 +172,7 @@ pub async fn progress(
     shared: &Shared,
     request: StatusRequest,
 ) -> Result<Vec<NodeProgress>, Status> {
-    let deadline = Instant::now() + shared.metronome.tempo().read;
+    let deadline = Instant::now() + shared.timing.current().read;
     let StatusRequest { kernels } = request;
     loop {
         let (reply, answer) = oneshot::channel();
@@ -215,14 +215,16 @@ async fn client(shared: &Shared, deadline: Instant) -> Option<LeaderClient<Chann
 /// Whether the leader is worth a call without a new connection: a write that a dead one's
 /// connection swallows has no known outcome.
 fn is_fresh(shared: &Shared) -> bool {
-    let tempo = shared.metronome.tempo();
-    shared.last_heard.within(tempo.heartbeat.max(tempo.round_trip) + tempo.round_trip / 2 + LATE)
+    let current = shared.timing.current();
+    shared
+        .last_heard
+        .within(current.heartbeat.max(current.round_trip) + current.round_trip / 2 + LATE)
 }
 
 /// When a leader that is there has answered: the question and its answer take one round trip, a
 /// heartbeat that is under way and the one that confirms the leader take two more.
 fn answer_by(shared: &Shared, deadline: Instant) -> Instant {
-    deadline.min(Instant::now() + ANSWER + shared.metronome.round_trip() * 3)
+    deadline.min(Instant::now() + ANSWER + shared.timing.round_trip() * 3)
 }
 
 /// The next call to the leader makes a new connection.

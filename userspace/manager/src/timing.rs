@@ -1,4 +1,4 @@
-//! How long managers wait for each other.
+//! Timing between managers: heartbeat interval, election timeout and lease.
 //!
 //! [`Timings`] are for a local network. Here they are stretched by the round trip to the farthest
 //! manager, or replaced by what the cluster's spec sets. Nothing here measures or waits.
@@ -20,7 +20,7 @@ const FARTHEST: Duration = Duration::from_millis(800);
 
 /// The times that hold at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Tempo {
+pub struct Timing {
     /// To the farthest manager and back.
     pub round_trip: Duration,
     /// Between two heartbeats of the leader.
@@ -39,16 +39,16 @@ pub struct Tempo {
     pub write: Duration,
 }
 
-/// Tells the [`Tempo`] of now, and takes the measurements that it follows.
+/// Tells the [`Timing`] of now, and takes the measurements that it follows.
 #[derive(Clone)]
-pub struct Metronome {
+pub struct AdaptiveTiming {
     timings: Arc<Timings>,
     view: Arc<View>,
     /// The newest ones of each manager, by Raft id.
     round_trips: Arc<Mutex<BTreeMap<u64, VecDeque<Duration>>>>,
 }
 
-impl Tempo {
+impl Timing {
     fn new(timings: &Timings, spec: &RaftSpec, round_trip: Duration) -> Self {
         // A heartbeat waits for the answer to the one before it, so a faster pace only ages it.
         let measured = timings.raft_heartbeat.max(round_trip * 5 / 4);
@@ -72,7 +72,7 @@ impl Tempo {
     }
 }
 
-impl Metronome {
+impl AdaptiveTiming {
     /// Without a measurement yet, as on a local network.
     #[must_use]
     pub fn new(timings: Timings, view: Arc<View>) -> Self {
@@ -81,8 +81,8 @@ impl Metronome {
 
     /// The times that hold now.
     #[must_use]
-    pub fn tempo(&self) -> Tempo {
-        Tempo::new(&self.timings, &self.view.raft_spec(), self.round_trip())
+    pub fn current(&self) -> Timing {
+        Timing::new(&self.timings, &self.view.raft_spec(), self.round_trip())
     }
 
     /// To the farthest manager and back.
@@ -120,19 +120,19 @@ mod tests {
         Duration::from_millis(millis)
     }
 
-    fn tempo(spec: RaftSpec, round_trip: u64) -> Tempo {
-        Tempo::new(&Timings::default(), &spec, ms(round_trip))
+    fn current(spec: RaftSpec, round_trip: u64) -> Timing {
+        Timing::new(&Timings::default(), &spec, ms(round_trip))
     }
 
     #[test]
     fn on_a_local_network_an_election_begins_within_two_seconds() {
-        let near = tempo(RaftSpec::default(), 0);
+        let near = current(RaftSpec::default(), 0);
         assert_eq!((near.heartbeat, near.election, near.spread), (ms(300), ms(1_500), ms(500)));
     }
 
     #[test]
     fn between_regions_a_campaign_has_time_to_end_and_the_lease_holds() {
-        let far = tempo(RaftSpec::default(), 300);
+        let far = current(RaftSpec::default(), 300);
         assert!(far.campaign > far.round_trip * 3);
         assert!(far.heartbeat > far.round_trip);
         assert!(far.heartbeat + far.round_trip < Timings::default().lease);
@@ -146,23 +146,23 @@ mod tests {
             election_timeout_ns: Some(10_000_000_000),
             ..RaftSpec::default()
         };
-        assert_eq!(tempo(set(100), 300).election, ms(10_000));
-        assert_eq!(tempo(set(100), 300).heartbeat, ms(100));
-        assert_eq!(tempo(set(3_000), 0).heartbeat, ms(500));
+        assert_eq!(current(set(100), 300).election, ms(10_000));
+        assert_eq!(current(set(100), 300).heartbeat, ms(100));
+        assert_eq!(current(set(3_000), 0).heartbeat, ms(500));
     }
 
     #[test]
     fn the_farthest_member_counts_and_a_busy_moment_does_not() {
-        let metronome = Metronome::new(Timings::default(), Arc::default());
+        let timing = AdaptiveTiming::new(Timings::default(), Arc::default());
         for took in [1, 1, 700, 900, 1] {
-            metronome.measured(2, ms(took));
+            timing.measured(2, ms(took));
         }
-        assert_eq!(metronome.round_trip(), ms(1));
-        metronome.measured(3, ms(140));
-        assert_eq!(metronome.round_trip(), ms(140));
-        metronome.forget(3);
-        assert_eq!(metronome.round_trip(), ms(1));
-        (0..3).for_each(|_| metronome.measured(2, ms(300)));
-        assert_eq!(metronome.round_trip(), ms(300));
+        assert_eq!(timing.round_trip(), ms(1));
+        timing.measured(3, ms(140));
+        assert_eq!(timing.round_trip(), ms(140));
+        timing.forget(3);
+        assert_eq!(timing.round_trip(), ms(1));
+        (0..3).for_each(|_| timing.measured(2, ms(300)));
+        assert_eq!(timing.round_trip(), ms(300));
     }
 }
