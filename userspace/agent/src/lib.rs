@@ -26,7 +26,7 @@ pub mod logs;
 mod lookup;
 mod managers;
 mod network;
-mod news;
+mod notifications;
 mod obstacle;
 mod peers;
 pub mod priority;
@@ -73,7 +73,7 @@ use crate::layout::{MANAGERS, STARTING, TASKS};
 pub use crate::leaving::remove_tasks;
 pub use crate::lookup::{LookupError, RunningTask, own_tasks, running_task};
 use crate::managers::Managers;
-use crate::news::News;
+use crate::notifications::Notifications;
 use crate::obstacle::Obstacles;
 pub use crate::peers::Peers;
 use crate::peers::Wiring;
@@ -187,11 +187,16 @@ impl Agent {
         let file = config.state_dir.join(MANAGERS);
         let managers = Managers::open(file.clone(), config.managers).map_err(error(&file))?;
 
-        let (news, conditions) = (News::new(), Conditions::default());
+        let (notifications, conditions) = (Notifications::new(), Conditions::default());
         let own = config.private_addr.or_else(|| config.data_path_addr.parse().ok());
         let own = own.map(|address| SocketAddr::new(address, config.data_path_port));
-        let (kernel, peers) =
-            start_routing(&config.node_id, &config.state_dir, own, lower, (&news, &conditions));
+        let (kernel, peers) = start_routing(
+            &config.node_id,
+            &config.state_dir,
+            own,
+            lower,
+            (&notifications, &conditions),
+        );
         let reporter = Reporter::default();
         let sinks = Sinks { files, reporter: reporter.clone(), conditions };
         let publisher = Publisher {
@@ -223,14 +228,16 @@ impl Agent {
             addr: config.addr,
             ..SessionRequest::default()
         };
-        news.managers.send_replace(managers.all());
-        let (standing, refused) = (news.standing.subscribe(), news.refused.subscribe());
-        let (known, alone_since) = (news.managers.subscribe(), news.alone_since.subscribe());
+        notifications.managers.send_replace(managers.all());
+        let (standing, refused) =
+            (notifications.standing.subscribe(), notifications.refused.subscribe());
+        let (known, alone_since) =
+            (notifications.managers.subscribe(), notifications.alone_since.subscribe());
         let farewell = watch::Sender::default();
         let session = Session {
             request,
             credentials: config.credentials,
-            news,
+            notifications,
             managers,
             worker,
             publisher,
@@ -378,7 +385,7 @@ fn start_routing<L: Lower>(
     state_dir: &Path,
     own: Option<SocketAddr>,
     lower: L,
-    (news, conditions): (&News, &Conditions),
+    (notifications, conditions): (&Notifications, &Conditions),
 ) -> (Kernel, Peers) {
     let (outlook, responses) = (watch::Sender::default(), lower.probe_responses());
     let setup = Setup {
@@ -390,7 +397,7 @@ fn start_routing<L: Lower>(
     let wiring = Wiring {
         routes: kernel.routes(),
         conditions: conditions.subscribe(),
-        alone_since: news.alone_since.subscribe(),
+        alone_since: notifications.alone_since.subscribe(),
         outlook,
     };
     (kernel, Peers::watch(own, responses, wiring))

@@ -36,7 +36,7 @@ use crate::data_path::DataPath;
 use crate::dial::connect_any;
 use crate::kernel::Kernel;
 use crate::managers::Managers;
-use crate::news::News;
+use crate::notifications::Notifications;
 use crate::obstacle::Obstacles;
 use crate::peers::Peers;
 use crate::publisher::Publisher;
@@ -61,7 +61,7 @@ const REDIRECTS: u32 = 3;
 pub(crate) struct Session {
     pub(crate) request: SessionRequest,
     pub(crate) credentials: Credentials,
-    pub(crate) news: News,
+    pub(crate) notifications: Notifications,
     pub(crate) managers: Managers,
     pub(crate) worker: Worker,
     pub(crate) publisher: Publisher,
@@ -104,7 +104,7 @@ impl Session {
                 tried.clear();
             }
             let Some((addr, connected)) = connect_any(&self.credentials, addrs).await else {
-                self.news.alone("no manager is known");
+                self.notifications.alone("no manager is known");
                 sleep(backoff.next_delay()).await;
                 continue;
             };
@@ -115,7 +115,7 @@ impl Session {
             };
             dead = dead.filter(|(_, since)| since.elapsed() < SHUNNED);
             let shunned = dead.as_ref().map(|(addr, _)| addr.as_str());
-            self.news.alone(&format!("{addr}: {ended}"));
+            self.notifications.alone(&format!("{addr}: {ended}"));
             if served || matches!(ended, Ended::Unreachable(_)) {
                 tried.clear();
             } else if !tried.contains(&addr) {
@@ -145,7 +145,7 @@ impl Session {
                         self.give_up_tasks().await;
                     }
                     removed |= is_removed;
-                    self.news.refuse(status.message());
+                    self.notifications.refuse(status.message());
                     redirects = 0;
                     sleep(refused.next_delay()).await;
                     continue;
@@ -230,14 +230,14 @@ impl Session {
                     self.worker.assign(&assignments);
                     if !*served {
                         *served = true;
-                        self.news.welcome();
+                        self.notifications.welcome();
                     }
                 }
                 Some(Message::Managers(list)) => {
                     self.managers.update(&list.addrs);
-                    self.news.managers.send_replace(self.managers.all());
+                    self.notifications.managers.send_replace(self.managers.all());
                 }
-                Some(Message::Standing(standing)) => self.news.stand(standing),
+                Some(Message::Standing(standing)) => self.notifications.stand(standing),
                 // A newer manager may say more than we know.
                 Some(Message::Start(_)) | None => {}
             }

@@ -1,4 +1,4 @@
-//! What the agent hears that the daemon acts on.
+//! Notifications from the agent, on which the daemon acts.
 
 use std::time::{Duration, SystemTime};
 
@@ -14,7 +14,7 @@ const ALONE: Duration = Duration::from_secs(3);
 
 /// Where it is published.
 #[derive(Debug)]
-pub(crate) struct News {
+pub(crate) struct Notifications {
     /// What the cluster wants of this node's certificate.
     pub(crate) standing: watch::Sender<Option<Standing>>,
     /// Why no manager has this node.
@@ -28,7 +28,7 @@ pub(crate) struct News {
     refusals: u32,
 }
 
-impl News {
+impl Notifications {
     pub(crate) fn new() -> Self {
         Self {
             standing: watch::Sender::new(None),
@@ -77,9 +77,9 @@ impl News {
     pub(crate) fn stand(&self, standing: Standing) {
         let standing = Some(standing);
         self.standing.send_if_modified(|now| {
-            let news = *now != standing;
+            let changed = *now != standing;
             *now = standing;
-            news
+            changed
         });
     }
 }
@@ -90,32 +90,32 @@ mod tests {
 
     #[test]
     fn a_refusal_is_believed_when_it_is_repeated_and_over_with_a_welcome() {
-        let mut news = News::new();
-        let refused = news.refused.subscribe();
+        let mut notifications = Notifications::new();
+        let refused = notifications.refused.subscribe();
         for _ in 1..BELIEVED {
-            news.refuse("node n1 was removed");
+            notifications.refuse("node n1 was removed");
         }
-        news.welcome();
+        notifications.welcome();
         for _ in 1..BELIEVED {
-            news.refuse("node n1 was removed");
+            notifications.refuse("node n1 was removed");
             assert_eq!(*refused.borrow(), None);
         }
-        news.refuse("node n1 was removed");
+        notifications.refuse("node n1 was removed");
         assert_eq!(refused.borrow().as_deref(), Some("node n1 was removed"));
-        news.welcome();
+        notifications.welcome();
         assert_eq!(*refused.borrow(), None);
     }
 
     #[test]
     fn a_standing_that_is_repeated_is_no_news() {
-        let news = News::new();
-        let mut standing = news.standing.subscribe();
-        news.stand(Standing { issuer_digest: "d".into(), ..Standing::default() });
+        let notifications = Notifications::new();
+        let mut standing = notifications.standing.subscribe();
+        notifications.stand(Standing { issuer_digest: "d".into(), ..Standing::default() });
         assert!(standing.has_changed().unwrap());
         standing.mark_unchanged();
-        news.stand(Standing { issuer_digest: "d".into(), ..Standing::default() });
+        notifications.stand(Standing { issuer_digest: "d".into(), ..Standing::default() });
         assert!(!standing.has_changed().unwrap());
-        news.stand(Standing { issuer_digest: "e".into(), ..Standing::default() });
+        notifications.stand(Standing { issuer_digest: "e".into(), ..Standing::default() });
         assert!(standing.has_changed().unwrap());
     }
 }
