@@ -6,7 +6,7 @@
 //! not a stop. Whoever embeds it must route the hidden subcommand `shim` to [`shoal_shim::main`]
 //! before any thread starts.
 
-mod accepting;
+mod accept_queue;
 mod backoff;
 mod conditions;
 mod config;

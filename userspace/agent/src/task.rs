@@ -16,7 +16,7 @@ use shoal_routing::Condition;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use crate::accepting::{Accepting, Refusal};
+use crate::accept_queue::{AcceptMonitor, Refusal};
 use crate::backoff::Backoff;
 use crate::conditions::Conditions;
 use crate::desired_state::{DesiredState, DesiredTask, reached, reconnected};
@@ -290,12 +290,12 @@ impl TaskLoop {
     }
 
     /// Begins to watch whether the task accepts connections, if it has published ports.
-    async fn accepting(&mut self, refusing: Option<Refusal>) -> Option<Accepting> {
-        if !Accepting::is_needed(&self.task) {
+    async fn accepting(&mut self, refusing: Option<Refusal>) -> Option<AcceptMonitor> {
+        if !AcceptMonitor::is_needed(&self.task) {
             return None;
         }
         let netns = self.controller.netns().await.ok()?;
-        let opened = Accepting::open(&self.task, &netns, refusing);
+        let opened = AcceptMonitor::open(&self.task, &netns, refusing);
         opened.inspect_err(|error| tracing::debug!(%error, "a task's ports are not watched")).ok()
     }
 

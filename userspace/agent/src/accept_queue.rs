@@ -1,4 +1,5 @@
-//! Whether a running task still accepts connections on its published TCP ports.
+//! Accept queue monitor: detects a running task that no longer accepts connections on its published
+//! TCP ports.
 //!
 //! Once a second, the kernel is asked for each port's listening socket (`sock_diag(7)`). That is
 //! one hash look-up, however many connections the task has, and the task sees nothing of it. While
@@ -60,14 +61,14 @@ pub(crate) struct Refusal {
 
 /// Watches one task.
 #[derive(Debug)]
-pub(crate) struct Accepting {
+pub(crate) struct AcceptMonitor {
     /// In the task's network namespace, which it keeps alive.
     socket: OwnedFd,
     address: Ipv4Addr,
     ports: Vec<Port>,
 }
 
-impl Accepting {
+impl AcceptMonitor {
     /// Whether the task has anything to watch.
     pub(crate) fn is_needed(task: &Task) -> bool {
         address(task).is_some() && ports(task).next().is_some()
