@@ -25,9 +25,9 @@ use crate::eviction::{DiskMonitor, DiskPressure, Writer};
 use crate::executor::health::{Monitor, Unhealthy};
 use crate::executor::{Controller, Executor, ExecutorError, Exit, Standing};
 use crate::kernel::{Kernel, KernelError};
-use crate::listening;
 use crate::network::{self, NetworkError};
 use crate::obstacle::Obstacles;
+use crate::readiness;
 use crate::reporter::Reporter;
 use crate::resolver::{self, Serving};
 use crate::secrets::Secrets;
@@ -200,7 +200,7 @@ impl TaskLoop {
         let mut desired = self.desired.clone();
         let evicted = self.evicted();
         let serves = async {
-            let missing = listening::wait(pid, &self.task.ports).await;
+            let missing = readiness::wait(pid, &self.task.ports).await;
             match &mut health {
                 Some(health) => health.healthy().await.map(|()| missing),
                 None => Ok(missing),
@@ -234,7 +234,7 @@ impl TaskLoop {
         let mut desired = self.desired.clone();
         let mut evicted = pin!(self.evicted());
         let (pid, ports) = (self.status.pid, self.task.ports.clone());
-        let mut listens = pin!(async move { listening::later(pid, &ports).await });
+        let mut listens = pin!(async move { readiness::later(pid, &ports).await });
         let mut unhealthy = pin!(async {
             match &mut health {
                 Some(health) => health.unhealthy().await,

@@ -1,4 +1,4 @@
-//! Whether a task listens on its published ports.
+//! Readiness: a task is ready when it listens on its published ports.
 //!
 //! A running task is in the rings of every node. Between the start of a server and its first
 //! `listen` lie some milliseconds, or half a minute, in which the kernel would refuse its clients:
@@ -65,7 +65,7 @@ pub(crate) async fn wait(pid: u32, ports: &[PortConfig]) -> Option<Missing> {
         if missing.is_empty() {
             return None;
         }
-        if started.elapsed() >= patience(ports, &missing) {
+        if started.elapsed() >= listen_timeout(ports, &missing) {
             let port = missing.into_iter().find(is_tcp)?.target_port;
             return Some(Missing { port, others: listeners(pid) });
         }
@@ -75,7 +75,7 @@ pub(crate) async fn wait(pid: u32, ports: &[PortConfig]) -> Option<Missing> {
 }
 
 /// * `missing` - those of the published ports on which nobody listens.
-fn patience(ports: &[PortConfig], missing: &[&PortConfig]) -> Duration {
+fn listen_timeout(ports: &[PortConfig], missing: &[&PortConfig]) -> Duration {
     let of_tcp = ports.iter().filter(is_tcp).count();
     let is_silent = of_tcp > 0 && missing.iter().filter(|port| is_tcp(port)).count() == of_tcp;
     if is_silent { SLOW } else { REST }
@@ -224,7 +224,7 @@ mod tests {
             (vec![udp(80)], vec![udp(80)], REST),
         ] {
             let missing: Vec<_> = missing.iter().collect();
-            assert_eq!(patience(&ports, &missing), expected, "{ports:?} {missing:?}");
+            assert_eq!(listen_timeout(&ports, &missing), expected, "{ports:?} {missing:?}");
         }
     }
 
