@@ -14,7 +14,7 @@ use crate::disk::TaskFiles;
 use crate::executor::docker::{self, Docker, attached};
 use crate::executor::mixed::{Mixed, Runtime};
 use crate::executor::native::{self, Native};
-use crate::executor::{Controller, Executor, ExecutorError, Standing};
+use crate::executor::{Controller, Executor, ExecutorError, RunState};
 use crate::layout::{MANAGERS, ROUTES, STARTING, TASKS};
 use crate::worker::KILL;
 
@@ -98,7 +98,7 @@ pub(crate) fn remove_files(state_dir: &Path) {
 }
 
 async fn remove(mut controller: Box<dyn Controller>, task: &Task) -> Result<(), ExecutorError> {
-    if let Standing::Running { .. } = controller.inspect().await? {
+    if let RunState::Running { .. } = controller.inspect().await? {
         controller.shutdown().await?;
         let grace = task.spec.clone().unwrap_or_default().stop_grace_period();
         // Whoever is left after it is killed below.

@@ -23,7 +23,7 @@ use crate::desired_state::{DesiredState, DesiredTask, reached, reconnected};
 use crate::disk::TaskFiles;
 use crate::eviction::{DiskMonitor, DiskPressure, Writer};
 use crate::executor::health::{Monitor, Unhealthy};
-use crate::executor::{Controller, Executor, ExecutorError, Exit, Standing};
+use crate::executor::{Controller, Executor, ExecutorError, Exit, RunState};
 use crate::kernel::{Kernel, KernelError};
 use crate::network::{self, NetworkError};
 use crate::obstacle::Obstacles;
@@ -106,20 +106,20 @@ impl TaskLoop {
 
     async fn live(&mut self) -> End {
         self.advance(TaskState::Accepted, "accepted", 0);
-        let is_prepared = match self.standing().await {
-            Standing::Ended(exit) => return End::exited(exit),
-            Standing::Running { pid } if self.status.state() >= TaskState::Running => {
+        let is_prepared = match self.run_state().await {
+            RunState::Ended(exit) => return End::exited(exit),
+            RunState::Running { pid } if self.status.state() >= TaskState::Running => {
                 self.advance(TaskState::Running, "started", pid);
                 let health = self.health(true);
                 return self.running(true, health).await;
             }
             // Whether it can serve was not known yet.
-            Standing::Running { pid } => return self.started(pid, true).await,
-            Standing::Absent if self.status.state() >= TaskState::Starting => {
+            RunState::Running { pid } => return self.started(pid, true).await,
+            RunState::Absent if self.status.state() >= TaskState::Starting => {
                 return End::failed("the task is gone: the host or its shim stopped".into());
             }
-            Standing::Absent => false,
-            Standing::Created { .. } => true,
+            RunState::Absent => false,
+            RunState::Created { .. } => true,
         };
         if self.desired.borrow().state >= DesiredState::Stop {
             return self.stop_unstarted().await;
@@ -279,7 +279,7 @@ impl TaskLoop {
                         self.task.attachments = attachments;
                         attached.set(self.attach_again(Some(netns)));
                         attaching = true;
-                    } else if let Standing::Ended(exit) = self.standing().await {
+                    } else if let RunState::Ended(exit) = self.run_state().await {
                         return End::exited(exit);
                     } else {
                         sleep(RETRY.0).await;
@@ -381,11 +381,11 @@ impl TaskLoop {
         End::shutdown(None)
     }
 
-    async fn standing(&mut self) -> Standing {
+    async fn run_state(&mut self) -> RunState {
         let mut backoff = Backoff::new(RETRY.0, RETRY.1);
         loop {
             match self.controller.inspect().await {
-                Ok(standing) => return standing,
+                Ok(run_state) => return run_state,
                 Err(error) => {
                     tracing::warn!(task.id = %self.task.id, %error, "cannot look at the task");
                     sleep(backoff.next_delay()).await;

@@ -234,7 +234,7 @@ mod tests {
 
     use super::*;
     use crate::disk::TaskFiles;
-    use crate::executor::{Controller, ExecutorError, Exit, Logs, MemoryFile, Standing};
+    use crate::executor::{Controller, ExecutorError, Exit, Logs, MemoryFile, RunState};
     use crate::kernel::{Counters, Setup};
     use crate::reporter::Reporter;
 
@@ -257,11 +257,11 @@ mod tests {
 
     #[async_trait]
     impl Controller for Undying {
-        async fn inspect(&mut self) -> Result<Standing, ExecutorError> {
+        async fn inspect(&mut self) -> Result<RunState, ExecutorError> {
             let fails = |left: u32| left.checked_sub(1);
             let failed = self.faults.fetch_update(Ordering::Relaxed, Ordering::Relaxed, fails);
             assert!(failed.is_err(), "a fault");
-            Ok(Standing::Running { pid: 1 })
+            Ok(RunState::Running { pid: 1 })
         }
         async fn prepare(&mut self, _: &[MemoryFile]) -> Result<(), ExecutorError> {
             Ok(())

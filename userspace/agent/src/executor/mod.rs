@@ -48,7 +48,7 @@ pub struct Ran {
 
 /// Where a task stands, as its executor finds it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum RunState {
     /// Nothing is there.
     Absent,
     /// Prepared, and not started.
@@ -128,7 +128,7 @@ pub trait Controller: Send {
     }
 
     /// Looks where the task stands.
-    async fn inspect(&mut self) -> Result<Standing, ExecutorError>;
+    async fn inspect(&mut self) -> Result<RunState, ExecutorError>;
 
     /// Gets what the task runs from, which may take minutes. May be dropped and called again.
     async fn fetch(&mut self) -> Result<(), ExecutorError> {

@@ -13,9 +13,9 @@ use parking_lot::Mutex;
 use shoal_api::{LogOptions, Task};
 use tokio::sync::watch;
 
-use super::{Controller, Executor, ExecutorError, Exit, Logs, MemoryFile, Standing};
+use super::{Controller, Executor, ExecutorError, Exit, Logs, MemoryFile, RunState};
 
-type Tasks = Arc<Mutex<HashMap<String, Arc<watch::Sender<Standing>>>>>;
+type Tasks = Arc<Mutex<HashMap<String, Arc<watch::Sender<RunState>>>>>;
 
 /// An executor that only keeps count; clones share their tasks.
 #[derive(Clone, Debug, Default)]
@@ -35,7 +35,7 @@ impl Simulated {
     #[must_use]
     pub fn running(&self) -> usize {
         let tasks = self.tasks.lock();
-        tasks.values().filter(|task| matches!(*task.borrow(), Standing::Running { .. })).count()
+        tasks.values().filter(|task| matches!(*task.borrow(), RunState::Running { .. })).count()
     }
 }
 
@@ -44,7 +44,7 @@ impl Executor for Simulated {
         let mut tasks = self.tasks.lock();
         let standing = tasks
             .entry(task.id.clone())
-            .or_insert_with(|| Arc::new(watch::Sender::new(Standing::Absent)));
+            .or_insert_with(|| Arc::new(watch::Sender::new(RunState::Absent)));
         Box::new(SimulatedController {
             id: task.id.clone(),
             tasks: Arc::clone(&self.tasks),
@@ -60,17 +60,17 @@ impl Executor for Simulated {
 struct SimulatedController {
     id: String,
     tasks: Tasks,
-    standing: Arc<watch::Sender<Standing>>,
+    standing: Arc<watch::Sender<RunState>>,
 }
 
 #[async_trait]
 impl Controller for SimulatedController {
-    async fn inspect(&mut self) -> Result<Standing, ExecutorError> {
+    async fn inspect(&mut self) -> Result<RunState, ExecutorError> {
         Ok(self.standing.borrow().clone())
     }
 
     async fn prepare(&mut self, _: &[MemoryFile]) -> Result<(), ExecutorError> {
-        self.standing.send_replace(Standing::Created { pid: std::process::id() });
+        self.standing.send_replace(RunState::Created { pid: std::process::id() });
         Ok(())
     }
 
@@ -83,15 +83,15 @@ impl Controller for SimulatedController {
 
     async fn start(&mut self) -> Result<u32, ExecutorError> {
         let pid = std::process::id();
-        self.standing.send_replace(Standing::Running { pid });
+        self.standing.send_replace(RunState::Running { pid });
         Ok(pid)
     }
 
     async fn wait(&mut self) -> Result<Exit, ExecutorError> {
         let mut standing = self.standing.subscribe();
-        let ended = standing.wait_for(|standing| matches!(standing, Standing::Ended(_))).await;
+        let ended = standing.wait_for(|standing| matches!(standing, RunState::Ended(_))).await;
         match ended.as_deref() {
-            Ok(Standing::Ended(exit)) => Ok(exit.clone()),
+            Ok(RunState::Ended(exit)) => Ok(exit.clone()),
             _ => Err(ExecutorError("the task is gone".into())),
         }
     }
@@ -114,11 +114,11 @@ impl Controller for SimulatedController {
 }
 
 /// Ends a task that has not ended.
-fn end(task: &watch::Sender<Standing>, code: i32) -> bool {
+fn end(task: &watch::Sender<RunState>, code: i32) -> bool {
     task.send_if_modified(|standing| {
-        let lives = matches!(standing, Standing::Created { .. } | Standing::Running { .. });
+        let lives = matches!(standing, RunState::Created { .. } | RunState::Running { .. });
         if lives {
-            *standing = Standing::Ended(Exit { code: Some(code), error: None });
+            *standing = RunState::Ended(Exit { code: Some(code), error: None });
         }
         lives
     })

@@ -35,7 +35,7 @@ use super::engine::{EngineError, patiently};
 use super::starter::{self, Starter};
 use super::{Node, spec};
 use crate::dial::connect;
-use crate::executor::{Controller, ExecutorError, Exit, MemoryFile, Standing};
+use crate::executor::{Controller, ExecutorError, Exit, MemoryFile, RunState};
 use crate::kernel::Kernel;
 use crate::network;
 
@@ -446,13 +446,13 @@ impl Controller for AttachedController {
         self.container.clone()
     }
 
-    async fn inspect(&mut self) -> Result<Standing, ExecutorError> {
+    async fn inspect(&mut self) -> Result<RunState, ExecutorError> {
         if let Some(pid) = self.node.beginning.pid(&self.container) {
-            return Ok(Standing::Created { pid });
+            return Ok(RunState::Created { pid });
         }
         Ok(match self.pid().await? {
-            Some(pid) => Standing::Running { pid },
-            None => Standing::Ended(Exit { code: Some(0), error: None }),
+            Some(pid) => RunState::Running { pid },
+            None => RunState::Ended(Exit { code: Some(0), error: None }),
         })
     }
 

@@ -23,7 +23,7 @@ use super::{CONTAINER, Docker, Node, image, spec};
 use crate::executor::container::files::{output, places};
 use crate::executor::container::{self, etc};
 use crate::executor::health;
-use crate::executor::{Controller, ExecutorError, Exit, MemoryFile, Ran, Runner, Standing};
+use crate::executor::{Controller, ExecutorError, Exit, MemoryFile, Ran, RunState, Runner};
 
 /// How long a task that begins waits for an engine that is away: longer than an upgrade takes. Then
 /// the managers may try another node.
@@ -66,20 +66,20 @@ impl DockerController {
         }
     }
 
-    async fn stand(&mut self) -> Result<Standing, EngineError> {
+    async fn stand(&mut self) -> Result<RunState, EngineError> {
         self.id = self.find().await?;
-        let Some(id) = &self.id else { return Ok(Standing::Absent) };
+        let Some(id) = &self.id else { return Ok(RunState::Absent) };
         let found = self.node.engine.inspect(id).await?;
         let state = found.and_then(|container| container.state).unwrap_or_default();
         Ok(match state.status {
-            None | Some(Status::EMPTY | Status::CREATED | Status::REMOVING) => Standing::Absent,
+            None | Some(Status::EMPTY | Status::CREATED | Status::REMOVING) => RunState::Absent,
             // It waited for a daemon that has ended since, and has ended as well.
             Some(_) if starter::waits(&self.dir) => match &self.starter {
-                Some(starter) => Standing::Created { pid: starter.pid },
-                None => Standing::Absent,
+                Some(starter) => RunState::Created { pid: starter.pid },
+                None => RunState::Absent,
             },
-            Some(Status::EXITED | Status::DEAD) => Standing::Ended(exit(&state)),
-            Some(_) => Standing::Running { pid: pid(&state).unwrap_or_default() },
+            Some(Status::EXITED | Status::DEAD) => RunState::Ended(exit(&state)),
+            Some(_) => RunState::Running { pid: pid(&state).unwrap_or_default() },
         })
     }
 
@@ -208,14 +208,14 @@ impl Controller for DockerController {
         Some(Box::new(DockerRunner { node: Arc::clone(&self.node), id }))
     }
 
-    async fn inspect(&mut self) -> Result<Standing, ExecutorError> {
+    async fn inspect(&mut self) -> Result<RunState, ExecutorError> {
         Ok(self.stand().await?)
     }
 
     async fn prepare(&mut self, files: &[MemoryFile]) -> Result<(), ExecutorError> {
         let node = Arc::clone(&self.node);
         let (_, api) = patiently(Some(PATIENCE), || node.engine.version()).await?;
-        if matches!(self.stand().await?, Standing::Created { .. }) {
+        if matches!(self.stand().await?, RunState::Created { .. }) {
             return Ok(());
         }
         let mut body = spec::body(&self.task, &node.options, files, api)?;
@@ -258,12 +258,12 @@ impl Controller for DockerController {
     async fn wait(&mut self) -> Result<Exit, ExecutorError> {
         loop {
             match self.stand().await? {
-                Standing::Ended(exit) => return Ok(exit),
-                Standing::Absent | Standing::Created { .. } => {
+                RunState::Ended(exit) => return Ok(exit),
+                RunState::Absent | RunState::Created { .. } => {
                     let error = "the task's container was removed before it told how it ended";
                     return Ok(Exit { code: None, error: Some(error.into()) });
                 }
-                Standing::Running { .. } => {
+                RunState::Running { .. } => {
                     self.node.engine.wait(&self.container_id()).await?;
                 }
             }
@@ -279,7 +279,7 @@ impl Controller for DockerController {
     }
 
     async fn remove(&mut self) -> Result<(), ExecutorError> {
-        let has_ended = matches!(self.stand().await?, Standing::Ended(_));
+        let has_ended = matches!(self.stand().await?, RunState::Ended(_));
         // One that ran keeps its output; one that never did has none.
         match &self.id {
             Some(id) if !has_ended => Ok(self.node.engine.remove(id).await?),

@@ -34,7 +34,7 @@ use self::client::Client;
 use self::launcher::Launcher;
 use self::limits::Limits;
 use super::container::{etc, files, image};
-use super::{Controller, Executor, ExecutorError, Exit, Logs, MemoryFile, Runner, Standing};
+use super::{Controller, Executor, ExecutorError, Exit, Logs, MemoryFile, RunState, Runner};
 use crate::executor::health;
 
 /// How long a shim may take until its task waits for its start; its own limit is shorter.
@@ -200,19 +200,19 @@ impl Controller for NativeController {
         Some(Box::new(runner::NativeRunner::new(self.dir.clone(), Arc::clone(&self.options))))
     }
 
-    async fn inspect(&mut self) -> Result<Standing, ExecutorError> {
+    async fn inspect(&mut self) -> Result<RunState, ExecutorError> {
         loop {
             if let Some(exit) = self.client.recorded_exit() {
-                return Ok(Standing::Ended(self.ended(exit)));
+                return Ok(RunState::Ended(self.ended(exit)));
             }
             match self.client.ask(Request::Status).await {
                 Ok(reply) => {
                     let pid = u32::try_from(reply.pid).unwrap_or_default();
                     match (reply.stage, reply.exit) {
-                        (Stage::Created, _) => return Ok(Standing::Created { pid }),
-                        (Stage::Running, _) => return Ok(Standing::Running { pid }),
+                        (Stage::Created, _) => return Ok(RunState::Created { pid }),
+                        (Stage::Running, _) => return Ok(RunState::Running { pid }),
                         (Stage::Exited, Some(exit)) => {
-                            return Ok(Standing::Ended(self.ended(exit)));
+                            return Ok(RunState::Ended(self.ended(exit)));
                         }
                         // It is about to write its record.
                         (Stage::Exited, None) => {}
@@ -221,8 +221,8 @@ impl Controller for NativeController {
                 // Its record may have come between the two looks.
                 Err(_) if !self.client.shim_lives() => {
                     return Ok(match self.client.recorded_exit() {
-                        Some(exit) => Standing::Ended(self.ended(exit)),
-                        None => Standing::Absent,
+                        Some(exit) => RunState::Ended(self.ended(exit)),
+                        None => RunState::Absent,
                     });
                 }
                 Err(_) => {}
@@ -248,7 +248,7 @@ impl Controller for NativeController {
     }
 
     async fn prepare(&mut self, files: &[MemoryFile]) -> Result<(), ExecutorError> {
-        if matches!(self.inspect().await?, Standing::Created { .. }) {
+        if matches!(self.inspect().await?, RunState::Created { .. }) {
             return Ok(());
         }
         self.fetch().await?;
@@ -293,12 +293,12 @@ impl Controller for NativeController {
                 return Ok(self.ended(exit));
             }
             match self.inspect().await? {
-                Standing::Ended(exit) => return Ok(exit),
-                Standing::Absent => {
+                RunState::Ended(exit) => return Ok(exit),
+                RunState::Absent => {
                     let error = "the task's shim died before it could tell how the task ended";
                     return Ok(Exit { code: None, error: Some(error.into()) });
                 }
-                Standing::Created { .. } | Standing::Running { .. } => {
+                RunState::Created { .. } | RunState::Running { .. } => {
                     tokio::time::sleep(client::POLL).await;
                 }
             }
