@@ -30,7 +30,7 @@ use self::owner::{Outputs, Owner};
 pub(crate) use self::routes::Routes;
 use crate::conditions::ByTask;
 use crate::layout::ROUTES;
-use crate::traces::{self, Sighting};
+use crate::traces::{self, TraceItem};
 
 /// Commands that may wait; more senders than that wait themselves.
 const QUEUE: usize = 64;
@@ -114,7 +114,7 @@ enum Command {
     Counters(Answer<Counters>),
     Choices(Answer<Vec<(String, String)>>),
     Directory(Answer<Directory>),
-    Trace(Filter, mpsc::Sender<Sighting>, Answer<()>),
+    Trace(Filter, mpsc::Sender<TraceItem>, Answer<()>),
     /// Somebody who looked at packets is gone.
     Untrace,
     Stop(Answer<()>),
@@ -214,8 +214,8 @@ impl Kernel {
     ///
     /// # Errors
     /// When its programs cannot be exchanged, or the agent was shut down.
-    pub async fn trace(&self, filter: Filter) -> Result<mpsc::Receiver<Sighting>, KernelError> {
-        let (to, sightings) = mpsc::channel(traces::QUEUE);
+    pub async fn trace(&self, filter: Filter) -> Result<mpsc::Receiver<TraceItem>, KernelError> {
+        let (to, items) = mpsc::channel(traces::QUEUE);
         let (commands, end) = (self.commands.clone(), to.clone());
         // From now on, since whoever asks may go away before there is an answer.
         tokio::spawn(async move {
@@ -227,7 +227,7 @@ impl Kernel {
             let _ = commands.send(Command::Untrace).await;
         });
         self.ask(|done| Command::Trace(filter, to, done)).await?;
-        Ok(sightings)
+        Ok(items)
     }
 
     /// Takes assignments and returns after the first attempt to apply them. `Ok` too when that

@@ -86,7 +86,7 @@ pub use crate::reverse_tunnel::TunnelHandler;
 pub use crate::session::hold_session;
 use crate::session::{Farewell, Session};
 use crate::task::Sinks;
-pub use crate::traces::Sighting;
+pub use crate::traces::TraceItem;
 use crate::worker::Worker;
 
 /// How long a daemon that stops waits for the leader to hear of it.

@@ -15,7 +15,7 @@ pub(crate) const QUEUE: usize = 4_096;
 
 /// What is told of the kernel's work.
 #[derive(Clone, Debug)]
-pub enum Sighting {
+pub enum TraceItem {
     /// What a program did with a packet.
     Event(Box<Event>),
     /// So many such events were lost before the next one.
@@ -25,7 +25,7 @@ pub enum Sighting {
 #[derive(Debug)]
 struct Session {
     filter: Filter,
-    to: mpsc::Sender<Sighting>,
+    to: mpsc::Sender<TraceItem>,
     lost: u64,
 }
 
@@ -35,10 +35,10 @@ impl Session {
             Told::Lost(lost) => self.lost += lost,
             Told::Event(event) if self.filter.takes(event) => {
                 // First what comes before it.
-                if self.lost > 0 && self.to.try_send(Sighting::Lost(self.lost)).is_ok() {
+                if self.lost > 0 && self.to.try_send(TraceItem::Lost(self.lost)).is_ok() {
                     self.lost = 0;
                 }
-                if self.to.try_send(Sighting::Event(Box::new(*event))).is_err() {
+                if self.to.try_send(TraceItem::Event(Box::new(*event))).is_err() {
                     self.lost += 1;
                 }
             }
@@ -52,7 +52,7 @@ impl Session {
 pub(crate) struct Traces(Arc<Mutex<Vec<Session>>>);
 
 impl Traces {
-    pub(crate) fn add(&self, filter: Filter, to: mpsc::Sender<Sighting>) {
+    pub(crate) fn add(&self, filter: Filter, to: mpsc::Sender<TraceItem>) {
         self.0.lock().push(Session { filter, to, lost: 0 });
     }
 
@@ -98,9 +98,9 @@ mod tests {
         for number in 0..4 {
             teller(Told::Event(&event(number, number == 1)));
         }
-        let next = |from: &mut mpsc::Receiver<Sighting>| match from.try_recv() {
-            Ok(Sighting::Event(event)) => Ok(event.hook),
-            Ok(Sighting::Lost(lost)) => Err(lost),
+        let next = |from: &mut mpsc::Receiver<TraceItem>| match from.try_recv() {
+            Ok(TraceItem::Event(event)) => Ok(event.hook),
+            Ok(TraceItem::Lost(lost)) => Err(lost),
             Err(error) => panic!("{error}"),
         };
         assert_eq!([next(&mut all), next(&mut all)], [Ok(0), Ok(1)]);

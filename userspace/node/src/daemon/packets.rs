@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use ipnetwork::IpNetwork;
-use shoal_agent::{Directory, Kernel, Sighting};
+use shoal_agent::{Directory, Kernel, TraceItem};
 use shoal_api::{
     Candidate, Counter, ExplainRequest, ExplainResponse, PacketEnds, Protocol, ReasonCount,
     TaskPlace, TaskTraffic, TraceEvent, TraceRequest, TrafficResponse,
@@ -49,8 +49,8 @@ pub async fn trace(
             };
             let event = match sighting {
                 None => return,
-                Some(Sighting::Lost(lost)) => TraceEvent { lost, ..TraceEvent::default() },
-                Some(Sighting::Event(event)) => told(&event, names.now().await),
+                Some(TraceItem::Lost(lost)) => TraceEvent { lost, ..TraceEvent::default() },
+                Some(TraceItem::Event(event)) => told(&event, names.now().await),
             };
             if to.send(Ok(event)).await.is_err() {
                 return;
