@@ -84,7 +84,7 @@ pub use crate::resolver::fuzzing;
 use crate::reverse_tunnel::ReverseTunnel;
 pub use crate::reverse_tunnel::TunnelHandler;
 pub use crate::session::hold_session;
-use crate::session::{Farewell, Session};
+use crate::session::{RestartNotice, Session};
 use crate::task::Sinks;
 pub use crate::traces::TraceItem;
 use crate::worker::Worker;
@@ -119,7 +119,7 @@ pub struct Agent {
     ways: PathStatus,
     peers: Peers,
     alone_since: watch::Receiver<Option<SystemTime>>,
-    farewell: watch::Sender<Farewell>,
+    restart_notice: watch::Sender<RestartNotice>,
 }
 
 impl Agent {
@@ -233,7 +233,7 @@ impl Agent {
             (notifications.standing.subscribe(), notifications.refused.subscribe());
         let (known, alone_since) =
             (notifications.managers.subscribe(), notifications.alone_since.subscribe());
-        let farewell = watch::Sender::default();
+        let restart_notice = watch::Sender::default();
         let session = Session {
             request,
             credentials: config.credentials,
@@ -247,7 +247,7 @@ impl Agent {
             data_path,
             obstacles,
             peers: peers.clone(),
-            farewell: farewell.clone(),
+            restart_notice: restart_notice.clone(),
         };
         let (remove, removed) = oneshot::channel();
         Ok(Self {
@@ -262,7 +262,7 @@ impl Agent {
             ways,
             peers,
             alone_since,
-            farewell,
+            restart_notice,
         })
     }
 
@@ -319,9 +319,10 @@ impl Agent {
     /// Tells the leader that the daemon is expected back soon, so that the node stays ready.
     pub async fn announce_restart(&self) {
         if self.alone_since.borrow().is_none() {
-            self.farewell.send_replace(Farewell::Due);
-            let mut farewell = self.farewell.subscribe();
-            let heard = farewell.wait_for(|farewell| *farewell == Farewell::Heard);
+            self.restart_notice.send_replace(RestartNotice::Due);
+            let mut restart_notice = self.restart_notice.subscribe();
+            let heard =
+                restart_notice.wait_for(|restart_notice| *restart_notice == RestartNotice::Heard);
             let _ = tokio::time::timeout(FAREWELL, heard).await;
         }
     }

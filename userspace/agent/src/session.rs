@@ -28,8 +28,8 @@ use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
 use self::call::{Ended, MISSED, answer, open, refused};
-pub(crate) use self::heartbeat::Farewell;
 use self::heartbeat::Heartbeat;
+pub(crate) use self::heartbeat::RestartNotice;
 pub use self::placeholder::hold_session;
 use crate::backoff::Backoff;
 use crate::data_path::DataPath;
@@ -71,7 +71,7 @@ pub(crate) struct Session {
     pub(crate) obstacles: Arc<Obstacles>,
     pub(crate) data_path: DataPath,
     pub(crate) peers: Peers,
-    pub(crate) farewell: watch::Sender<Farewell>,
+    pub(crate) restart_notice: watch::Sender<RestartNotice>,
 }
 
 impl Session {
@@ -188,7 +188,7 @@ impl Session {
             obstacles: self.obstacles.seen.clone(),
             paths: self.data_path.found.clone(),
             peers: self.peers.clone(),
-            farewell: self.farewell.clone(),
+            restart_notice: self.restart_notice.clone(),
         };
         // A task of its own: this one writes assignments to the disk, which may stall.
         let mut beats = JoinSet::new();

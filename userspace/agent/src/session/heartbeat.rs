@@ -19,7 +19,7 @@ const SHORTEST: Duration = Duration::from_millis(10);
 
 /// How far the daemon is with announcing its restart.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Farewell {
+pub(crate) enum RestartNotice {
     #[default]
     None,
     Due,
@@ -33,7 +33,7 @@ pub(super) struct Heartbeat {
     pub(super) obstacles: watch::Receiver<Obstacle>,
     pub(super) paths: watch::Receiver<Paths>,
     pub(super) peers: Peers,
-    pub(super) farewell: watch::Sender<Farewell>,
+    pub(super) restart_notice: watch::Sender<RestartNotice>,
 }
 
 impl Heartbeat {
@@ -50,7 +50,7 @@ impl Heartbeat {
         let mut period = start.heartbeat_period_ns;
         let mut ticks = every(period);
         let mut certificates = self.credentials.changes();
-        let mut farewell = self.farewell.subscribe();
+        let mut restart_notice = self.restart_notice.subscribe();
         let mut missed = 0;
         loop {
             let changed = tokio::select! {
@@ -60,7 +60,7 @@ impl Heartbeat {
                 changed = certificates.changed() => changed,
                 changed = self.obstacles.changed() => changed,
                 changed = self.paths.changed() => changed,
-                changed = farewell.changed() => changed,
+                changed = restart_notice.changed() => changed,
             };
             if changed.is_err() {
                 return Ended::Closed;
@@ -68,7 +68,7 @@ impl Heartbeat {
             ticks.reset();
             let mut report = reports.borrow_and_update().clone();
             self.paths.borrow_and_update().tell(&mut report);
-            let restarts = *farewell.borrow_and_update() == Farewell::Due;
+            let restarts = *restart_notice.borrow_and_update() == RestartNotice::Due;
             let request = HeartbeatRequest {
                 session_id: start.session_id.clone(),
                 held_index: *held.borrow_and_update(),
@@ -83,7 +83,7 @@ impl Heartbeat {
                     missed = 0;
                     told = Some(report);
                     if restarts {
-                        self.farewell.send_replace(Farewell::Heard);
+                        self.restart_notice.send_replace(RestartNotice::Heard);
                     }
                     // None is told by a manager that does not know how.
                     let wanted = answered.into_inner().heartbeat_period_ns;
