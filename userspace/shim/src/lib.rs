@@ -22,10 +22,10 @@ mod privileges;
 pub mod protocol;
 mod reaper;
 mod relay;
+mod seccomp;
 mod server;
 mod settings;
 mod sys;
-mod syscalls;
 mod terminal;
 mod user;
 

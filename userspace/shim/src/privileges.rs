@@ -12,7 +12,7 @@ use nix::unistd::{Gid, Uid, setgroups, setresgid, setresuid};
 
 use super::protocol::Config;
 use super::user::Identity;
-use super::{sys, syscalls};
+use super::{seccomp, sys};
 
 /// Gives up everything that a task must not have. The last step before the exec.
 pub(super) fn drop_privileges(config: &Config, identity: &Identity) -> io::Result<()> {
@@ -23,7 +23,7 @@ pub(super) fn drop_privileges(config: &Config, identity: &Identity) -> io::Resul
     // A daemon that lacks some of the default ones passes on what it has.
     let wanted = config.capabilities & permitted;
     // As long as this process may: without the right to it the kernel takes no filter.
-    syscalls::refuse_calls(wanted)?;
+    seccomp::refuse_calls(wanted)?;
     sys::bound_capabilities(wanted)?;
     let groups: Vec<Gid> = identity.groups.iter().copied().map(Gid::from_raw).collect();
     let (uid, gid) = (Uid::from_raw(identity.uid), Gid::from_raw(identity.gid));

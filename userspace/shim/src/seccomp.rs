@@ -1,4 +1,4 @@
-//! The system calls that a task may not make.
+//! Seccomp filter: the system calls that a task may not make.
 //!
 //! They are those that Docker's default profile leaves out: ways to the kernel that reach beyond a
 //! task's namespaces, or that most attacks on it began with. Who has the capability that a call is
