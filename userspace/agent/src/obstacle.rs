@@ -71,7 +71,7 @@ impl Obstacles {
 }
 
 async fn look(engine: Option<PathBuf>, disks: Disks, tell: watch::Sender<Obstacle>) -> End {
-    let (mut judge, mut away_since, mut looks) = (Judge::default(), None, 0_u32);
+    let (mut debounce, mut away_since, mut looks) = (Debounce::default(), None, 0_u32);
     loop {
         sleep(LOOK).await;
         let was_full = *tell.borrow() == Obstacle::DiskFull;
@@ -86,7 +86,7 @@ async fn look(engine: Option<PathBuf>, disks: Disks, tell: watch::Sender<Obstacl
             found = Obstacle::NoRuntime;
         }
         let told = *tell.borrow();
-        let now = judge.judge(told, found, Instant::now());
+        let now = debounce.debounce(told, found, Instant::now());
         if told != now {
             match now.sentence() {
                 "" => tracing::info!("new tasks can run here again"),
@@ -122,13 +122,13 @@ impl Disks {
 
 /// Since when there has been nothing to tell.
 #[derive(Debug, Default)]
-struct Judge {
+struct Debounce {
     well_since: Option<Instant>,
 }
 
-impl Judge {
+impl Debounce {
     /// What to tell, after what was told last.
-    fn judge(&mut self, told: Obstacle, found: Obstacle, now: Instant) -> Obstacle {
+    fn debounce(&mut self, told: Obstacle, found: Obstacle, now: Instant) -> Obstacle {
         if found != Obstacle::None {
             self.well_since = None;
             return found;
@@ -172,9 +172,9 @@ mod tests {
     #[test]
     fn an_obstacle_counts_at_once_and_its_end_after_a_while() {
         let (start, full) = (Instant::now(), Obstacle::DiskFull);
-        let (mut judge, mut told) = (Judge::default(), Obstacle::None);
+        let (mut debounce, mut told) = (Debounce::default(), Obstacle::None);
         let mut at = |seconds, found| {
-            told = judge.judge(told, found, start + Duration::from_secs(seconds));
+            told = debounce.debounce(told, found, start + Duration::from_secs(seconds));
             told
         };
         assert_eq!([at(0, Obstacle::None), at(1, full)], [Obstacle::None, full]);
