@@ -21,7 +21,7 @@ const TAIL_MAX: u64 = 1 << 20;
 
 /// A place in the output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Spot {
+struct Position {
     inode: u64,
     offset: u64,
 }
@@ -32,7 +32,7 @@ pub struct Reader {
     dir: PathBuf,
     file: Option<File>,
     /// Of the next record that is given.
-    spot: Spot,
+    spot: Position,
     /// What was read of the file behind `spot`.
     buffer: Vec<u8>,
     /// What of `buffer` was given already.
@@ -53,7 +53,7 @@ impl Reader {
         let mut reader = Self {
             dir: dir.to_owned(),
             file: None,
-            spot: Spot { inode: 0, offset: 0 },
+            spot: Position { inode: 0, offset: 0 },
             buffer: Vec::new(),
             given: 0,
             since_ns: 0,
@@ -91,7 +91,7 @@ impl Reader {
     }
 
     /// The next record and where it began.
-    fn next(&mut self) -> io::Result<Option<(Spot, Record)>> {
+    fn next(&mut self) -> io::Result<Option<(Position, Record)>> {
         loop {
             let rest = &self.buffer[self.given..];
             let line_feed = rest.iter().take(RECORD_MAX + 1).position(|byte| *byte == b'\n');
@@ -119,7 +119,7 @@ impl Reader {
         }
     }
 
-    fn give(&mut self, length: usize, line_feed: usize) -> (Spot, Record) {
+    fn give(&mut self, length: usize, line_feed: usize) -> (Position, Record) {
         let spot = self.spot;
         let record = Record::read(&self.buffer[self.given..self.given + length]);
         let all = length + line_feed;
@@ -179,7 +179,7 @@ impl Reader {
 
     fn enter(&mut self, mut file: File, offset: u64) -> io::Result<()> {
         file.seek(SeekFrom::Start(offset))?;
-        self.spot = Spot { inode: file.metadata()?.ino(), offset };
+        self.spot = Position { inode: file.metadata()?.ino(), offset };
         self.file = Some(file);
         self.buffer.clear();
         self.given = 0;
@@ -199,12 +199,12 @@ impl Reader {
     fn go_to_tail(&mut self, lines: usize) -> io::Result<()> {
         // The end as it is now: one that writes faster than it is read has no other.
         let newest = match files::path(&self.dir, 0).metadata() {
-            Ok(metadata) => Some(Spot { inode: metadata.ino(), offset: metadata.len() }),
+            Ok(metadata) => Some(Position { inode: metadata.ino(), offset: metadata.len() }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(error),
         };
         let mut passed = false;
-        let mut starts: VecDeque<Spot> = VecDeque::new();
+        let mut starts: VecDeque<Position> = VecDeque::new();
         let mut begins = true;
         loop {
             let in_newest = newest.is_some_and(|newest| newest.inode == self.spot.inode);
