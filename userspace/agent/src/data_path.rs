@@ -31,7 +31,7 @@ use crate::kernel::{Kernel, Nodes};
 /// Between two rounds.
 const PAUSE: Duration = Duration::from_secs(10);
 /// How long answers may take, and how soon a node that did not answer is asked again.
-const PATIENCE: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Rounds in a row without an answer that count: one datagram may get lost.
 const MISSED: u32 = 3;
 /// Nodes of one kind in one round; in a large cluster they take turns.
@@ -204,7 +204,7 @@ impl Prober {
             self.say();
             self.choose_replies().await;
             let in_doubt = self.peers.values().any(Peer::is_in_doubt);
-            let end = if in_doubt { Instant::now() + PATIENCE } else { next_turn };
+            let end = if in_doubt { Instant::now() + PROBE_TIMEOUT } else { next_turn };
             let mut nodes = self.nodes.clone();
             tokio::select! {
                 _ = self.answer_until(end, 0, usize::MAX) => {}
@@ -250,8 +250,8 @@ impl Prober {
             |it: &IpAddr| self.peers.get(it).is_some_and(|it| it.missed[0] + 1 >= MISSED);
         let silent: Vec<IpAddr> = asked.iter().copied().filter(is_silent).collect();
         let (answered, responding) = tokio::join!(
-            self.answer_until(Instant::now() + PATIENCE, round, all),
-            host::responding(silent.clone(), PATIENCE),
+            self.answer_until(Instant::now() + PROBE_TIMEOUT, round, all),
+            host::responding(silent.clone(), PROBE_TIMEOUT),
         );
         for address in asked {
             let Some(peer) = self.peers.get_mut(address) else { continue };

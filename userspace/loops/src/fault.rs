@@ -60,6 +60,6 @@ pub(crate) fn strike(name: &'static str) {
 }
 
 /// How long a step may last: a test does not wait for minutes.
-pub(crate) fn patience(usual: Duration) -> Duration {
+pub(crate) fn stuck_timeout(usual: Duration) -> Duration {
     if FOLDER.is_some() { Duration::from_secs(2) } else { usual }
 }

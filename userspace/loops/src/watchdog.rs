@@ -32,7 +32,7 @@ impl Watchdog {
     /// that was halted meanwhile has not made the loop slow.
     pub async fn stuck(&self, limit: Duration) {
         #[cfg(debug_assertions)]
-        let limit = crate::fault::patience(limit);
+        let limit = crate::fault::stuck_timeout(limit);
         self.stuck_by(limit, LOOK).await;
     }
 
@@ -60,7 +60,7 @@ mod tests {
 
     const LIMIT: Duration = Duration::from_millis(200);
     const LOOK: Duration = Duration::from_millis(10);
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
     #[tokio::test]
     async fn a_loop_that_waits_is_not_stuck_and_one_in_an_endless_step_is() {
@@ -88,7 +88,7 @@ mod tests {
             timeout(LIMIT / 2, watchdog.stuck_by(LIMIT, LOOK)).await.is_err(),
             "it may end yet"
         );
-        timeout(PATIENCE, watchdog.stuck_by(LIMIT, LOOK)).await.expect("it is seen");
+        timeout(TEST_TIMEOUT, watchdog.stuck_by(LIMIT, LOOK)).await.expect("it is seen");
         drop(end);
         assert!(thread.join().unwrap().is_some());
     }

@@ -79,7 +79,7 @@ async fn cluster(size: usize) -> Vec<Host> {
         let addr = host.addr.clone();
         let joined = host.member.join(&hosts[0], &addr, &token).await.unwrap();
         host.run(Manager::join(host.config(), joined.raft_id), listener).await;
-        host.manager().joined(harness::PATIENCE).await.unwrap();
+        host.manager().joined(harness::TEST_TIMEOUT).await.unwrap();
         hosts.push(host);
     }
     hosts

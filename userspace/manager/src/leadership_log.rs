@@ -47,9 +47,9 @@ impl Logged {
     }
 
     /// None has: whether the loss is to be told now. An election is given time first.
-    fn unled(&mut self, patience: Duration, now: Instant) -> bool {
+    fn unled(&mut self, limit: Duration, now: Instant) -> bool {
         let since = *self.unled.get_or_insert(now);
-        now - since >= patience && !std::mem::replace(&mut self.lost, true)
+        now - since >= limit && !std::mem::replace(&mut self.lost, true)
     }
 }
 
@@ -117,28 +117,32 @@ fn loss(own: &str, silent: &[String], voters: usize) -> String {
 mod tests {
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(2);
+    const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(2);
 
     #[test]
     fn a_fail_over_is_one_line() {
         let (mut logged, now) = (Logged::default(), Instant::now());
         assert_eq!(logged.led(1, "n1".into(), now).unwrap(), "n1 is the leader");
         assert_eq!(logged.led(1, "n1".into(), now), None);
-        assert!(!logged.unled(PATIENCE, now));
-        assert!(!logged.unled(PATIENCE, now + PATIENCE / 2));
+        assert!(!logged.unled(LEADERLESS_TIMEOUT, now));
+        assert!(!logged.unled(LEADERLESS_TIMEOUT, now + LEADERLESS_TIMEOUT / 2));
         assert_eq!(logged.led(2, "n2".into(), now).unwrap(), "n2 is the leader in place of n1");
-        assert!(!logged.unled(PATIENCE, now + PATIENCE * 9), "the wait begins anew");
+        assert!(
+            !logged.unled(LEADERLESS_TIMEOUT, now + LEADERLESS_TIMEOUT * 9),
+            "the wait begins anew"
+        );
     }
 
     #[test]
     fn a_lost_quorum_is_told_once_and_so_is_its_return() {
         let (mut logged, now) = (Logged::default(), Instant::now());
         logged.led(1, "n1".into(), now);
-        let told = [0, 1, 2, 3].map(|times| logged.unled(PATIENCE, now + PATIENCE * times));
+        let told = [0, 1, 2, 3]
+            .map(|times| logged.unled(LEADERLESS_TIMEOUT, now + LEADERLESS_TIMEOUT * times));
         assert_eq!(told, [false, true, false, false]);
-        let back = logged.led(1, "n1".into(), now + PATIENCE * 4).unwrap();
+        let back = logged.led(1, "n1".into(), now + LEADERLESS_TIMEOUT * 4).unwrap();
         assert_eq!(back, "the managers have a quorum again after 8 s: n1 is the leader");
-        assert_eq!(logged.led(1, "n1".into(), now + PATIENCE * 5), None);
+        assert_eq!(logged.led(1, "n1".into(), now + LEADERLESS_TIMEOUT * 5), None);
         assert_eq!(
             loss("n1", &["n2".into(), "n3".into()], 3),
             "the managers have no quorum, which takes 2 of 3: n1 does not reach n2, n3"

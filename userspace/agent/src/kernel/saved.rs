@@ -19,7 +19,7 @@ const DELAY: Duration = Duration::from_millis(200);
 /// Copying large routes may take one part in so many of the owner's time.
 const SHARE: u32 = 50;
 /// How long a start or a stop waits for the disk.
-const PATIENCE: Duration = Duration::from_secs(1);
+const DISK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The file, and whether it is behind.
 pub(super) struct Saved {
@@ -37,7 +37,7 @@ impl Saved {
     /// A file that is missing or damaged is no loss: the managers know better.
     pub(super) async fn read(&self) -> Option<Assignments> {
         let file = self.file.clone();
-        let bytes = timeout(PATIENCE, spawn_blocking(|| std::fs::read(file))).await;
+        let bytes = timeout(DISK_TIMEOUT, spawn_blocking(|| std::fs::read(file))).await;
         Assignments::decode(bytes.ok()?.ok()?.ok()?.as_slice()).ok()
     }
 
@@ -78,6 +78,6 @@ impl Saved {
                 self.write(state);
             }
         };
-        let _ = timeout(PATIENCE, flushed).await;
+        let _ = timeout(DISK_TIMEOUT, flushed).await;
     }
 }

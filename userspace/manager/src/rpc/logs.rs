@@ -29,7 +29,7 @@ use crate::log_broker::{self, Listening};
 /// and each look goes through the service's tasks.
 const LOOK: Duration = Duration::from_millis(200);
 /// Without a change of the store for this long it is looked whether this manager still leads.
-const PATIENCE: Duration = Duration::from_secs(5);
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Both services.
 #[derive(Clone)]
@@ -80,7 +80,7 @@ fn stores(shared: Arc<Shared>) -> impl Stream<Item = Store> + Send {
     stream::unfold((shared, applied, true), |(shared, mut applied, first)| async move {
         if !first {
             sleep(LOOK).await;
-            let _ = timeout(PATIENCE, applied.changed()).await;
+            let _ = timeout(LEADER_CHECK_INTERVAL, applied.changed()).await;
         }
         applied.borrow_and_update();
         let store = shared.mailbox.is_open().then(|| shared.view.store())?;

@@ -15,7 +15,7 @@ use shoal_transport::{Credentials, Dial};
 use tonic::{Code, Status};
 
 use crate::agent::Agent;
-use crate::harness::{Cluster, Host, Member, PATIENCE, eventually, now};
+use crate::harness::{Cluster, Host, Member, TEST_TIMEOUT, eventually, now};
 
 async fn update(
     through: &Host,
@@ -176,7 +176,7 @@ async fn the_cluster_rolls_over_to_a_new_root_without_a_failed_call() {
     let again = cluster.follower().await;
     cluster.hosts[again].kill();
     cluster.hosts[again].restart().await;
-    cluster.hosts[again].manager().joined(PATIENCE).await.unwrap();
+    cluster.hosts[again].manager().joined(TEST_TIMEOUT).await.unwrap();
     eventually("writes go on through it", || async { cluster.hosts[again].writes("after").await })
         .await;
 }
@@ -231,7 +231,7 @@ async fn what_was_opened_by_a_stolen_root_ends_with_the_roll_over() {
     assert!(host.cluster().await.root_ca.unwrap().rotation.is_none(), "not before the end");
     host.create("unseen").await.unwrap();
     let end = loop {
-        match tokio::time::timeout(PATIENCE, events.message()).await.unwrap() {
+        match tokio::time::timeout(TEST_TIMEOUT, events.message()).await.unwrap() {
             Ok(Some(seen)) => assert!(!format!("{seen:?}").contains("unseen"), "{seen:?}"),
             Ok(None) => panic!("it ends with a reason"),
             Err(reason) => break reason,

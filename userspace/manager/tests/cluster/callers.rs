@@ -28,7 +28,7 @@ use tonic::{Code, Request, Status};
 use tonic_prost::ProstCodec;
 use tower::ServiceExt as _;
 
-use crate::harness::{Cluster, Host, Member, PATIENCE, eventually, now};
+use crate::harness::{Cluster, Host, Member, TEST_TIMEOUT, eventually, now};
 
 /// Every file, so that a new service is asked for, too.
 const PROTOS: [&str; 6] = [
@@ -194,7 +194,7 @@ async fn what_a_removed_node_has_open_ends_at_once() {
     let gone = RemoveNodeRequest { node_id: worker.node_id.clone(), force: true };
     leader.control().remove_node(gone).await.unwrap();
     let end = loop {
-        match tokio::time::timeout(PATIENCE, session.message()).await.unwrap() {
+        match tokio::time::timeout(TEST_TIMEOUT, session.message()).await.unwrap() {
             Ok(Some(_)) => {}
             Ok(None) => panic!("it ends with a reason"),
             Err(reason) => break reason,
@@ -209,7 +209,7 @@ async fn what_a_removed_node_has_open_ends_at_once() {
     let node = leader.node(&follower.node_id).await.unwrap();
     role(leader, node, NodeRole::Worker).await;
     let end = loop {
-        match tokio::time::timeout(PATIENCE, events.message()).await.unwrap() {
+        match tokio::time::timeout(TEST_TIMEOUT, events.message()).await.unwrap() {
             Ok(Some(_)) => {}
             Ok(None) => panic!("it ends with a reason"),
             Err(reason) => break reason,
@@ -378,7 +378,8 @@ async fn announce(channel: &Channel, method: &str, bytes: u32) -> Code {
     let request = hyper::Request::post(format!("http://manager/shoal.v1.{method}"))
         .header("content-type", "application/grpc")
         .body(Body::new(body));
-    let answer = tokio::time::timeout(PATIENCE, channel.clone().oneshot(request.unwrap())).await;
+    let answer =
+        tokio::time::timeout(TEST_TIMEOUT, channel.clone().oneshot(request.unwrap())).await;
     let answer = answer.expect("it is answered").unwrap();
     Status::from_header_map(answer.headers()).expect("a refusal has no content").code()
 }

@@ -25,7 +25,7 @@ use tonic::{Code, Status};
 use crate::wire::Wire;
 
 /// Longer than anything here may take on a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A node: its key, and the certificate that it has by now.
 pub struct Member {
@@ -367,7 +367,7 @@ impl Cluster {
         let addr = host.addr.clone();
         let joined = host.member.join(&self.hosts[0], &addr, &token).await.unwrap();
         host.run(Manager::join(host.config(), joined.raft_id), listener).await;
-        host.manager().joined(PATIENCE).await.unwrap();
+        host.manager().joined(TEST_TIMEOUT).await.unwrap();
         self.hosts.push(host);
     }
 
@@ -437,7 +437,7 @@ pub async fn eventually<T, F>(what: &str, mut ask: impl FnMut() -> F) -> T
 where
     F: Future<Output = Option<T>>,
 {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     let mut pause = tokio::time::interval(Duration::from_millis(10));
     while Instant::now() < deadline {
         if let Some(answer) = ask().await {
@@ -445,7 +445,7 @@ where
         }
         pause.tick().await;
     }
-    panic!("not within {PATIENCE:?}: {what}");
+    panic!("not within {TEST_TIMEOUT:?}: {what}");
 }
 
 /// Whether a folder holds a file of that name.

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Code;
 
-use crate::harness::{Cluster, PATIENCE, description};
+use crate::harness::{Cluster, TEST_TIMEOUT, description};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removed_node_tells_a_user_nothing_more() {
@@ -34,7 +34,7 @@ async fn a_removed_node_tells_a_user_nothing_more() {
     };
     let user = LogsClient::new(host.channel()).subscribe(request).await;
     let mut lines = user.unwrap().into_inner();
-    let asked = timeout(PATIENCE, wanted.message()).await.unwrap().unwrap().unwrap();
+    let asked = timeout(TEST_TIMEOUT, wanted.message()).await.unwrap().unwrap().unwrap();
 
     let (pieces, published) = mpsc::unbounded_channel();
     let context = LogContext {
@@ -51,12 +51,12 @@ async fn a_removed_node_tells_a_user_nothing_more() {
     let publishing = tokio::spawn(async move {
         broker.publish(UnboundedReceiverStream::new(published)).await.unwrap_err()
     });
-    let heard = timeout(PATIENCE, lines.message()).await.unwrap().unwrap().unwrap();
+    let heard = timeout(TEST_TIMEOUT, lines.message()).await.unwrap().unwrap().unwrap();
     assert_eq!(heard.messages, piece.messages);
 
     let gone = RemoveNodeRequest { node_id: worker.node_id.clone(), force: true };
     host.control().remove_node(gone).await.unwrap();
     pieces.send(piece).unwrap();
-    let refused = timeout(PATIENCE, publishing).await.unwrap().unwrap();
+    let refused = timeout(TEST_TIMEOUT, publishing).await.unwrap().unwrap();
     assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
 }

@@ -7,7 +7,7 @@ use shoal_manager::{Manager, Timings};
 use tonic::{Code, Status};
 
 use crate::agent::{Agent, renew};
-use crate::harness::{Cluster, Host, PATIENCE, eventually};
+use crate::harness::{Cluster, Host, TEST_TIMEOUT, eventually};
 
 /// Asks for a role, as `node promote` and `node demote` do.
 pub async fn set_role(through: &Host, node_id: &str, role: NodeRole) -> Result<(), Status> {
@@ -24,7 +24,7 @@ async fn become_manager(host: &mut Host, listener: tokio::net::TcpListener, thro
     let raft_id = renew(&credentials, host.member.channel(through)).await.unwrap();
     assert_eq!(credentials.identity().role, NodeRole::Manager);
     host.run(Manager::join(host.config(), raft_id), listener).await;
-    host.manager().joined(PATIENCE).await.unwrap();
+    host.manager().joined(TEST_TIMEOUT).await.unwrap();
     raft_id
 }
 
@@ -112,7 +112,7 @@ async fn a_raft_id_is_never_used_twice() {
     let joined = newcomer.member.join(&cluster.hosts[0], &addr, &token).await.unwrap();
     assert_eq!(joined.raft_id, last + 1, "a newcomer does not get one that was given back either");
     newcomer.run(Manager::join(newcomer.config(), joined.raft_id), listening).await;
-    newcomer.manager().joined(PATIENCE).await.unwrap();
+    newcomer.manager().joined(TEST_TIMEOUT).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

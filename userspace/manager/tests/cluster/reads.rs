@@ -8,7 +8,7 @@ use shoal_api::{
 use shoal_manager::Timings;
 use tonic::{Code, Streaming};
 
-use crate::harness::{Cluster, Host, PATIENCE, spec};
+use crate::harness::{Cluster, Host, TEST_TIMEOUT, spec};
 
 async fn watch(host: &Host, after_index: u64) -> Streaming<WatchResponse> {
     host.control()
@@ -21,7 +21,7 @@ async fn watch(host: &Host, after_index: u64) -> Streaming<WatchResponse> {
 /// The next created service and the index of its batch.
 async fn next_service(events: &mut Streaming<WatchResponse>) -> (u64, String) {
     loop {
-        let next = tokio::time::timeout(PATIENCE, events.message()).await.unwrap();
+        let next = tokio::time::timeout(TEST_TIMEOUT, events.message()).await.unwrap();
         let batch = next.unwrap().expect("a watch does not end by itself");
         let created = batch.events.iter().find_map(|event| {
             let object = event.object.as_ref()?.object.as_ref()?;
@@ -106,7 +106,7 @@ async fn a_watch_of_one_kind_shows_its_objects_before_and_after() {
     for (events, shows_old) in [(&mut with_old, true), (&mut without, false)] {
         let mut seen = Vec::new();
         while seen.len() < 2 {
-            let next = tokio::time::timeout(PATIENCE, events.message()).await.unwrap();
+            let next = tokio::time::timeout(TEST_TIMEOUT, events.message()).await.unwrap();
             seen.extend(next.unwrap().expect("a watch does not end by itself").events);
         }
         let of = |object: &Option<Object>| match object.as_ref().and_then(|it| it.object.as_ref()) {
@@ -137,7 +137,7 @@ async fn a_watch_that_sees_nothing_still_hears_how_far_it_is() {
         }
     };
     let heard = async { events.message().await.unwrap().expect("a watch does not end by itself") };
-    let (heard, ()) = tokio::join!(tokio::time::timeout(PATIENCE, heard), writes);
+    let (heard, ()) = tokio::join!(tokio::time::timeout(TEST_TIMEOUT, heard), writes);
     assert!(heard.unwrap().index > 0);
 }
 
@@ -225,7 +225,7 @@ async fn a_login_for_a_registry_is_told_to_nobody_who_reads() {
     ];
     // One creates the service and its task, the other changes it.
     for _ in 0..2 {
-        let next = tokio::time::timeout(PATIENCE, events.message()).await.unwrap();
+        let next = tokio::time::timeout(TEST_TIMEOUT, events.message()).await.unwrap();
         read.push(next.unwrap().expect("a watch does not end by itself").encode_to_vec());
     }
     for (place, bytes) in read.iter().enumerate() {

@@ -11,7 +11,9 @@ use shoal_api::{
 use shoal_manager::LEADER;
 use tonic::{Code, Streaming};
 
-use crate::harness::{Cluster, Host, Member, PATIENCE, data_path, description, eventually, spec};
+use crate::harness::{
+    Cluster, Host, Member, TEST_TIMEOUT, data_path, description, eventually, spec,
+};
 
 fn request(node_id: &str) -> SessionRequest {
     SessionRequest {
@@ -54,7 +56,7 @@ impl Agent {
     }
 
     async fn next(&mut self) -> session_message::Message {
-        let next = tokio::time::timeout(PATIENCE, self.messages.message()).await.unwrap();
+        let next = tokio::time::timeout(TEST_TIMEOUT, self.messages.message()).await.unwrap();
         next.unwrap().expect("the session goes on").message.unwrap()
     }
 
@@ -215,7 +217,7 @@ async fn a_newer_session_of_the_same_node_ends_the_older() {
     let newer = Agent::open(&cluster.hosts[0]).await;
     assert_ne!(older.session_id, newer.session_id);
     let end = loop {
-        let next = tokio::time::timeout(PATIENCE, older.messages.message()).await.unwrap();
+        let next = tokio::time::timeout(TEST_TIMEOUT, older.messages.message()).await.unwrap();
         if let Err(reason) = next {
             break reason;
         }

@@ -157,7 +157,7 @@ async fn with_a_small_disk() -> Option<(Cluster, SmallDisk)> {
     let addr = host.addr.clone();
     let joined = host.member.join(&cluster.hosts[0], &addr, &token).await.unwrap();
     host.run(Manager::join(host.config(), joined.raft_id), listener).await;
-    host.manager().joined(crate::harness::PATIENCE).await.unwrap();
+    host.manager().joined(crate::harness::TEST_TIMEOUT).await.unwrap();
     cluster.hosts.push(host);
     Some((cluster, disk))
 }

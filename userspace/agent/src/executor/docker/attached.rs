@@ -56,7 +56,7 @@ const LABEL: &str = "shoal.attached";
 const SHORT_ID: usize = 12;
 
 /// How long the network of a container that begins may take, as in Docker.
-const PATIENCE: Duration = Duration::from_secs(20);
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(20);
 /// How the managers begin to say that a network is full.
 const FULL: &str = "no address is free";
 /// How long they are asked again then: they may not know yet that a container there has ended.
@@ -302,7 +302,7 @@ impl Shared {
 
     async fn admit(&self, key: &str, starter: Starter) {
         let mut starter = Some(starter);
-        let admitted = timeout(PATIENCE, self.attach(key, &mut starter)).await;
+        let admitted = timeout(ATTACH_TIMEOUT, self.attach(key, &mut starter)).await;
         let refusal = match admitted {
             Ok(Ok(())) => return,
             Ok(Err(refusal)) => refusal,

@@ -27,7 +27,7 @@ use crate::executor::{Controller, ExecutorError, Exit, MemoryFile, Ran, RunState
 
 /// How long a task that begins waits for an engine that is away: longer than an upgrade takes. Then
 /// the managers may try another node.
-const PATIENCE: Duration = Duration::from_secs(20);
+const ENGINE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a container that has started may take to its first call: a busy host runs it late.
 const CALL: Duration = Duration::from_secs(20);
 /// Length of the name that an engine gives a volume without one.
@@ -214,7 +214,7 @@ impl Controller for DockerController {
 
     async fn prepare(&mut self, files: &[MemoryFile]) -> Result<(), ExecutorError> {
         let node = Arc::clone(&self.node);
-        let (_, api) = patiently(Some(PATIENCE), || node.engine.version()).await?;
+        let (_, api) = patiently(Some(ENGINE_TIMEOUT), || node.engine.version()).await?;
         if matches!(self.stand().await?, RunState::Created { .. }) {
             return Ok(());
         }
@@ -225,12 +225,12 @@ impl Controller for DockerController {
         let options = self.container().pull_options;
         let login = options.and_then(|options| Login::read(&options.registry_auth));
         let pull = || image::pull(&node.engine, &image, prefer_local, login.as_ref());
-        patiently(Some(PATIENCE), pull).await?;
+        patiently(Some(ENGINE_TIMEOUT), pull).await?;
         // Without one, the engine says what is missing when it is told to use it.
-        if let Some(image) = patiently(Some(PATIENCE), || node.engine.image(&image)).await? {
+        if let Some(image) = patiently(Some(ENGINE_TIMEOUT), || node.engine.image(&image)).await? {
             self.fill_in(&mut body, image)?;
         }
-        let (id, starter) = patiently(Some(PATIENCE), || self.make(body.clone())).await?;
+        let (id, starter) = patiently(Some(ENGINE_TIMEOUT), || self.make(body.clone())).await?;
         self.inject_secrets(&starter, files).await?;
         (self.id, self.starter) = (Some(id), Some(starter));
         Ok(())
@@ -251,7 +251,7 @@ impl Controller for DockerController {
         let Err(why) = starter.go(&self.dir, starter::BEGIN).await else { return Ok(pid) };
         // It never ran, so that it has no output to keep.
         let id = self.container_id();
-        patiently(Some(PATIENCE), || self.node.engine.remove(&id)).await?;
+        patiently(Some(ENGINE_TIMEOUT), || self.node.engine.remove(&id)).await?;
         Err(failed(why))
     }
 

@@ -17,7 +17,7 @@ use tower::ServiceExt as _;
 
 use super::scene::{Scene, attach};
 use super::schema::methods;
-use crate::harness::PATIENCE;
+use crate::harness::TEST_TIMEOUT;
 
 /// The most that this process has had resident, in MiB. Manager and worker are both in it.
 fn peak_mib() -> usize {
@@ -57,7 +57,7 @@ async fn a_worker_that_floods_a_manager_takes_bounded_memory_and_holds_up_nobody
     // 720 MiB in messages that never end.
     for (method, _) in methods() {
         let calls = channels().take(24).map(|it| send(it, &method, vec![large.clone()], true));
-        let refused = timeout(PATIENCE, join_all(calls)).await;
+        let refused = timeout(TEST_TIMEOUT, join_all(calls)).await;
         assert!(refused.expect(&method).iter().all(Option::is_some), "{method}");
     }
 
@@ -81,7 +81,7 @@ async fn a_worker_that_floods_a_manager_takes_bounded_memory_and_holds_up_nobody
     let stalled = |it| send(it, "Dispatcher/Attach", vec![large.slice(..15 << 10)], true);
     let stalled: FuturesUnordered<_> = channels().take(1_000).map(stalled).collect();
     let mut refused = stalled.filter(|code| ready(*code == Some(Code::ResourceExhausted)));
-    timeout(PATIENCE, refused.by_ref().take(700).count()).await.unwrap();
+    timeout(TEST_TIMEOUT, refused.by_ref().take(700).count()).await.unwrap();
 
     // Log streams that a user waits for, each with a second message that never ends.
     let (subscription_id, _) = scene.follow_logs(attacker).await;
@@ -89,7 +89,7 @@ async fn a_worker_that_floods_a_manager_takes_bounded_memory_and_holds_up_nobody
     let first = Bytes::from(first.encode_to_vec());
     let publish = |it| send(it, "LogBroker/Publish", vec![first.clone(), large.clone()], true);
     let mut streams: FuturesUnordered<_> = channels().take(100).map(publish).collect();
-    timeout(PATIENCE, streams.by_ref().take(96).count()).await.unwrap();
+    timeout(TEST_TIMEOUT, streams.by_ref().take(96).count()).await.unwrap();
 
     // Empty statuses take two bytes on the wire and a hundred in memory. Their sender gives up.
     let statuses = Bytes::from([0x12, 0].repeat(200 << 10));

@@ -12,12 +12,12 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::{
-    AttachedContainers, DESIRED_NETWORKS, EngineError, LABEL, PATIENCE, PrepareError, RETRY,
+    ATTACH_TIMEOUT, AttachedContainers, DESIRED_NETWORKS, EngineError, LABEL, PrepareError, RETRY,
     Shared, attach_request,
 };
 use crate::disk::{replace, usable_id};
 
-/// When a change has taken longer than [`PATIENCE`].
+/// When a change has taken longer than [`ATTACH_TIMEOUT`].
 const TOO_LATE: &str =
     "it got no address in time: see whether the network is full, or restart the container";
 
@@ -151,7 +151,8 @@ impl Shared {
             }
             Ok(())
         };
-        let reached = timeout(PATIENCE, reach).await.unwrap_or_else(|_| Err(TOO_LATE.to_owned()));
+        let reached =
+            timeout(ATTACH_TIMEOUT, reach).await.unwrap_or_else(|_| Err(TOO_LATE.to_owned()));
         // Also where the managers gave no answer: they may have done it.
         if reached.is_err()
             && let Some(now) = connections.of(&id)
