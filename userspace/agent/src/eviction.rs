@@ -24,7 +24,7 @@ use tokio::time::sleep;
 /// Where a manager has its log, in the daemon's folder.
 const LOG: &str = "raft";
 /// Between two looks at the disk.
-const LOOK: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The disk is under pressure when less than its size divided by this is free.
 const THRESHOLD_DIVISOR: u64 = 50;
 /// Upper limit of that threshold.
@@ -82,7 +82,7 @@ impl DiskMonitor {
         let mut watching = JoinSet::new();
         let watched = Arc::clone(&writers);
         watching.spawn(supervise("room", async move {
-            let mut pause = LOOK;
+            let mut pause = CHECK_INTERVAL;
             loop {
                 sleep(pause).await;
                 let begun = Instant::now();
@@ -91,7 +91,7 @@ impl DiskMonitor {
                 tell.send_replace(look.await.unwrap_or_default());
                 // Where nobody can be blamed, walking through all files must not keep a processor
                 // busy.
-                pause = LOOK.max(begun.elapsed() * 10);
+                pause = CHECK_INTERVAL.max(begun.elapsed() * 10);
             }
         }));
         Self { writers, most, _watching: watching }

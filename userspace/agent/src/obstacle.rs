@@ -23,7 +23,7 @@ use crate::executor::docker;
 use crate::executor::native::spec::is_folder;
 
 /// Between two looks.
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Looks at the disks for one at the engine, which costs more.
 const ENGINE: u32 = 5;
 /// How long an engine may be away: tasks wait for one that is upgraded.
@@ -73,7 +73,7 @@ impl Obstacles {
 async fn look(engine: Option<PathBuf>, disks: Disks, tell: watch::Sender<Obstacle>) -> End {
     let (mut debounce, mut away_since, mut looks) = (Debounce::default(), None, 0_u32);
     loop {
-        sleep(LOOK).await;
+        sleep(CHECK_INTERVAL).await;
         let was_full = *tell.borrow() == Obstacle::DiskFull;
         let mut found = disks.look(was_full).await;
         looks = (looks + 1) % ENGINE;

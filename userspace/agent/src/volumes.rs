@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use crate::desired_state::{DesiredState, DesiredTask};
 
 /// Between two looks at who has a volume.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The tasks that run, or are about to, and write to what outlives them.
 #[derive(Clone, Debug, Default)]
@@ -58,7 +58,7 @@ impl Volumes {
             if !std::mem::replace(&mut is_told, true) {
                 tracing::info!(task.id = %task.id, %other, "the task waits for its volume");
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
         self.keep(task, desired)
     }
@@ -113,8 +113,9 @@ mod tests {
         let (desired, of_old) = watch::channel(runs.clone());
         let (_desired, of_new) = watch::channel(runs);
         let old = volumes.keep(&task("old", "db", "data"), &of_old);
-        let begins =
-            async |task: Task| timeout(LOOK * 3, volumes.take(&task, &of_new)).await.is_ok();
+        let begins = async |task: Task| {
+            timeout(POLL_INTERVAL * 3, volumes.take(&task, &of_new)).await.is_ok()
+        };
         assert!(begins(task("new", "db", "data")).await, "with start-first both run");
         desired.send_modify(|newest| newest.state = DesiredState::Stop);
         assert!(!begins(task("new", "db", "data")).await);

@@ -19,7 +19,7 @@ static FOLDER: LazyLock<Option<PathBuf>> =
 static KNOWN: Mutex<Option<HashSet<&str>>> = Mutex::new(None);
 
 /// Between two looks at the file.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The loop, with its fault when the test wants it.
 pub(crate) async fn among(name: &'static str, work: impl Future<Output = End>) -> End {
@@ -29,7 +29,7 @@ pub(crate) async fn among(name: &'static str, work: impl Future<Output = End>) -
     let fault = async {
         loop {
             strike(name);
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
     match select(pin!(work), pin!(fault)).await {

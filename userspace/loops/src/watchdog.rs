@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::{MissedTickBehavior, interval};
 
 /// Between two looks.
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Counts the steps of a loop: what it does between two waits. While it waits, for a disk or for
 /// others, it is not stuck. Odd within a step.
@@ -33,7 +33,7 @@ impl Watchdog {
     pub async fn stuck(&self, limit: Duration) {
         #[cfg(debug_assertions)]
         let limit = crate::fault::stuck_timeout(limit);
-        self.stuck_by(limit, LOOK).await;
+        self.stuck_by(limit, CHECK_INTERVAL).await;
     }
 
     async fn stuck_by(&self, limit: Duration, look: Duration) {
@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     const LIMIT: Duration = Duration::from_millis(200);
-    const LOOK: Duration = Duration::from_millis(10);
+    const CHECK_INTERVAL: Duration = Duration::from_millis(10);
     const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
     #[tokio::test]
@@ -67,7 +67,10 @@ mod tests {
         let watchdog = Watchdog::default();
         let waits = tokio::spawn(watchdog.clone().count(std::future::pending::<()>()));
         tokio::task::yield_now().await;
-        assert!(timeout(2 * LIMIT, watchdog.stuck_by(LIMIT, LOOK)).await.is_err(), "it only waits");
+        assert!(
+            timeout(2 * LIMIT, watchdog.stuck_by(LIMIT, CHECK_INTERVAL)).await.is_err(),
+            "it only waits"
+        );
         waits.abort();
 
         let watchdog = Watchdog::default();
@@ -85,10 +88,10 @@ mod tests {
         });
         begun.recv().unwrap();
         assert!(
-            timeout(LIMIT / 2, watchdog.stuck_by(LIMIT, LOOK)).await.is_err(),
+            timeout(LIMIT / 2, watchdog.stuck_by(LIMIT, CHECK_INTERVAL)).await.is_err(),
             "it may end yet"
         );
-        timeout(TEST_TIMEOUT, watchdog.stuck_by(LIMIT, LOOK)).await.expect("it is seen");
+        timeout(TEST_TIMEOUT, watchdog.stuck_by(LIMIT, CHECK_INTERVAL)).await.expect("it is seen");
         drop(end);
         assert!(thread.join().unwrap().is_some());
     }

@@ -16,7 +16,7 @@ use crate::leader::has_quorum;
 use crate::rpc::{Shared, to_leader};
 
 /// Between two looks while Raft's state does not change: a quorum is lost in silence.
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What was told so far.
 #[derive(Default)]
@@ -80,7 +80,7 @@ pub async fn run(shared: Arc<Shared>) -> End {
             let silent: Vec<String> = silent.into_iter().map(name).collect();
             warn!("{}", loss(&name(shared.raft_id), &silent, voters.len()));
         }
-        if let Ok(Err(_ended)) = timeout(LOOK, metrics.changed()).await {
+        if let Ok(Err(_ended)) = timeout(CHECK_INTERVAL, metrics.changed()).await {
             return End::Told;
         }
     }

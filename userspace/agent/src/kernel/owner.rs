@@ -27,7 +27,7 @@ const FIRST_PROBES: Duration = Duration::from_millis(400);
 
 /// Between two looks at what changes without an event: the lower half's troubles, and the age of
 /// former tasks' addresses.
-const LOOK: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Troubles that the managers are told of: the first ones say enough.
 const TROUBLES_MAX: usize = 10;
@@ -92,7 +92,7 @@ impl<L: Lower> Owner<L> {
         self.tell();
         self.restore().await;
         let start = Instant::now();
-        let mut look_at = start + LOOK;
+        let mut look_at = start + CHECK_INTERVAL;
         loop {
             let (retry_at, resync_at, save_at) = (self.retry_at, self.resync_at, self.saved.due());
             tokio::select! {
@@ -117,7 +117,7 @@ impl<L: Lower> Owner<L> {
                         self.apply().await;
                     }
                     self.tell();
-                    look_at = Instant::now() + LOOK;
+                    look_at = Instant::now() + CHECK_INTERVAL;
                 }
                 command = inbox.recv() => match command {
                     Some(Command::Stop(done)) => {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::platform::Env;
 
 /// How often it is looked at.
-const LOOK: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// How late a timer is at most where nothing is wrong. Both together are a small part of the time
 /// that a node may be silent.
 const LATE: Duration = Duration::from_millis(250);
@@ -17,8 +17,8 @@ pub(super) async fn detect_stall<T>(env: &Env, work: impl Future<Output = T>) ->
     let mut stalled = false;
     loop {
         let since = env.now();
-        let done = env.timeout(LOOK, &mut work).await;
-        stalled |= env.since(since) > LOOK + LATE;
+        let done = env.timeout(CHECK_INTERVAL, &mut work).await;
+        stalled |= env.since(since) > CHECK_INTERVAL + LATE;
         if let Some(done) = done {
             return (done, stalled);
         }

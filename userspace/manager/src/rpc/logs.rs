@@ -27,7 +27,7 @@ use crate::log_broker::{self, Listening};
 
 /// Between two looks at the store for new tasks: a busy cluster changes hundreds of times a second,
 /// and each look goes through the service's tasks.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Without a change of the store for this long it is looked whether this manager still leads.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -79,7 +79,7 @@ fn stores(shared: Arc<Shared>) -> impl Stream<Item = Store> + Send {
     let applied = shared.view.events.applied();
     stream::unfold((shared, applied, true), |(shared, mut applied, first)| async move {
         if !first {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
             let _ = timeout(LEADER_CHECK_INTERVAL, applied.changed()).await;
         }
         applied.borrow_and_update();
