@@ -21,7 +21,7 @@ use shoal_routing::Condition;
 /// Looks in a row at an accept queue that does not shrink, before the task counts as stuck.
 const STUCK_LOOKS: u32 = 20;
 /// Between two looks while connections wait.
-const CLOSELY: Duration = Duration::from_millis(100);
+const BACKLOG_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Ports of a task that are watched.
 const PORTS_MAX: usize = 8;
 
@@ -108,7 +108,7 @@ impl AcceptMonitor {
             let left = 1_000_000_000 - u64::from(now.subsec_nanos());
             let is_in_doubt = known.is_none() && self.ports.iter().any(|it| it.lengths.1 != 0);
             let left = Duration::from_nanos(left);
-            tokio::time::sleep(if is_in_doubt { CLOSELY } else { left }).await;
+            tokio::time::sleep(if is_in_doubt { BACKLOG_POLL_INTERVAL } else { left }).await;
             let refusing = self.look();
             if refusing != known {
                 return refusing;

@@ -29,7 +29,7 @@ use self::probe::{Kind, Probe, READ, open};
 use crate::kernel::{Kernel, Nodes};
 
 /// Between two rounds.
-const PAUSE: Duration = Duration::from_secs(10);
+const ROUND_INTERVAL: Duration = Duration::from_secs(10);
 /// How long answers may take, and how soon a node that did not answer is asked again.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Rounds in a row without an answer that count: one datagram may get lost.
@@ -198,7 +198,7 @@ impl Prober {
             let mut asked = self.next(true);
             if Instant::now() >= next_turn {
                 asked.extend(self.next(false));
-                next_turn = Instant::now() + PAUSE;
+                next_turn = Instant::now() + ROUND_INTERVAL;
             }
             self.ask(&asked).await;
             self.say();

@@ -8,21 +8,22 @@ use tonic::transport::Channel;
 
 /// How long a manager may take to answer. A node counts as down after three heartbeats of 1 s:
 /// this leaves time to find another manager.
-pub(crate) const ANSWER: Duration = Duration::from_secs(1);
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A TLS handshake takes two round trips, and a manager may be on another continent.
-const HANDSHAKE: Duration = Duration::from_secs(2);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long an address may take before the next one is tried beside it.
 const HEAD_START: Duration = Duration::from_millis(100);
-/// A silent connection is probed this often, and given up after [`ANSWER`] without a reply.
-const PROBE: Duration = Duration::from_millis(500);
+/// A silent connection is probed this often, and given up after [`RESPONSE_TIMEOUT`] without a
+/// reply.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Connects to a manager; a dead one is found soon.
 pub(crate) async fn connect(credentials: &Credentials, addr: &str) -> Result<Channel, DialError> {
     let dial = Dial {
-        connect_timeout: ANSWER,
-        handshake_timeout: HANDSHAKE,
-        keepalive_interval: PROBE,
-        keepalive_timeout: ANSWER,
+        connect_timeout: RESPONSE_TIMEOUT,
+        handshake_timeout: HANDSHAKE_TIMEOUT,
+        keepalive_interval: KEEPALIVE_INTERVAL,
+        keepalive_timeout: RESPONSE_TIMEOUT,
         keepalive_while_idle: true,
     };
     shoal_transport::connect(credentials, addr, &dial).await

@@ -37,7 +37,7 @@ const QUEUE: usize = 64;
 
 /// How often the kernel is compared with the plan: it takes some milliseconds, and what it mends is
 /// rare.
-const RESYNC: Duration = Duration::from_secs(30);
+const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Ids of the other nodes, by their data-path addresses.
 pub(crate) type Nodes = BTreeMap<IpAddr, String>;
@@ -98,7 +98,7 @@ impl Setup {
             file: state_dir.join(ROUTES),
             conditions: watch::channel(ByTask::new()).1,
             outlook: watch::channel(Outlook::default()).1,
-            resync_every: RESYNC,
+            resync_every: RESYNC_INTERVAL,
         }
     }
 }

@@ -16,7 +16,7 @@ use crate::executor::mixed::{Mixed, Runtime};
 use crate::executor::native::{self, Native};
 use crate::executor::{Controller, Executor, ExecutorError, RunState};
 use crate::layout::{MANAGERS, ROUTES, STARTING, TASKS};
-use crate::worker::KILL;
+use crate::worker::KILL_TIMEOUT;
 
 /// Removes the tasks of a node whose agent does not run, and what the agent keeps on disk, as
 /// [`Agent::remove_all`](crate::Agent::remove_all) does: each task is asked to stop and has its
@@ -63,7 +63,7 @@ pub async fn remove_tasks(
             let controller = executor.controller(&task);
             stopping.spawn(async move {
                 let grace = task.spec.clone().unwrap_or_default().stop_grace_period();
-                match timeout(grace + KILL, remove(controller, &task)).await {
+                match timeout(grace + KILL_TIMEOUT, remove(controller, &task)).await {
                     Ok(Ok(())) => {}
                     Ok(Err(error)) => {
                         tracing::warn!(task.id = %task.id, %error, "the task is not cleaned up");

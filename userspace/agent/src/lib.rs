@@ -90,7 +90,7 @@ pub use crate::traces::TraceItem;
 use crate::worker::Worker;
 
 /// How long a daemon that stops waits for the leader to hear of it.
-const FAREWELL: Duration = Duration::from_millis(500);
+const RESTART_NOTICE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a host that shuts down serves on: until the other nodes avoid its tasks, and with a
 /// health port, until load balancers with the usual settings have noticed.
 const SHUTDOWN: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
@@ -323,7 +323,7 @@ impl Agent {
             let mut restart_notice = self.restart_notice.subscribe();
             let heard =
                 restart_notice.wait_for(|restart_notice| *restart_notice == RestartNotice::Heard);
-            let _ = tokio::time::timeout(FAREWELL, heard).await;
+            let _ = tokio::time::timeout(RESTART_NOTICE_TIMEOUT, heard).await;
         }
     }
 

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 const BELIEVED: u32 = 3;
 
 /// How long a node is without a manager before that is worth a warning: longer than an election.
-const ALONE: Duration = Duration::from_secs(3);
+const NO_MANAGER_WARNING_DELAY: Duration = Duration::from_secs(3);
 
 /// Where it is published.
 #[derive(Debug)]
@@ -56,7 +56,8 @@ impl Notifications {
     pub(crate) fn alone(&mut self, why: &str) {
         let since = self.alone_since.borrow().unwrap_or_else(SystemTime::now);
         self.alone_since.send_replace(Some(since));
-        if since.elapsed().is_ok_and(|alone| alone >= ALONE) && !self.told_alone {
+        if since.elapsed().is_ok_and(|alone| alone >= NO_MANAGER_WARNING_DELAY) && !self.told_alone
+        {
             self.told_alone = true;
             tracing::warn!("this node has no manager; its tasks and published ports go on: {why}");
         }

@@ -27,9 +27,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Looks at the disks for one at the engine, which costs more.
 const ENGINE: u32 = 5;
 /// How long an engine may be away: tasks wait for one that is upgraded.
-const AWAY: Duration = Duration::from_secs(10);
+const ENGINE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long all must have been well before new tasks come.
-const STEADY: Duration = Duration::from_secs(5);
+const RECOVERY_DELAY: Duration = Duration::from_secs(5);
 /// Room that a full disk must have again, compared with what made it full.
 const AGAIN: u64 = 2;
 
@@ -81,7 +81,7 @@ async fn look(engine: Option<PathBuf>, disks: Disks, tell: watch::Sender<Obstacl
             let answers = disks.learn(socket).await;
             away_since = (!answers).then(|| away_since.unwrap_or_else(Instant::now));
         }
-        let is_away = away_since.is_some_and(|since| since.elapsed() >= AWAY);
+        let is_away = away_since.is_some_and(|since| since.elapsed() >= ENGINE_TIMEOUT);
         if found == Obstacle::None && is_away {
             found = Obstacle::NoRuntime;
         }
@@ -133,7 +133,7 @@ impl Debounce {
             self.well_since = None;
             return found;
         }
-        let is_steady = now - *self.well_since.get_or_insert(now) >= STEADY;
+        let is_steady = now - *self.well_since.get_or_insert(now) >= RECOVERY_DELAY;
         if is_steady { Obstacle::None } else { told }
     }
 }

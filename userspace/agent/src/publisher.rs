@@ -26,7 +26,7 @@ use crate::executor::{Executor, ExecutorError};
 use crate::logs::Record;
 
 /// Before the leader is asked again for what is wanted: it may just have been elected.
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Streams of one node at a time. Each holds a block of output; more would be an attack or a fault.
 const STREAMS_MAX: usize = 1_024;
 
@@ -59,7 +59,7 @@ impl Publisher {
             if let Err(status) = self.serve(channel.clone(), addr, session_id).await {
                 tracing::debug!(%status, "no log subscriptions");
             }
-            sleep(RETRY).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }
 
@@ -124,7 +124,7 @@ impl Publisher {
                 Ok(channel) => return channel,
                 Err(error) => tracing::debug!(%addr, %error, "no connection for output"),
             }
-            sleep(RETRY).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }
 

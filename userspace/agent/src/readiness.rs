@@ -18,14 +18,14 @@ use shoal_routing::NAME_SERVER;
 use tokio::time::{Instant, sleep};
 
 /// How long a task may take until it listens on a published TCP port: servers in Java need a while.
-const SLOW: Duration = Duration::from_secs(30);
+const LISTEN_TIMEOUT: Duration = Duration::from_secs(30);
 /// A port on which the task does not listen by then may be meant for later, if it listens on
 /// another one or if the port is one for datagrams.
-const REST: Duration = Duration::from_secs(5);
+const OTHER_PORTS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Between looks at the tables: at first a fraction of what a client's first packet takes.
-const PERIOD: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The same for a task that runs without listening.
-const LATER: Duration = Duration::from_secs(2);
+const LATE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Ports of the task that are named in place of the missing one.
 const NAMED: usize = 5;
 
@@ -59,7 +59,7 @@ impl fmt::Display for Missing {
 /// with the first TCP port that is missing then.
 pub(crate) async fn wait(pid: u32, ports: &[PortConfig]) -> Option<Missing> {
     let started = Instant::now();
-    let mut period = PERIOD;
+    let mut period = POLL_INTERVAL;
     loop {
         let missing: Vec<_> = ports.iter().filter(|port| !listens(pid, port)).collect();
         if missing.is_empty() {
@@ -70,7 +70,7 @@ pub(crate) async fn wait(pid: u32, ports: &[PortConfig]) -> Option<Missing> {
             return Some(Missing { port, others: listeners(pid) });
         }
         sleep(period).await;
-        period = (period * 5 / 4).min(PERIOD * 40);
+        period = (period * 5 / 4).min(POLL_INTERVAL * 40);
     }
 }
 
@@ -78,7 +78,7 @@ pub(crate) async fn wait(pid: u32, ports: &[PortConfig]) -> Option<Missing> {
 fn listen_timeout(ports: &[PortConfig], missing: &[&PortConfig]) -> Duration {
     let of_tcp = ports.iter().filter(is_tcp).count();
     let is_silent = of_tcp > 0 && missing.iter().filter(|port| is_tcp(port)).count() == of_tcp;
-    if is_silent { SLOW } else { REST }
+    if is_silent { LISTEN_TIMEOUT } else { OTHER_PORTS_TIMEOUT }
 }
 
 fn is_tcp(port: &&PortConfig) -> bool {
@@ -88,7 +88,7 @@ fn is_tcp(port: &&PortConfig) -> bool {
 /// Returns once a task that ran without it listens on all its TCP ports.
 pub(crate) async fn later(pid: u32, ports: &[PortConfig]) {
     while !ports.iter().filter(is_tcp).all(|port| listens(pid, port)) {
-        sleep(LATER).await;
+        sleep(LATE_POLL_INTERVAL).await;
     }
 }
 
@@ -189,13 +189,13 @@ mod tests {
     #[tokio::test]
     async fn a_process_that_listens_is_not_waited_for() {
         let (_listener, port) = server("0.0.0.0:0");
-        let found = timeout(PERIOD, wait(std::process::id(), &[tcp(port)])).await;
+        let found = timeout(POLL_INTERVAL, wait(std::process::id(), &[tcp(port)])).await;
         assert_eq!(found.unwrap(), None);
     }
 
     #[tokio::test]
     async fn a_process_without_ports_is_not_waited_for() {
-        assert_eq!(timeout(PERIOD, wait(std::process::id(), &[])).await.unwrap(), None);
+        assert_eq!(timeout(POLL_INTERVAL, wait(std::process::id(), &[])).await.unwrap(), None);
     }
 
     #[test]
@@ -217,11 +217,11 @@ mod tests {
     #[test]
     fn a_slow_server_has_half_a_minute_and_one_that_serves_has_less() {
         for (ports, missing, expected) in [
-            (vec![tcp(80)], vec![tcp(80)], SLOW),
-            (vec![tcp(80), udp(80)], vec![tcp(80), udp(80)], SLOW),
-            (vec![tcp(80), udp(80)], vec![udp(80)], REST),
-            (vec![tcp(80), tcp(81)], vec![tcp(81)], REST),
-            (vec![udp(80)], vec![udp(80)], REST),
+            (vec![tcp(80)], vec![tcp(80)], LISTEN_TIMEOUT),
+            (vec![tcp(80), udp(80)], vec![tcp(80), udp(80)], LISTEN_TIMEOUT),
+            (vec![tcp(80), udp(80)], vec![udp(80)], OTHER_PORTS_TIMEOUT),
+            (vec![tcp(80), tcp(81)], vec![tcp(81)], OTHER_PORTS_TIMEOUT),
+            (vec![udp(80)], vec![udp(80)], OTHER_PORTS_TIMEOUT),
         ] {
             let missing: Vec<_> = missing.iter().collect();
             assert_eq!(listen_timeout(&ports, &missing), expected, "{ports:?} {missing:?}");

@@ -20,7 +20,7 @@ use tonic::{Code, Status};
 use crate::dial::connect;
 
 /// Before the leader is asked again who wants this node.
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Users at a time; more are told that the node does not answer.
 const USERS_MAX: usize = 256;
 
@@ -63,7 +63,7 @@ impl ReverseTunnel {
                 Err(status) => tracing::debug!(%status, "no users of other nodes"),
                 Ok(()) => {}
             }
-            sleep(RETRY).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }
 

@@ -52,7 +52,7 @@ const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_
 const REFUSED_RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
 /// How long a manager that was found dead is passed over, also when others still name it the
 /// leader: about an election. Not for ever: the link may have been cut, and it still leads.
-const SHUNNED: Duration = Duration::from_secs(2);
+const DEAD_MANAGER_BACKOFF: Duration = Duration::from_secs(2);
 /// Followers in a row that may name another leader before the agent waits: managers that are
 /// electing may point at each other.
 const REDIRECTS: u32 = 3;
@@ -113,7 +113,7 @@ impl Session {
                 Ok(channel) => self.attend(&addr, channel, &mut served).await,
                 Err(error) => error.into(),
             };
-            dead = dead.filter(|(_, since)| since.elapsed() < SHUNNED);
+            dead = dead.filter(|(_, since)| since.elapsed() < DEAD_MANAGER_BACKOFF);
             let shunned = dead.as_ref().map(|(addr, _)| addr.as_str());
             self.notifications.alone(&format!("{addr}: {ended}"));
             if served || matches!(ended, Ended::Unreachable(_)) {

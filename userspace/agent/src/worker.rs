@@ -27,7 +27,7 @@ use crate::volumes::Volumes;
 
 /// How long a task may take to be gone once it is killed: a node must be able to leave although one
 /// cannot be.
-pub(crate) const KILL: Duration = Duration::from_secs(20);
+pub(crate) const KILL_TIMEOUT: Duration = Duration::from_secs(20);
 /// First and longest delay before a task is taken over again whose loop has failed.
 const AGAIN: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
@@ -113,7 +113,7 @@ impl Worker {
     /// Stops all tasks, each in its grace period, and removes all that is of them. What cannot be
     /// killed, as a process that waits for a dead disk, stays.
     pub(crate) async fn remove_all(&mut self) {
-        self.remove_within(KILL).await;
+        self.remove_within(KILL_TIMEOUT).await;
     }
 
     async fn remove_within(&mut self, kill: Duration) {

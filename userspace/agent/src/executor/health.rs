@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use crate::executor::{ExecutorError, Ran, Runner};
 
 /// Delay before the first check; it doubles up to the start interval.
-const FIRST: Duration = Duration::from_millis(100);
+const FIRST_CHECK_DELAY: Duration = Duration::from_millis(100);
 /// Docker's interval and timeout.
 const INTERVAL: Duration = Duration::from_secs(30);
 /// Docker's interval until the first success.
@@ -57,7 +57,7 @@ impl Schedule {
             grace: interval.max(Duration::from_nanos(config.start_period_ns)),
             start_interval: or(config.start_interval_ns, START_INTERVAL).min(interval),
             failures: 0,
-            delay: Some(FIRST.min(interval)),
+            delay: Some(FIRST_CHECK_DELAY.min(interval)),
         }
     }
 

@@ -16,7 +16,7 @@ use super::native::{Native, spec::is_folder};
 use super::{Controller, Executor, Logs};
 
 /// Between checks whether a task whose output is followed has begun.
-const POLL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How new tasks run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -101,7 +101,7 @@ async fn begun(task_dir: &Path) -> Option<Runtime> {
             return runtime;
         }
         seen |= exists;
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -133,9 +133,9 @@ mod tests {
             let tasks = tempfile::tempdir().unwrap();
             let dir = tasks.path().join("task");
             let mut waiting = std::pin::pin!(begun(&dir));
-            assert!(tokio::time::timeout(POLL * 2, &mut waiting).await.is_err());
+            assert!(tokio::time::timeout(POLL_INTERVAL * 2, &mut waiting).await.is_err());
             std::fs::create_dir(&dir).unwrap();
-            assert!(tokio::time::timeout(POLL * 2, &mut waiting).await.is_err());
+            assert!(tokio::time::timeout(POLL_INTERVAL * 2, &mut waiting).await.is_err());
             match file {
                 Some(name) => std::fs::write(dir.join(name), "{}").unwrap(),
                 None => std::fs::remove_dir(&dir).unwrap(),

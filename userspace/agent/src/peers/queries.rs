@@ -10,9 +10,9 @@ use super::message::{Message, QUERIED_MAX};
 use crate::kernel::Routes;
 
 /// Between two queries of a node that has reported something: its next notice may get lost.
-const AGAIN: Duration = Duration::from_secs(5);
+const REQUERY_INTERVAL: Duration = Duration::from_secs(5);
 /// Between two turns while there is no manager.
-const TURN: Duration = Duration::from_millis(500);
+const ROUND_ROBIN_INTERVAL: Duration = Duration::from_millis(500);
 /// Nodes that are asked in one turn.
 const IN_TURN: usize = 16;
 
@@ -57,14 +57,14 @@ impl Queries {
     ) -> Vec<(u16, Message)> {
         self.is_behind &= !has_manager;
         if now >= self.again_at {
-            self.again_at = now + AGAIN;
+            self.again_at = now + REQUERY_INTERVAL;
             self.due.extend(self.reported.keys());
         }
         if has_manager {
             // Most sessions that end are back before this is over.
-            self.turn_at = now + TURN;
+            self.turn_at = now + ROUND_ROBIN_INTERVAL;
         } else if now >= self.turn_at {
-            self.turn_at = now + TURN;
+            self.turn_at = now + ROUND_ROBIN_INTERVAL;
             let behind = routes.peers.range(self.turn.saturating_add(1)..);
             for (node, _) in behind.chain(routes.peers.range(..=self.turn)).take(IN_TURN) {
                 self.due.insert(*node);

@@ -23,7 +23,7 @@ use super::queries::Queries;
 use crate::kernel::Routes;
 
 /// Between two looks at the routes while there is no other node.
-const ALONE: Duration = Duration::from_secs(1);
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a node may be without a manager before newer routes elsewhere make it stale.
 const STALE_AFTER: Duration = Duration::from_secs(3);
 /// When a notice about this node's own backends is repeated: at first, and from then on.
@@ -158,7 +158,7 @@ impl Watcher {
         if self.routes.own == 0 {
             now + RETRY
         } else if self.routes.peers.is_empty() {
-            now + ALONE
+            now + IDLE_INTERVAL
         } else {
             self.findings.detector.lock().deadline()
         }

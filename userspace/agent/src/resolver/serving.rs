@@ -37,10 +37,10 @@ pub(super) const CONNECTIONS_MAX: usize = 64;
 /// Questions of one connection that wait for their answers; more are read later.
 const AT_ONCE: usize = 32;
 /// A connection whose next question or answer takes longer is closed.
-const IDLE: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Between two tries where the kernel gives nothing: its reason, such as too many open files,
 /// lasts.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A name server that answers until it is dropped.
 pub(crate) struct Serving {
@@ -98,7 +98,7 @@ async fn datagrams(socket: net::UdpSocket, resolver: Arc<Resolver>) -> End {
             Ok(received) => received,
             Err(error) => {
                 tracing::debug!(%error, "a task's name server hears nothing");
-                sleep(PAUSE).await;
+                sleep(RETRY_INTERVAL).await;
                 continue;
             }
         };
@@ -144,7 +144,7 @@ async fn connections(listener: net::TcpListener, resolver: Arc<Resolver>) -> End
             }
             Err(error) => {
                 tracing::debug!(%error, "a task's name server takes no connection");
-                sleep(PAUSE).await;
+                sleep(RETRY_INTERVAL).await;
             }
         }
     }
@@ -169,7 +169,7 @@ async fn converse(stream: net::TcpStream, resolver: &Resolver) -> io::Result<()>
                 }
             }
             Some(answer) = answers.next() => match answer {
-                Some(answer) => timeout(IDLE, write(&mut to, &answer)).await??,
+                Some(answer) => timeout(IDLE_TIMEOUT, write(&mut to, &answer)).await??,
                 None => return Ok(()),
             },
         }
@@ -179,7 +179,7 @@ async fn converse(stream: net::TcpStream, resolver: &Resolver) -> io::Result<()>
 
 /// The next question, and what it was read from.
 async fn next(mut from: OwnedReadHalf) -> (OwnedReadHalf, io::Result<Vec<u8>>) {
-    let question = timeout(IDLE, read(&mut from)).await;
+    let question = timeout(IDLE_TIMEOUT, read(&mut from)).await;
     (from, question.unwrap_or_else(|late| Err(late.into())))
 }
 

@@ -12,12 +12,12 @@ use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
-use crate::dial::ANSWER;
+use crate::dial::RESPONSE_TIMEOUT;
 
 /// Metadata key under which a follower names the leader.
 const LEADER: &str = "shoal-leader";
 /// How long a session may take to open: the leader commits the node's arrival first.
-const OPEN: Duration = Duration::from_secs(3);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Unanswered calls of one kind before the session is given up. Probes find a dead manager before
 /// that; this is for one that lives and does not get to its work.
 pub(super) const MISSED: u32 = 3;
@@ -51,9 +51,9 @@ pub(super) async fn open(
     request: SessionRequest,
 ) -> Result<(DispatcherClient<Channel>, SessionStart, Streaming<SessionMessage>), Ended> {
     let mut client = DispatcherClient::new(channel).max_decoding_message_size(MESSAGE_BYTES);
-    let opened = timeout(OPEN, client.session(request)).await;
+    let opened = timeout(OPEN_TIMEOUT, client.session(request)).await;
     let mut stream = opened.map_err(|_| Ended::Silent)?.map_err(refused)?.into_inner();
-    let first = timeout(OPEN, stream.message()).await.map_err(|_| Ended::Silent)?;
+    let first = timeout(OPEN_TIMEOUT, stream.message()).await.map_err(|_| Ended::Silent)?;
     match first.map_err(refused)?.ok_or(Ended::Closed)?.message {
         Some(Message::Start(start)) => Ok((client, start, stream)),
         _ => Err(Ended::NoStart),
@@ -62,7 +62,7 @@ pub(super) async fn open(
 
 /// Gives a call its time.
 pub(super) async fn answer<T>(call: impl Future<Output = T>) -> Result<T, Ended> {
-    timeout(ANSWER, call).await.map_err(|_| Ended::Silent)
+    timeout(RESPONSE_TIMEOUT, call).await.map_err(|_| Ended::Silent)
 }
 
 /// What a status from a manager means.

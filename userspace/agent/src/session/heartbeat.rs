@@ -15,7 +15,7 @@ use crate::kernel::Kernel;
 use crate::peers::Peers;
 
 /// Between heartbeats, whatever a manager says: no node is to flood it.
-const SHORTEST: Duration = Duration::from_millis(10);
+const MIN_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How far the daemon is with announcing its restart.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -105,7 +105,7 @@ impl Heartbeat {
 
 /// Ticks, the first one at once.
 pub(super) fn every(period_ns: u64) -> Interval {
-    let mut ticks = interval(Duration::from_nanos(period_ns).max(SHORTEST));
+    let mut ticks = interval(Duration::from_nanos(period_ns).max(MIN_INTERVAL));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     ticks
 }

@@ -20,10 +20,10 @@ use crate::layout::{MANAGERS, STARTING};
 use crate::managers::Managers;
 
 /// Before each try. A start that reuses its programs is over before the first one.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How long a start may take. A node must not look ready for ever while it starts no task.
-const LONGEST: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Keeps the node ready until it is dropped. The managers learn nothing new about the node, and its
 /// assignments are ignored.
@@ -41,14 +41,14 @@ pub fn hold_session(config: &Config) -> impl Future<Output = ()> + use<> {
     let is_first = File::create_new(marker).is_ok();
     async move {
         if is_first && let Ok(managers) = managers {
-            let _ = timeout(LONGEST, keep(&credentials, managers, request)).await;
+            let _ = timeout(START_TIMEOUT, keep(&credentials, managers, request)).await;
         }
     }
 }
 
 async fn keep(credentials: &Credentials, mut managers: Managers, request: SessionRequest) {
     loop {
-        sleep(PAUSE).await;
+        sleep(RETRY_INTERVAL).await;
         for _ in 0..2 {
             let connected = connect_any(credentials, managers.next(&[])).await;
             let Some((_, Ok(channel))) = connected else { break };

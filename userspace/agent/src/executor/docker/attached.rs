@@ -62,11 +62,11 @@ const FULL: &str = "no address is free";
 /// How long they are asked again then: they may not know yet that a container there has ended.
 const FULL_TIMEOUT: Duration = Duration::from_secs(2);
 /// After a call that could not be taken.
-const RETRY: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How often folders are looked for whose container was removed.
-const SWEEP: Duration = Duration::from_secs(60);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 /// A container that is prepared may be made so much later: its image may still be pulled.
-const MADE_WITHIN: Duration = Duration::from_hours(1);
+const CREATE_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// Why a container cannot have the networks that it is to have.
 #[derive(Debug, thiserror::Error)]
@@ -238,7 +238,7 @@ impl Shared {
                 Err(error) => tracing::warn!(%error, key, "a container will not find its networks"),
             }
         }
-        let mut sweep = interval(SWEEP);
+        let mut sweep = interval(SWEEP_INTERVAL);
         loop {
             tokio::select! {
                 new = prepared.recv() => {
@@ -266,7 +266,7 @@ impl Shared {
         // An engine that is away still has them.
         let Ok(there) = self.node.engine.values_of(LABEL).await else { return };
         known.retain(|key, (answers, since)| {
-            if there.contains(key) || since.elapsed() < MADE_WITHIN {
+            if there.contains(key) || since.elapsed() < CREATE_TIMEOUT {
                 return true;
             }
             answers.abort();
@@ -284,7 +284,7 @@ impl Shared {
                 Ok(starter) => starter,
                 Err(error) => {
                     tracing::warn!(%error, key, "a container's call is lost");
-                    sleep(RETRY).await;
+                    sleep(RETRY_INTERVAL).await;
                     continue;
                 }
             };
@@ -343,7 +343,7 @@ impl Shared {
         loop {
             match self.ask_once(request.clone()).await {
                 Err(why) if why.starts_with(FULL) && begun.elapsed() < FULL_TIMEOUT => {
-                    sleep(RETRY).await;
+                    sleep(RETRY_INTERVAL).await;
                 }
                 answer => return answer,
             }

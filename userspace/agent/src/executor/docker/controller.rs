@@ -29,7 +29,7 @@ use crate::executor::{Controller, ExecutorError, Exit, MemoryFile, Ran, RunState
 /// the managers may try another node.
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a container that has started may take to its first call: a busy host runs it late.
-const CALL: Duration = Duration::from_secs(20);
+const STARTER_TIMEOUT: Duration = Duration::from_secs(20);
 /// Length of the name that an engine gives a volume without one.
 const VOLUME_ID: usize = 64;
 /// What Docker stops a container with.
@@ -113,7 +113,7 @@ impl DockerController {
             EngineError::Refused { message, .. } => failed(message),
             away @ EngineError::Away { .. } => away,
         })?;
-        match timeout(CALL, Starter::accept(&listener, command)).await {
+        match timeout(STARTER_TIMEOUT, Starter::accept(&listener, command)).await {
             Ok(Ok(starter)) => Ok((id, starter)),
             Ok(Err(error)) => Err(failed(error.to_string())),
             Err(_) => Err(failed("its first process does not call the daemon".into())),
@@ -134,7 +134,7 @@ impl DockerController {
         let mut shim = Command::new(&self.node.options.shim_exe);
         shim.args(["shim", "--lend"]).arg(starter.pid.to_string()).arg(&self.dir).arg(places);
         shim.env_clear().stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
-        let ended = timeout(CALL, output(&mut shim, files)).await;
+        let ended = timeout(STARTER_TIMEOUT, output(&mut shim, files)).await;
         let ended = ended.map_err(|_| failed("its secrets and configs take too long"))?;
         let ended = ended.map_err(|error| failed(&error.to_string()))?;
         if ended.status.success() {

@@ -20,7 +20,7 @@ const UNBOUNDED: &str = "json-file";
 const MAX_SIZE: &str = "max-size";
 const MAX_FILE: &str = "max-file";
 /// How long an answer serves: an engine may be started anew with other settings.
-const SERVES: Duration = Duration::from_secs(60);
+const CACHE_TTL: Duration = Duration::from_secs(60);
 
 /// What an engine is to be told where a service says something, or nothing.
 #[derive(Clone, Debug)]
@@ -44,7 +44,7 @@ impl Node {
             ContainerCreateBody { host_config: Some(host), ..body.clone() }
         };
         let learned = self.learned.lock().clone();
-        if let Some(learned) = learned.filter(|it| it.said == said && it.at.elapsed() < SERVES) {
+        if let Some(learned) = learned.filter(|it| it.said == said && it.at.elapsed() < CACHE_TTL) {
             return self.engine.create(name, with(&learned.told)).await;
         }
         let id = self.engine.create(name, body.clone()).await?;

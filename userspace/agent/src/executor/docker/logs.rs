@@ -20,7 +20,7 @@ use crate::executor::{ExecutorError, Logs};
 use crate::logs::Record;
 
 /// Between looks for a container that is not there yet, or an engine that is away.
-const POLL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Records that are given at once, where there are so many. An engine's have 16 KiB at most, and a
 /// manager reads 4 MiB.
 const BATCH: usize = 128;
@@ -75,7 +75,7 @@ impl Following {
                 if !(self.options.follow && error.is_away()) {
                     return Err(error);
                 }
-                sleep(POLL).await;
+                sleep(POLL_INTERVAL).await;
             }
             let Some(output) = &mut self.output else {
                 match self.open().await {
@@ -122,7 +122,7 @@ impl Following {
         let Some(id) = id.filter(|_| has_output) else {
             let may_come = self.options.follow && self.dir.exists();
             if may_come {
-                sleep(POLL).await;
+                sleep(POLL_INTERVAL).await;
             }
             return Ok(may_come);
         };

@@ -37,7 +37,7 @@ use super::{Controller, Executor, Logs};
 /// File in a task's folder with what the engine was told. Only tasks of this executor have one.
 const CONTAINER: &str = "container.json";
 /// How long an engine may take to say that it is there.
-const GREETING: Duration = Duration::from_secs(2);
+const PING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What the executor needs to know about its node.
 #[derive(Clone, Debug)]
@@ -154,12 +154,12 @@ impl Node {
 /// The release of the engine behind a socket; `None` when none answers.
 pub async fn release(socket: &Path) -> Option<String> {
     let engine = Engine::new(socket.to_owned());
-    let (release, _) = timeout(GREETING, engine.version()).await.ok()?.ok()?;
+    let (release, _) = timeout(PING_TIMEOUT, engine.version()).await.ok()?.ok()?;
     Some(release)
 }
 
 /// Where the engine behind a socket has its images and containers; `None` when none answers.
 pub(crate) async fn data_root(socket: &Path) -> Option<PathBuf> {
     let engine = Engine::new(socket.to_owned());
-    timeout(GREETING, engine.data_root()).await.ok()?.ok()
+    timeout(PING_TIMEOUT, engine.data_root()).await.ok()?.ok()
 }

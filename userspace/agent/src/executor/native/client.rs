@@ -17,7 +17,7 @@ use tokio::net::UnixStream;
 /// How long the shim may take for an answer; the command's exec is the longest of its works.
 const TIMEOUT: Duration = Duration::from_secs(25);
 /// How often a shim that is on its way up or down is looked at.
-pub(super) const POLL: Duration = Duration::from_millis(20);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// One task's shim, as seen from the daemon.
 #[derive(Debug)]

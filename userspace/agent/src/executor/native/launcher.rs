@@ -25,7 +25,7 @@ use tracing::warn;
 use crate::executor::MemoryFile;
 
 /// Before the launcher is asked again that has too much to do.
-const PAUSE: Duration = Duration::from_millis(2);
+const RETRY_INTERVAL: Duration = Duration::from_millis(2);
 
 const ENDED: &str = "the process that starts tasks ended; the daemon's log says why";
 
@@ -82,7 +82,7 @@ impl Launcher {
         loop {
             let socket = self.running(&mut is_new)?;
             match send(&socket, &words, &numbers) {
-                Err(Errno::EAGAIN) => sleep(PAUSE).await,
+                Err(Errno::EAGAIN) => sleep(RETRY_INTERVAL).await,
                 Err(Errno::EPIPE | Errno::ECONNRESET) => {
                     self.forget(&socket);
                     if is_new {

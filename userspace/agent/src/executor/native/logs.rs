@@ -14,7 +14,7 @@ use crate::logs::{Reader, Record};
 
 /// How soon new output is seen. A person who follows a log does not feel it, and a thousand tasks
 /// that are followed cost a look each.
-const POLL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The output in a task's folder. Each turn of the stream reads one block, so its consumer sets the
 /// pace.
@@ -57,7 +57,7 @@ impl Following {
                 return Ok(None);
             }
             if records.is_empty() {
-                tokio::time::sleep(POLL).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             }
             let all = records.len();

@@ -180,7 +180,7 @@ impl NativeController {
                     return Err(failed("signal the task", &error));
                 }
                 // The shim is on its way down.
-                Err(_) => tokio::time::sleep(client::POLL).await,
+                Err(_) => tokio::time::sleep(client::POLL_INTERVAL).await,
             }
         }
     }
@@ -227,7 +227,7 @@ impl Controller for NativeController {
                 }
                 Err(_) => {}
             }
-            tokio::time::sleep(client::POLL).await;
+            tokio::time::sleep(client::POLL_INTERVAL).await;
         }
     }
 
@@ -299,7 +299,7 @@ impl Controller for NativeController {
                     return Ok(Exit { code: None, error: Some(error.into()) });
                 }
                 RunState::Created { .. } | RunState::Running { .. } => {
-                    tokio::time::sleep(client::POLL).await;
+                    tokio::time::sleep(client::POLL_INTERVAL).await;
                 }
             }
         }
@@ -317,7 +317,7 @@ impl Controller for NativeController {
     async fn remove(&mut self) -> Result<(), ExecutorError> {
         self.signal(Signal::SIGKILL as i32).await?;
         while self.client.shim_lives() {
-            tokio::time::sleep(client::POLL).await;
+            tokio::time::sleep(client::POLL_INTERVAL).await;
             // On a full disk it has no room to write down how the task ended, and waits for some.
             if let Ok(Reply { stage: Stage::Exited, .. }) = self.client.ask(Request::Status).await {
                 self.remove_own().await?;

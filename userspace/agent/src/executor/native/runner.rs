@@ -20,7 +20,7 @@ use crate::executor::{ExecutorError, Ran, Runner};
 /// Bytes of a command's output that are kept, as Docker keeps of a health check's.
 const OUTPUT_MAX: u64 = 4_096;
 /// How long a command's output may take to come after its end.
-const LAST_WORDS: Duration = Duration::from_millis(100);
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Runs commands in one task.
 #[derive(Debug)]
@@ -60,7 +60,7 @@ impl Runner for NativeRunner {
             tokio::select! {
                 ended = child.wait() => {
                     // Whom it left behind may hold the streams for ever.
-                    let _ = timeout(LAST_WORDS, &mut reading).await;
+                    let _ = timeout(DRAIN_TIMEOUT, &mut reading).await;
                     ended
                 }
                 _ = &mut reading => child.wait().await,

@@ -12,8 +12,8 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::{
-    ATTACH_TIMEOUT, AttachedContainers, DESIRED_NETWORKS, EngineError, LABEL, PrepareError, RETRY,
-    Shared, attach_request,
+    ATTACH_TIMEOUT, AttachedContainers, DESIRED_NETWORKS, EngineError, LABEL, PrepareError,
+    RETRY_INTERVAL, Shared, attach_request,
 };
 use crate::disk::{replace, usable_id};
 
@@ -146,7 +146,7 @@ impl Shared {
                         ask(now.task_id.clone(), desired).await?;
                         asked = Some(now.task_id);
                     }
-                    _ => drop(timeout(RETRY, news.changed()).await),
+                    _ => drop(timeout(RETRY_INTERVAL, news.changed()).await),
                 }
             }
             Ok(())
