@@ -31,9 +31,9 @@ use crate::timing::AdaptiveTiming;
 use crate::types::TypeConfig;
 
 /// Between two rounds: fast enough for a cluster that is down, and a handful of small calls.
-const ROUND: Duration = Duration::from_secs(1);
+const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// How long one manager may take to answer: more than a handshake with a far and busy machine.
-const ANSWER: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Addresses of one round: more than any cluster has, whatever a name stands for.
 const ASKED: usize = 64;
 
@@ -63,7 +63,7 @@ impl Announcer {
     pub async fn run(self) -> End {
         // The latter do not change with each heartbeat.
         let (metrics, mut members) = (self.raft.metrics(), self.raft.server_metrics());
-        let mut round = interval(ROUND);
+        let mut round = interval(ROUND_INTERVAL);
         round.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
@@ -133,7 +133,7 @@ impl Announcer {
         let mut addrs = BTreeSet::new();
         for name in &self.join_addrs {
             // A name may stand for several managers, and for others than a moment ago.
-            if let Ok(Ok(found)) = timeout(ANSWER, tokio::net::lookup_host(name)).await {
+            if let Ok(Ok(found)) = timeout(RESPONSE_TIMEOUT, tokio::net::lookup_host(name)).await {
                 addrs.extend(found.map(|addr| addr.to_string()));
             }
         }
@@ -144,7 +144,7 @@ impl Announcer {
     }
 
     async fn ask(&self, addr: &str) {
-        let answer = timeout(ANSWER, async {
+        let answer = timeout(RESPONSE_TIMEOUT, async {
             let channel = network::connect(&self.credentials, addr).await?;
             let request = AnnounceRequest { from: Some(self.book.own().clone()) };
             let answer = LeaderClient::new(channel).announce(request).await?;

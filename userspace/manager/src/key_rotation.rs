@@ -22,7 +22,7 @@ use crate::state_machine::{StateMachine, View};
 use crate::vault::Vault;
 
 /// Between two tries on a disk that refuses.
-const RETRY: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// What the task needs.
 pub struct KeyRotation {
@@ -59,7 +59,7 @@ impl KeyRotation {
             };
             if let Err(failure) = done {
                 error!(%failure, "the manager's keys or files are not in order, trying again");
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
                 continue;
             }
             if applied.changed().await.is_err() {

@@ -28,20 +28,21 @@ use crate::state_machine::Raft;
 use crate::timing::AdaptiveTiming;
 
 /// Between two probes, and between two tries to connect that nobody waits for. With
-/// [`RETRY`] it is shorter than the transport's keep-alive, so a probe takes the place of a ping.
-const PROBE: Duration = Duration::from_millis(850);
+/// [`RETRY_INTERVAL`] it is shorter than the transport's keep-alive, so a probe takes the place of
+/// a ping.
+const PROBE_INTERVAL: Duration = Duration::from_millis(850);
 /// How long a probe may take beside the round trip, before another connection is tried.
-const ANSWER: Duration = Duration::from_millis(500);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Between two tries that somebody waits for: a joining or returning manager is found within this.
-pub const RETRY: Duration = Duration::from_millis(100);
+pub const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// For the answer to a SYN: twice the longest round trip that is supported, and shorter than the
 /// kernel's wait before it sends the next one.
-const CONNECT: Duration = Duration::from_millis(700);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// How managers connect to each other. A dead peer is noticed though nothing is asked of it: the
 /// next call must not wait for it.
 pub fn dial() -> Dial {
-    Dial { connect_timeout: CONNECT, keepalive_while_idle: true, ..Dial::default() }
+    Dial { connect_timeout: CONNECT_TIMEOUT, keepalive_while_idle: true, ..Dial::default() }
 }
 
 /// This manager's links, by the peers' Raft ids.
@@ -136,7 +137,7 @@ impl Links {
                 }
                 stays
             });
-            if let Ok(Err(_ended)) = timeout(PROBE * 20, metrics.changed()).await {
+            if let Ok(Err(_ended)) = timeout(PROBE_INTERVAL * 20, metrics.changed()).await {
                 self.by_id.lock().clear();
                 return End::Told;
             }
@@ -200,8 +201,8 @@ impl Link {
                 // The round trip is wanted before the first election.
                 self.probe(&open, &timing).await;
             }
-            sleep(RETRY).await;
-            timeout(PROBE, self.wanted.notified()).await.ok();
+            sleep(RETRY_INTERVAL).await;
+            timeout(PROBE_INTERVAL, self.wanted.notified()).await.ok();
         }
     }
 
@@ -229,7 +230,7 @@ impl Link {
     /// An announcement of nothing: every release answers it, without Raft or the disk.
     async fn probe(&self, open: &Open, timing: &AdaptiveTiming) -> Probed {
         let mut client = LeaderClient::new(open.channel.clone());
-        let (sent, limit) = (Instant::now(), ANSWER + timing.round_trip() * 2);
+        let (sent, limit) = (Instant::now(), PROBE_TIMEOUT + timing.round_trip() * 2);
         match timeout(limit, client.announce(AnnounceRequest { from: None })).await {
             Ok(Err(failure))
                 if failure.source().is_some() || status::wants_new_connection(&failure) =>

@@ -60,15 +60,15 @@ use crate::vault::Vault;
 /// Raft id of the manager that founds a cluster.
 const FOUNDER: u64 = 1;
 /// How long a new cluster may take: one manager on its own disk.
-const INIT: Duration = Duration::from_secs(20);
+const INIT_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a leaving leader waits for another to take over.
-const HAND_OVER: Duration = Duration::from_secs(2);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the log's writer may take to end: one flush, unless the disk is full.
-const CLOSE: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 const NO_STATE: &str = "this manager has not received the cluster's state yet";
 /// How long a step of the leader's loop may last: ten times as long as it takes to schedule a
 /// million tasks on 10,000 nodes.
-const STEP: Duration = Duration::from_secs(120);
+const WATCHDOG_TIMEOUT: Duration = Duration::from_secs(120);
 /// Raft's threads: one flows over to the other while it writes.
 const THREADS: usize = 2;
 
@@ -98,7 +98,7 @@ impl Manager {
         identity::claim(&folder, &config.vault, &identity, Some(&founding))?;
         let (reply, founded) = oneshot::channel();
         let manager = Self::start(config, identity, Some(reply)).await?;
-        match tokio::time::timeout(INIT, founded).await {
+        match tokio::time::timeout(INIT_TIMEOUT, founded).await {
             Ok(Ok(Ok(_))) => Ok(manager),
             Ok(Ok(Err(refusal))) => {
                 manager.shutdown().await;
@@ -107,7 +107,9 @@ impl Manager {
                 Err(ManagerError::Refused { reason: refusal.to_string() })
             }
             Ok(Err(_dropped)) => Err(ManagerError::raft("it ended while the cluster was founded")),
-            Err(_late) => Err(ManagerError::Timeout { what: "founding the cluster", limit: INIT }),
+            Err(_late) => {
+                Err(ManagerError::Timeout { what: "founding the cluster", limit: INIT_TIMEOUT })
+            }
         }
     }
 
@@ -390,7 +392,7 @@ impl Manager {
     pub async fn stopped(&self) -> String {
         tokio::select! {
             reason = self.raft_stopped() => reason,
-            () = self.watchdog.stuck(STEP) => "the leader's loop is stuck".into(),
+            () = self.watchdog.stuck(WATCHDOG_TIMEOUT) => "the leader's loop is stuck".into(),
         }
     }
 
@@ -447,7 +449,7 @@ impl Manager {
         }
         let disk = self.shared.disk.clone();
         self.runtime.shutdown().await;
-        if tokio::time::timeout(CLOSE, log_store::closed(disk)).await.is_err() {
+        if tokio::time::timeout(CLOSE_TIMEOUT, log_store::closed(disk)).await.is_err() {
             warn!("the log is not closed yet");
         }
     }
@@ -470,7 +472,7 @@ impl Manager {
             return;
         }
         let handed_over = |metrics: &RaftMetrics<TypeConfig>| metrics.state != ServerState::Leader;
-        if self.until(HAND_OVER, "handing leadership over", handed_over).await.is_err() {
+        if self.until(TRANSFER_TIMEOUT, "handing leadership over", handed_over).await.is_err() {
             warn!("no other manager took over in time");
         }
     }
@@ -570,7 +572,7 @@ impl RaftRuntime {
     async fn shutdown(&self) {
         let runtime = self.0.lock().take();
         if let Some(runtime) = runtime {
-            let end = tokio::task::spawn_blocking(move || runtime.shutdown_timeout(CLOSE));
+            let end = tokio::task::spawn_blocking(move || runtime.shutdown_timeout(CLOSE_TIMEOUT));
             drop(end.await);
         }
     }

@@ -27,9 +27,9 @@ use crate::types::{Peer, Types};
 /// Entries that a learner may lack when it becomes a voter: it gets them within one round trip.
 const CAUGHT_UP: u64 = 64;
 /// Before a refused change is looked at again.
-const RETRY: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// How long another manager may take to take over: an election without its time-out.
-const HAND_OVER: Duration = Duration::from_secs(2);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The next step towards the wanted membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -119,7 +119,7 @@ pub async fn reconcile<P: Platform>(
                     if is_new {
                         warn!("Raft refused that {what}, and is asked again: {refused}");
                     }
-                    env.sleep(RETRY).await;
+                    env.sleep(RETRY_INTERVAL).await;
                 } else {
                     env.witness(&Observation::ChangedMembers(&what));
                 }
@@ -151,7 +151,7 @@ pub async fn hand_over<P: Platform>(raft: &Raft<P>, heir: u64, env: &Env) {
             }
         }
     };
-    if env.timeout(HAND_OVER, handed_over).await.is_none() {
+    if env.timeout(TRANSFER_TIMEOUT, handed_over).await.is_none() {
         warn!(raft.id = heir, "no other manager took over in time");
     }
 }

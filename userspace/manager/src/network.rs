@@ -26,7 +26,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use crate::leader::Clocks;
-use crate::links::{Link, Links, RETRY, dial};
+use crate::links::{Link, Links, RETRY_INTERVAL, dial};
 use crate::state_machine::View;
 use crate::timing::AdaptiveTiming;
 use crate::types::{ENCODING, Peer, Snapshot, TypeConfig, Vote, from_message, to_message};
@@ -36,7 +36,7 @@ pub const MAX_MESSAGE: usize = 64 << 20;
 /// Bytes of a snapshot in one message.
 const PIECE: usize = 1 << 20;
 /// How long a peer may take to store entries; a disk's flush can take a while under load.
-const APPEND: Duration = Duration::from_secs(1);
+const APPEND_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longest message that goes over the link.
 const SHORT: usize = 32 << 10;
 /// Round trips in which a new connection is made and TCP finds its pace.
@@ -170,7 +170,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
-        let ttl = if request.entries.is_empty() { option.soft_ttl() } else { APPEND };
+        let ttl = if request.entries.is_empty() { option.soft_ttl() } else { APPEND_TIMEOUT };
         self.call(RPCTypes::AppendEntries, ttl, &request, |mut client, message| async move {
             client.append_entries(message).await
         })
@@ -243,7 +243,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     }
 
     fn backoff(&self) -> Option<Backoff> {
-        Some(Backoff::new(std::iter::repeat(RETRY)))
+        Some(Backoff::new(std::iter::repeat(RETRY_INTERVAL)))
     }
 }
 

@@ -19,7 +19,7 @@ use tonic::Status;
 use crate::listeners::{Listeners, Wanted};
 
 /// How long a node that listens may take to come.
-const COMING: Duration = Duration::from_secs(10);
+const CONNECT_BACK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What one end says.
 pub type Pieces = BoxStream<'static, Result<ProxyPiece, Status>>;
@@ -86,7 +86,7 @@ impl ProxyBroker {
                 "node {node_id} does not listen: it is down, or runs an older release"
             )));
         }
-        let came = timeout(COMING, coming).await;
+        let came = timeout(CONNECT_BACK_TIMEOUT, coming).await;
         came.ok().and_then(Result::ok).ok_or_else(|| {
             Status::unavailable(format!("node {node_id} does not answer: try again"))
         })

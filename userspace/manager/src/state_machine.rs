@@ -29,7 +29,7 @@ use crate::types::{LogId, Outcome, Real, Snapshot, SnapshotMeta, StoredMembershi
 use crate::vault::Vault;
 
 /// Between two tries to write a snapshot to a disk that refuses: the log only grows meanwhile.
-const RETRY: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// What readers share with the state machine.
 #[derive(Default)]
@@ -181,7 +181,7 @@ impl<P: Platform> StateMachine<P> {
     async fn save(&self, meta: &SnapshotMeta, bytes: Arc<Vec<u8>>) {
         while let Err(refused) = self.try_save(meta, &bytes).await {
             error!(error = %refused, "cannot write a snapshot, trying again");
-            self.env.sleep(RETRY).await;
+            self.env.sleep(RETRY_INTERVAL).await;
         }
     }
 

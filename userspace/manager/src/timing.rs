@@ -16,7 +16,7 @@ use crate::state_machine::View;
 /// Round trips of which the median counts: a busy moment must not slow the next fail-over down.
 const SAMPLES: usize = 5;
 /// Raft gives a heartbeat less than a second, so waiting for a longer round trip helps nobody.
-const FARTHEST: Duration = Duration::from_millis(800);
+const ROUND_TRIP_MAX: Duration = Duration::from_millis(800);
 
 /// The times that hold at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,7 +103,7 @@ impl AdaptiveTiming {
         if samples.len() == SAMPLES {
             samples.pop_front();
         }
-        samples.push_back(round_trip.min(FARTHEST));
+        samples.push_back(round_trip.min(ROUND_TRIP_MAX));
     }
 
     /// A manager is no member any more.

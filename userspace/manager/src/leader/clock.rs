@@ -13,9 +13,9 @@ use tracing::warn;
 use crate::platform::Env;
 
 /// A manager's word on the time counts for so long. Whoever was just elected has heard a quorum.
-const FRESH: Duration = Duration::from_secs(60);
+const SAMPLE_TTL: Duration = Duration::from_secs(60);
 /// A clock that is so far off is worth a word to its host's operator.
-const FAR: Duration = Duration::from_secs(60 * 60);
+const SKEW_WARNING_THRESHOLD: Duration = Duration::from_secs(60 * 60);
 
 /// The wall clock, read once, and corrected by those of the other managers and by what earlier
 /// leaders wrote: the cluster's time does not go back. A delay is over when it should be.
@@ -31,7 +31,7 @@ impl Clock {
         let env = others.env.clone();
         let (started, own) = (env.now(), env.wall());
         let epoch = cluster_time(store, own, &others.now());
-        if own.since(epoch).max(epoch.since(own)) > FAR {
+        if own.since(epoch).max(epoch.since(own)) > SKEW_WARNING_THRESHOLD {
             warn!(
                 clock_ns = own.nanos(),
                 cluster_ns = epoch.nanos(),
@@ -78,7 +78,7 @@ impl Clocks {
     /// What they say now.
     fn now(&self) -> Vec<Timestamp> {
         let mut clocks = self.said.lock();
-        clocks.retain(|_, (_, heard)| self.env.since(*heard) < FRESH);
+        clocks.retain(|_, (_, heard)| self.env.since(*heard) < SAMPLE_TTL);
         clocks.values().map(|(said, heard)| *said + self.env.since(*heard)).collect()
     }
 }

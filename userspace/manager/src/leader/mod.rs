@@ -56,10 +56,10 @@ const TAKEN: usize = 400;
 /// Messages that may wait for one agent. One that is further behind gets a full set anew.
 pub const SESSION_QUEUE: usize = 1024;
 /// Between two tries to propose while the leader's lease is in doubt.
-const RETRY: Duration = Duration::from_millis(30);
+const RETRY_INTERVAL: Duration = Duration::from_millis(30);
 /// How long a loop that was held up listens before it judges who is silent: what nodes said
 /// meanwhile is still on its way through this process.
-const LISTEN: Duration = Duration::from_millis(200);
+const STALL_GRACE_PERIOD: Duration = Duration::from_millis(200);
 
 /// Largest report of probes: two bytes for each node of the largest cluster, and some to spare.
 const REACHABILITY_BYTES: usize = 10 << 10;
@@ -155,7 +155,7 @@ impl<P: Platform> Leader<P> {
                 None => None,
             };
             if std::mem::take(&mut self.stalled) || stalled {
-                self.env.sleep(LISTEN).await;
+                self.env.sleep(STALL_GRACE_PERIOD).await;
             }
             for beat in inbox.beats() {
                 self.take(beat);
@@ -301,7 +301,7 @@ impl<P: Platform> Leader<P> {
                 for id in lost.chain(step.refused.iter().map(|(id, _)| id)) {
                     self.waiting.remove(id);
                 }
-                self.env.sleep(RETRY).await;
+                self.env.sleep(RETRY_INTERVAL).await;
                 return Some(());
             }
             self.control.committed(outcome.index);
@@ -372,7 +372,7 @@ impl<P: Platform> Leader<P> {
                 Ok(Err(ClientWriteError::ForwardToLeader(reason))) => {
                     debug!(%reason, "the proposal must wait");
                     self.env.witness(&Observation::Waits);
-                    self.env.sleep(RETRY).await;
+                    self.env.sleep(RETRY_INTERVAL).await;
                 }
                 Ok(Err(failure)) => {
                     warn!(%failure, "the proposal failed");

@@ -10,7 +10,7 @@ use shoal_api::time::Timestamp;
 use shoal_control::Input;
 
 /// Between two batches that reports alone ask for.
-const PAUSE: Duration = Duration::from_millis(10);
+const BATCH_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Those that wait.
 #[derive(Default)]
@@ -34,7 +34,7 @@ impl Reports {
 
     /// When they want to be taken, if some wait.
     pub(super) fn deadline(&self) -> Option<Timestamp> {
-        (!self.inputs.is_empty()).then(|| self.taken + PAUSE)
+        (!self.inputs.is_empty()).then(|| self.taken + BATCH_INTERVAL)
     }
 
     pub(super) fn take(&mut self, now: Timestamp) -> Vec<Input> {
@@ -57,8 +57,8 @@ mod tests {
         assert_eq!((reports.weight(), reports.take(now).len()), (2, 1));
         reports.add(report(), 2);
         reports.add(report(), 3);
-        assert_eq!((reports.deadline(), reports.weight()), (Some(now + PAUSE), 5));
-        assert_eq!((reports.take(now + PAUSE).len(), reports.weight()), (2, 0));
+        assert_eq!((reports.deadline(), reports.weight()), (Some(now + BATCH_INTERVAL), 5));
+        assert_eq!((reports.take(now + BATCH_INTERVAL).len(), reports.weight()), (2, 0));
         assert_eq!(reports.deadline(), None);
     }
 }

@@ -9,7 +9,7 @@ use crate::platform::Env;
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// How late a timer is at most where nothing is wrong. Both together are a small part of the time
 /// that a node may be silent.
-const LATE: Duration = Duration::from_millis(250);
+const TIMER_TOLERANCE: Duration = Duration::from_millis(250);
 
 /// Awaits something, and says beside it whether this process was held up meanwhile.
 pub(super) async fn detect_stall<T>(env: &Env, work: impl Future<Output = T>) -> (T, bool) {
@@ -18,7 +18,7 @@ pub(super) async fn detect_stall<T>(env: &Env, work: impl Future<Output = T>) ->
     loop {
         let since = env.now();
         let done = env.timeout(CHECK_INTERVAL, &mut work).await;
-        stalled |= env.since(since) > CHECK_INTERVAL + LATE;
+        stalled |= env.since(since) > CHECK_INTERVAL + TIMER_TOLERANCE;
         if let Some(done) = done {
             return (done, stalled);
         }

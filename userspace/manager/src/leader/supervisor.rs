@@ -29,9 +29,9 @@ use crate::types::{Real, Types};
 /// machine may miss for a moment, and shorter than the silence after which a node is down. It may
 /// be the one that is cut off, so it must not judge nodes by their silence. Latency does not
 /// stretch it: the newest answer is a heartbeat and a round trip old at most, which is far less.
-const ALONE: Duration = Duration::from_secs(2);
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a leader that hands over finishes what it has taken.
-const DRAIN: Duration = Duration::from_secs(1);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// A new leader gives the last one's node a second to open a session, however long the election
 /// took: both may have been restarted.
 const HEARD_AT_MOST: Duration = Duration::from_secs(2);
@@ -93,7 +93,7 @@ impl<P: Platform> Leadership<P> {
                     heir = self.reconcile() => if let Some(heir) = heir {
                         // What was taken is answered; what comes now waits for the next leader.
                         self.mailbox.close();
-                        let drain = DRAIN + self.timing.round_trip() * 3;
+                        let drain = DRAIN_TIMEOUT + self.timing.round_trip() * 3;
                         if self.env.timeout(drain, leader).await.is_none() {
                             warn!("some writes have no answer yet");
                         }
@@ -170,8 +170,9 @@ pub fn has_quorum<P: Platform>(now: &RaftMetrics<Types<P>>) -> bool {
 /// For how long that still holds without another answer.
 fn quorum_lasts<P: Platform>(now: &RaftMetrics<Types<P>>) -> Duration {
     if now.membership_config.membership().voter_ids().count() == 1 {
-        return ALONE;
+        return QUORUM_TIMEOUT;
     }
     let acked = now.last_quorum_acked.as_ref();
-    acked.map_or(Duration::ZERO, |acked| ALONE.saturating_sub(acked.into_inner().elapsed()))
+    acked
+        .map_or(Duration::ZERO, |acked| QUORUM_TIMEOUT.saturating_sub(acked.into_inner().elapsed()))
 }

@@ -164,7 +164,7 @@ async fn a_leader_that_was_held_up_hears_all_nodes_before_it_judges_one() {
     std::thread::sleep(SILENCE + Duration::from_millis(100));
     let mut beats: Vec<_> = (1..NODES).map(|number| leader.beat(number)).collect();
     // What the last one said took longer through this process.
-    tokio::time::sleep(LISTEN / 4).await;
+    tokio::time::sleep(STALL_GRACE_PERIOD / 4).await;
     beats.push(leader.beat(NODES));
     for (at, known) in futures::future::join_all(beats).await.into_iter().enumerate() {
         assert!(known.unwrap().is_some(), "node {} has no session any more", at + 1);

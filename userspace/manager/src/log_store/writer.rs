@@ -30,7 +30,7 @@ const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
 /// Commands in one commit. More would only delay the first of them.
 const GROUP: usize = 256;
 /// Between two tries to write to a disk that refuses: soon after space is freed, yet no busy loop.
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The thread that owns the file.
 pub(super) struct Writer {
@@ -107,7 +107,7 @@ impl Writer {
             if Arc::strong_count(&self.memory) == 1 {
                 return false;
             }
-            thread::sleep(RETRY);
+            thread::sleep(RETRY_INTERVAL);
         }
     }
 

@@ -27,7 +27,7 @@ use crate::{snapshot, types};
 /// not noticed. More would only take memory.
 pub const SNAPSHOTS: usize = 2;
 /// Between two pieces of a snapshot: a sender that is silent for longer is gone.
-const PIECE: Duration = Duration::from_secs(10);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The service.
 pub struct RaftRpc(pub Arc<Shared>);
@@ -72,7 +72,7 @@ fn answer<T: Serialize, E: Display>(result: Result<T, E>) -> Answer {
 }
 
 async fn next(messages: &mut Streaming<RaftMessage>) -> Result<Option<RaftMessage>, Status> {
-    let next = timeout(PIECE, messages.message()).await;
+    let next = timeout(CHUNK_TIMEOUT, messages.message()).await;
     next.map_err(|_late| status::stalled("the snapshot"))?
 }
 

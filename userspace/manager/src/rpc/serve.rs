@@ -192,7 +192,7 @@ async fn sign(
 }
 
 /// How long a certificate lives that a manager gives itself.
-const STOPGAP: Duration = Duration::from_secs(60 * 60);
+const TEMPORARY_CERT_LIFE: Duration = Duration::from_secs(60 * 60);
 
 /// A certificate for this manager by itself, until a leader gives it a proper one. Where all
 /// managers' certificates have expired none of them speaks to another, and there would never be a
@@ -207,7 +207,7 @@ pub async fn stopgap(shared: &Shared, csr: &[u8]) -> Result<IssuedCertificate, S
     drop(known.map_err(|_late| status::no_leader())?);
     let store = shared.view.store();
     let root_ca = store.cluster().and_then(|cluster| cluster.root_ca.clone()).unwrap_or_default();
-    ca::issue_for(&root_ca, STOPGAP, &request, &identity, now(), rand::random())
+    ca::issue_for(&root_ca, TEMPORARY_CERT_LIFE, &request, &identity, now(), rand::random())
         .map_err(|reason| status::no_signature(&reason))
 }
 

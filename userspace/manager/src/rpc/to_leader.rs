@@ -26,13 +26,13 @@ use crate::leader::Command;
 use crate::{members, network};
 
 /// Between two looks for a leader.
-const RETRY: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a leader is looked for whose brokers are wanted.
-const LOOKING: Duration = Duration::from_secs(5);
+const FIND_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// What a leader that is there answers within; a dead one must not take up a read's whole time.
-const ANSWER: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How late a heartbeat may be beside half a round trip, see [`is_fresh`].
-const LATE: Duration = Duration::from_millis(100);
+const HEARTBEAT_TOLERANCE: Duration = Duration::from_millis(100);
 
 /// The connection to the leader that was used last: where to, and with which of our certificates.
 #[derive(Default)]
@@ -68,7 +68,7 @@ pub enum BrokerRoute {
 /// # Errors
 /// There is none.
 pub async fn broker_route(shared: &Shared) -> Result<BrokerRoute, Status> {
-    let deadline = Instant::now() + LOOKING.max(shared.timing.current().read);
+    let deadline = Instant::now() + FIND_LEADER_TIMEOUT.max(shared.timing.current().read);
     loop {
         if shared.mailbox.is_open() {
             return Ok(BrokerRoute::Here);
@@ -81,7 +81,7 @@ pub async fn broker_route(shared: &Shared) -> Result<BrokerRoute, Status> {
         if Instant::now() >= deadline {
             return Err(status::no_leader());
         }
-        sleep(RETRY).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -216,15 +216,15 @@ async fn client(shared: &Shared, deadline: Instant) -> Option<LeaderClient<Chann
 /// connection swallows has no known outcome.
 fn is_fresh(shared: &Shared) -> bool {
     let current = shared.timing.current();
-    shared
-        .last_heard
-        .within(current.heartbeat.max(current.round_trip) + current.round_trip / 2 + LATE)
+    shared.last_heard.within(
+        current.heartbeat.max(current.round_trip) + current.round_trip / 2 + HEARTBEAT_TOLERANCE,
+    )
 }
 
 /// When a leader that is there has answered: the question and its answer take one round trip, a
 /// heartbeat that is under way and the one that confirms the leader take two more.
 fn answer_by(shared: &Shared, deadline: Instant) -> Instant {
-    deadline.min(Instant::now() + ANSWER + shared.timing.round_trip() * 3)
+    deadline.min(Instant::now() + RESPONSE_TIMEOUT + shared.timing.round_trip() * 3)
 }
 
 /// The next call to the leader makes a new connection.
@@ -243,10 +243,10 @@ fn keep_or_hang_up(shared: &Shared, failure: Option<Status>) {
 }
 
 async fn pause(shared: &Shared, deadline: Instant) -> Result<(), Status> {
-    if Instant::now() + RETRY >= deadline {
+    if Instant::now() + RETRY_INTERVAL >= deadline {
         return Err(trouble(shared));
     }
-    sleep(RETRY).await;
+    sleep(RETRY_INTERVAL).await;
     Ok(())
 }
 

@@ -24,7 +24,7 @@ use crate::daemon::renewal::{self, Pause};
 use crate::daemon::state::Role;
 
 /// How long the manager on this node may take to give a certificate: longer than an election.
-const OWN: Duration = Duration::from_secs(8);
+const LOCAL_MANAGER_TIMEOUT: Duration = Duration::from_secs(8);
 /// What a node says while its certificate has expired.
 const EXPIRED: &str = "Swarm certificates have expired. This node gets a new one from the first \
      manager that it reaches.";
@@ -161,7 +161,7 @@ impl Cluster {
                 Err(status) => warn!(%status, "this manager cannot renew its own certificate"),
             }
         }
-        match tokio::time::timeout(OWN, manager.renew(csr)).await {
+        match tokio::time::timeout(LOCAL_MANAGER_TIMEOUT, manager.renew(csr)).await {
             Ok(Ok(certificate)) => Some(given(certificate)),
             Ok(Err(status)) => {
                 debug!(%status, "the manager on this node gives no certificate");
