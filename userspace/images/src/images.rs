@@ -32,7 +32,7 @@ mod unused;
 const TRIES: (u32, u32) = (5, 1);
 /// How long a registry that did not answer is left alone by tasks whose image is here: each of them
 /// would wait for it.
-const LEFT_ALONE: Duration = Duration::from_secs(60);
+const REGISTRY_BACKOFF: Duration = Duration::from_secs(60);
 
 /// What a registry says of an image.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -174,7 +174,7 @@ impl Images {
         let here = store.resolve(reference);
         let registry = reference.domain();
         let silent = self.0.silent.lock().get(registry).copied();
-        let is_silent = silent.is_some_and(|since| since.elapsed() < LEFT_ALONE);
+        let is_silent = silent.is_some_and(|since| since.elapsed() < REGISTRY_BACKOFF);
         let need_not_ask = reference.digest().is_some() || self.0.prefer_local || is_silent;
         let enough = here.is_some() && need_not_ask;
         let pulled = if enough { None } else { Some(self.pull(reference, login).done().await) };

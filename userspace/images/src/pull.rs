@@ -29,7 +29,7 @@ const DEPTH_MAX: usize = 125;
 /// Indexes in indexes end here.
 pub(crate) const INDEXES_MAX: usize = 4;
 /// First pause before a registry is asked again; each next one is twice as long.
-const PAUSE: Duration = Duration::from_millis(250);
+const FIRST_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Longest pause that a registry may ask for: a user is waiting.
 const WAIT_MAX: Duration = Duration::from_secs(120);
 /// The same where a command can do without the answer.
@@ -365,7 +365,7 @@ struct Tries {
 
 impl Tries {
     fn new(tries: u32) -> Self {
-        Self { left: tries, pause: PAUSE, wait_max: WAIT_MAX }
+        Self { left: tries, pause: FIRST_RETRY_DELAY, wait_max: WAIT_MAX }
     }
 
     /// Waits for as long as the registry says, or a while; gives up where that is of no use.

@@ -31,7 +31,7 @@ use crate::worker_connections::{Counted, WorkerConnections};
 
 /// A stranger's call waits for one commit, at most the write time-out of the managers; its
 /// connection ends after this.
-const STRANGER: Duration = Duration::from_secs(60);
+const UNAUTHENTICATED_TIMEOUT: Duration = Duration::from_secs(60);
 /// What a stranger may send in that time: a request to join is a few kilobytes.
 const STRANGER_BYTES: usize = 256 << 10;
 /// Connections of strangers: machines that join at once.
@@ -110,7 +110,7 @@ pub fn accept(listener: TcpListener, credentials: &Credentials) -> Accepting {
     let credentials = credentials.clone();
     Accepting {
         handshakes: Handshakes::new(listener, move || Arc::clone(&credentials.held().server)),
-        strangers: Strangers { limiter: Limiter::new(STRANGERS), stay: STRANGER },
+        strangers: Strangers { limiter: Limiter::new(STRANGERS), stay: UNAUTHENTICATED_TIMEOUT },
         workers: WorkerConnections::default(),
     }
 }

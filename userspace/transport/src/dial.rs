@@ -22,7 +22,7 @@ use crate::stream::Stream;
 use crate::verify::{self, ALPN, CredentialsError, Pinned};
 
 /// A resolver that does not answer is given up after this; its own limits are longer.
-const LOOKUP: Duration = Duration::from_secs(5);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How to connect.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -214,7 +214,7 @@ impl Dialer {
     }
 
     async fn look_up(&self) -> Result<Vec<SocketAddr>, DialError> {
-        match timeout(LOOKUP, lookup_host((self.host.as_str(), self.port))).await {
+        match timeout(LOOKUP_TIMEOUT, lookup_host((self.host.as_str(), self.port))).await {
             Ok(Ok(found)) => Ok(found.collect()),
             Ok(Err(error)) => Err(self.no_address(&error.to_string())),
             Err(_) => Err(self.no_address("no name server answers")),

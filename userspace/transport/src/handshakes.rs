@@ -22,7 +22,7 @@ use tokio_rustls::server::TlsStream;
 use crate::handshake_limit::{Full, Limiter, Limits, Slot};
 
 /// A handshake takes two round trips: who needs longer than this is not trying.
-const HANDSHAKE: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Handshakes under way: what they hold in memory stays under some tens of megabytes, and a
 /// cluster's nodes that all come back at once get through in a few rounds.
 const HANDSHAKES: Limits = Limits {
@@ -37,7 +37,7 @@ const HANDSHAKES: Limits = Limits {
 /// then is silent.
 const ROW: usize = 16;
 /// After an error of `accept`, such as too many open files: time for something to be closed.
-const PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// A peer that has vanished is noticed after this long in seconds, and three probes more.
 const KEEPALIVE_S: u32 = 15;
 
@@ -103,7 +103,7 @@ impl Handshakes {
                     Ok(next) => next,
                     Err(error) => {
                         tracing::warn!(%error, "cannot take a connection");
-                        self.pause = Some(Box::pin(sleep(PAUSE)));
+                        self.pause = Some(Box::pin(sleep(ACCEPT_RETRY_INTERVAL)));
                         continue;
                     }
                 },
@@ -162,7 +162,7 @@ async fn handshake(
 ) -> Result<TlsStream<TcpStream>, HandshakeError> {
     tune(&tcp)?;
     let Slot { permit, out } = slot;
-    let handshake = timeout(HANDSHAKE, async {
+    let handshake = timeout(HANDSHAKE_TIMEOUT, async {
         let hello = LazyConfigAcceptor::new(Acceptor::default(), tcp).await?;
         permit.heard();
         // The others' first words come before this one's mathematics.

@@ -16,9 +16,9 @@ use super::insecure::Insecure;
 use super::{RegistryError, innermost, trust};
 
 /// How long a connection may take to be made.
-const CONNECT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a registry may be silent in the middle of an answer.
-const SILENCE: Duration = Duration::from_secs(30);
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// The registry of names without one, and the host that answers for it.
 const DOCKER_HUB: (&str, &str) = ("docker.io", "registry-1.docker.io");
 
@@ -99,8 +99,8 @@ fn client(folder: &Path, any_certificate: bool) -> Result<Client, RegistryError>
         ))
     };
     let mut builder = Client::builder()
-        .connect_timeout(CONNECT)
-        .read_timeout(SILENCE)
+        .connect_timeout(CONNECT_TIMEOUT)
+        .read_timeout(READ_TIMEOUT)
         .user_agent(concat!("shoal/", env!("CARGO_PKG_VERSION")));
     let own = Own::read(folder).map_err(|error| unreadable(error.to_string()))?;
     if any_certificate {
