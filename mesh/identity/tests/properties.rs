@@ -1,4 +1,4 @@
-//! What must hold for any text and any bytes: nothing panics, and what was written is read.
+//! Properties of any text and any bytes: nothing panics, and what was written is read.
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
 

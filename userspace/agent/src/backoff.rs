@@ -1,5 +1,5 @@
-//! How long to wait before the next try: doubling, with jitter, so that a thousand agents that
-//! lost the same manager do not come back in step.
+//! Exponential backoff with jitter, so that a thousand agents that lost the same manager do not
+//! come back in step.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Which of this node's tasks are of no use for new connections, as their own loops know.
+//! Conditions of this node's tasks: which cannot take new connections, as their own loops know.
 //!
 //! The node's rings follow this at once, and [other nodes](crate::peers) ask for it. Neither needs
 //! a manager.

@@ -1,4 +1,4 @@
-//! What an agent is started with.
+//! Configuration of an agent.
 
 use std::path::PathBuf;
 

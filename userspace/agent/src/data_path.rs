@@ -1,5 +1,5 @@
-//! Whether packets between this node and the others pass: the managers' connections may, while a
-//! firewall keeps back what tasks send.
+//! Data-path probing between this node and the others: a firewall may pass the managers'
+//! connections and still drop the tasks' packets.
 //!
 //! Every node sends the others two datagrams in turn to the port of VXLAN, a short one and one as
 //! long as its uplink carries, and answers each that it gets by a short one. Their VXLAN header is

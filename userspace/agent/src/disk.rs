@@ -1,4 +1,4 @@
-//! What an agent keeps on disk: each task as assigned, what was observed of it, and the managers.
+//! Disk state of an agent: each task as assigned, its observed status, and the managers.
 //!
 //! A task's folder holds `task.pb` (the protobuf message, so that no field is lost, but without the
 //! login for its image's registry), `status.json` and what its executor puts there. Files are

@@ -1,5 +1,4 @@
-//! How many files may be open: in the daemon as many as the kernel lets it, in tasks as many as
-//! before.
+//! File descriptor limits: the kernel's maximum for the daemon, the original limit for tasks.
 
 use std::sync::OnceLock;
 

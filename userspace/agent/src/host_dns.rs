@@ -1,4 +1,4 @@
-//! Whom this host asks for names, and how, as its `resolv.conf` says.
+//! Host DNS configuration: the servers and options of its `resolv.conf`.
 //!
 //! Source: resolv.conf(5); glibc, `resolv/res_init.c`, for what it takes beside that.
 

@@ -1,4 +1,4 @@
-//! What a node does with its tasks when it leaves its cluster.
+//! Removal of a node's tasks when it leaves its cluster.
 
 use std::fs;
 use std::io;

@@ -1,4 +1,4 @@
-//! Which task of this node a person means, for commands that go to the task itself.
+//! Lookup of this node's tasks by a user's word, for commands that go to the task itself.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! Which managers there are, and in which order to try them.
+//! Manager addresses, and the order in which to try them.
 //!
 //! The managers say who they are; that is kept on disk, and beside it the names by which the
 //! operator knows them. Names are looked up anew at each try: where all managers have moved, they

@@ -1,5 +1,5 @@
-//! What a task has of its networks: an interface for each, and where they have names, a name
-//! server.
+//! Network attachments of a task: an interface for each network, and a DNS server where they have
+//! names.
 //!
 //! A task reaches the outside unless it is on internal networks alone. It does so by its interface
 //! on the ingress network, if it has one. Else it gets one more, which the managers know nothing

@@ -1,5 +1,5 @@
-//! What keeps this node from running new tasks: its disk is full or read-only, or its Docker Engine
-//! is away. The managers are told, and give it none while that lasts.
+//! Obstacles: node conditions that prevent new tasks. The disk is full or read-only, or the Docker
+//! Engine is unavailable. The managers are told, and assign no tasks while that lasts.
 //!
 //! The disk is the daemon's own, and the one on which the engine has its data. What was full has
 //! room again when there is twice as much as it lacked, and has been for a while: else a node that

@@ -1,5 +1,5 @@
-//! What this node finds out about the others by itself, without managers: whether their hosts
-//! respond ([`Detector`]), and whether their tasks can take connections ([`queries`]).
+//! Peer failure detection without managers: whether other hosts respond ([`Detector`]), and whether
+//! their tasks can take connections ([`queries`]).
 //!
 //! The result is an [`Outlook`], which the rings follow. A thread of its own does the work, so that
 //! neither a disk nor a busy runtime delays it.

@@ -1,4 +1,4 @@
-//! Who looks at packets at the moment, and what each of them is told.
+//! Packet traces in progress, and the events that each of them receives.
 //!
 //! The kernel has one filter, which takes all that anybody wants; here each gets its own. Nobody is
 //! waited for: who reads too slowly is told how much was lost.

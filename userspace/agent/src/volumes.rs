@@ -1,4 +1,4 @@
-//! Who writes to this node's volumes: of a task and its successor only one at a time.
+//! Volume locks of this node: a task and its successor never write at the same time.
 //!
 //! The managers start a successor when its predecessor has stopped, but they do not wait for ever,
 //! and of a node that was cut off they do not know. A database that two processes write to is lost,

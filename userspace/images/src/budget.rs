@@ -1,4 +1,4 @@
-//! How much an image may be unpacked to.
+//! Budget for the unpacked size of an image.
 //!
 //! A few kilobytes can unpack to as many terabytes, in one file or in a million folders. Whatever
 //! an image makes this host keep is taken from its budget first.

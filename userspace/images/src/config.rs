@@ -1,4 +1,4 @@
-//! What an image says of itself: how it is to be run, for which machines, and of which layers.
+//! Image configuration and manifest: how to run the image, its platforms and its layers.
 //!
 //! Reads what registries and archives hold. How a service's own words go over the image's is the
 //! executor's to say.

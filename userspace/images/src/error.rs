@@ -1,4 +1,4 @@
-//! Why an image cannot be had, in sentences for a task's error column.
+//! Errors of getting an image, in sentences for a task's error column.
 
 use std::io;
 

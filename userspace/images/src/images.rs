@@ -1,4 +1,4 @@
-//! What a node does with images: gives them to tasks, and does what its operator says.
+//! Image service of a node: provides images to tasks, and carries out the operator's commands.
 //!
 //! An image is pulled once, however many ask for it at the same time; when the last of them goes
 //! away, so does the pull. Tasks ask the registry each time, as in Docker, and run from what is

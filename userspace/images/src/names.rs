@@ -1,4 +1,4 @@
-//! What the names of images mean, and which of them go by themselves.
+//! Image names: what each refers to, and which are garbage-collected.
 //!
 //! A name that somebody gave, by a pull or with an archive, stays until somebody takes it away. One
 //! that came with a task's pull goes some time after the last task that ran from its image: each

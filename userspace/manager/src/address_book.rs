@@ -1,4 +1,5 @@
-//! Where the other managers are: what the membership says, corrected by what they announced.
+//! Address book of the other managers: the membership's addresses, corrected by what they
+//! announced.
 //!
 //! A manager whose address changed says so itself, see [`crate::announce`]: without a leader nobody
 //! could write it into the membership. A later start of a manager outranks an earlier one by its

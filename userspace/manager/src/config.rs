@@ -1,4 +1,4 @@
-//! Where a manager keeps its state, how it is reached, and its timings.
+//! Configuration of a manager: its state directory, its address and its timings.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Why a manager could not be started or ended.
+//! Errors of starting and stopping a manager.
 
 use std::io;
 use std::path::{Path, PathBuf};

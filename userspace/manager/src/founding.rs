@@ -1,4 +1,4 @@
-//! What a new cluster starts from: its id, its root, its tokens, and its first node.
+//! Bootstrap data of a new cluster: its id, its root, its tokens, and its first node.
 //!
 //! All that only chance can give is drawn here, once, and goes into the first write as it is: so a
 //! founder that is killed half-way goes on with the same root that its own certificate is under.

@@ -1,4 +1,4 @@
-//! Doors for `tests/fuzz`: readers of bytes that nobody else needs to call, on any bytes.
+//! Fuzzing entry points for `tests/fuzz`: parsers that are otherwise private, on arbitrary bytes.
 //!
 //! Each function panics when something is wrong. Compiled with the feature `fuzzing` only.
 

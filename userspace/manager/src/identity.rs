@@ -1,4 +1,4 @@
-//! Who a Raft folder belongs to, so that no manager runs on another's log.
+//! Identity of a Raft directory's owner, so that no manager runs on another's log.
 //!
 //! One text file, `key=value` per line. It is written last, when everything else of a new manager
 //! is on the disk: a folder with it is whole, one without it is nobody's, whatever lies there.

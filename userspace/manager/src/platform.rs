@@ -1,5 +1,4 @@
-//! What the core of a manager takes from its machine: clocks, timers, chance, tasks, and a place
-//! for its snapshot.
+//! Platform of a manager's core: clocks, timers, randomness, tasks, and the snapshot store.
 //!
 //! The leader's loop and its supervisor, the members, the Raft tick, the compaction and the state
 //! machine reach the machine only through these. So `tests/simulation` runs the same code under a

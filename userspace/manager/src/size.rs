@@ -1,4 +1,4 @@
-//! How large the cluster's state is at most, so that a snapshot of it can always be sent.
+//! Size limit of the cluster's state, so that a snapshot of it can always be sent.
 //!
 //! Nobody counts the store's objects: its last snapshot had so many bytes, and so many were written
 //! since. A write that would take the state over what a manager accepts from another is refused: a

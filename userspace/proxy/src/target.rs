@@ -1,4 +1,5 @@
-//! Which task or node a user means, where a worker could claim the word for itself.
+//! Target resolution: the task or node that a user means, where a worker could claim the word for
+//! itself.
 //!
 //! The managers choose ids and tasks' names. A worker states its host name, its tasks' states and
 //! container ids, and the ids of commands, so none of these alone decides where a command goes.

@@ -1,4 +1,4 @@
-//! What the spec mounts into a task, and the files of `/etc` that are made for it.
+//! Mounts from a task's spec, and the files of `/etc` that are generated for it.
 //!
 //! In two steps: the sources are taken while the host's tree is still there, as detached copies of
 //! their mounts, and put in their places once the task's root is its own. So neither a link of the

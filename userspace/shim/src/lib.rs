@@ -1,4 +1,4 @@
-//! One task's keeper: a small process that outlives the daemon.
+//! Shim of one task: a small process that outlives the daemon.
 //!
 //! Forked for each task by a process that the native executor starts once ([`launcher`]), and that
 //! has no threads; `shoal shim --dir TASK_DIR` does the same for one task. It forks away from the

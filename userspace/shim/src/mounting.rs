@@ -1,4 +1,4 @@
-//! What all that mounts needs: calls, and errors that say what was tried.
+//! Mount helpers: the calls, and errors that say what was tried.
 
 use std::fs::DirBuilder;
 use std::io;

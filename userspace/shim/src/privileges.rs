@@ -1,4 +1,4 @@
-//! What a task may do: its user and groups, its capabilities and system calls, and no way to more
+//! Privileges of a task: its user and groups, its capabilities and system calls, and no way to more
 //! of them.
 //!
 //! A user other than root has none in effect, as in Docker; a program with file capabilities or the

@@ -1,4 +1,4 @@
-//! What daemon and shim say to each other, and the files of a task's folder.
+//! Protocol between daemon and shim, and the files of a task's directory.
 //!
 //! The daemon writes `config.json`, starts the shim and talks to it over `shim.sock`: one JSON
 //! object per line, a request gets one reply in order. `{"op":"status"}` tells where the task

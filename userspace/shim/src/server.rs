@@ -35,7 +35,7 @@ const LAST_SIGNAL: i32 = 64;
 /// How often a record that could not be written (a full disk) is tried again.
 const RETRY_MS: u16 = 1_000;
 
-/// The keeper of one task.
+/// The shim of one task.
 #[derive(Debug)]
 pub(super) struct Shim {
     /// The task's first process.

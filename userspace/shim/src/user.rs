@@ -1,4 +1,4 @@
-//! Who a task runs as: `USER[:GROUP]`, by the image's own files.
+//! User and groups of a task: `USER[:GROUP]`, resolved by the image's own files.
 //!
 //! Only `/etc/passwd` and `/etc/group` are read; an image's name services are programs, and are not
 //! run. Numbers need no entry. Words and rules are those of Docker's engine.

@@ -1,4 +1,4 @@
-//! What a node shows to others, and whom it believes.
+//! Credentials of a node: the certificate that it presents, and the roots that it trusts.
 //!
 //! Clones share one content, which is replaced as a whole: a handshake sees the old certificate
 //! with the old roots or the new with the new.

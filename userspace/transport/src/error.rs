@@ -1,4 +1,4 @@
-//! Why a manager could not be reached, in a sentence that says who must do what.
+//! Errors of reaching a manager, in a sentence that says who must do what.
 
 use std::error::Error as StdError;
 use std::io;

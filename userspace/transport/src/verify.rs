@@ -1,4 +1,4 @@
-//! What a certificate of the other side must be like.
+//! Verification of the peer's certificate.
 //!
 //! rustls' own verifiers check chain, dates, purpose and name; what they cannot know comes after:
 //! the cluster, and for a node without a certificate the digest of the root.

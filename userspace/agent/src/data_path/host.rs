@@ -1,5 +1,5 @@
-//! Whether a node's host responds to anything, when its data path does not: that tells a closed
-//! port from a lost path.
+//! Host reachability check for a node whose data path does not respond: it tells a closed port from
+//! a lost path.
 
 use std::collections::BTreeSet;
 use std::io;

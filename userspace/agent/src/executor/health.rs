@@ -1,4 +1,4 @@
-//! Whether a task can serve, by the check of its spec or image.
+//! Health checks, as a task's spec or image defines them.
 //!
 //! A task is in the rings and names of its networks while it is `RUNNING`. It becomes that with the
 //! first check that succeeds, and fails when as many in a row as the spec says do not; so does its

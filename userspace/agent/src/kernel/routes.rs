@@ -1,4 +1,4 @@
-//! What probes and queries between nodes need to know of the routes.
+//! Routes, reduced to what probes and queries between nodes need.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

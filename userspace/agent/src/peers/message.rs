@@ -1,4 +1,4 @@
-//! What nodes tell each other about hosts and tasks, over the data path.
+//! Messages between nodes about hosts and tasks, sent over the data path.
 //!
 //! A node is believed only about itself, and only in response to a request with a random round. So
 //! no message needs a key, and a compromised node can take no other out of the rings.

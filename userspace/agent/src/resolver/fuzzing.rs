@@ -1,4 +1,4 @@
-//! Doors for `tests/fuzz`: what a task's name server hears, on any bytes.
+//! Fuzzing entry points for `tests/fuzz`: arbitrary bytes as input of a task's DNS server.
 //!
 //! Each function panics when something is wrong. Compiled with the feature `fuzzing` only.
 

@@ -1,4 +1,4 @@
-//! What a service's spec says of its containers, as real tasks find it.
+//! Container settings of a service's spec, as real tasks find them.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! What a registry wants to see of who asks: its refusal says so.
+//! Authorization at a registry, by the challenge in its refusal.
 //!
 //! Mostly a token, which a server of its own gives for a login, or for none at all. A failure of
 //! that server is no refusal.

@@ -1,4 +1,4 @@
-//! Who asks a registry, as Docker's clients say it.
+//! Login for a registry, in the format of Docker's clients.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

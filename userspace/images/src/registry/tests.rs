@@ -1,4 +1,4 @@
-//! What registries say instead of an answer, and how the one that is wanted comes after all.
+//! Error responses of registries, and how the client recovers from them.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};

@@ -1,4 +1,4 @@
-//! What a store has, as tasks and people ask for it.
+//! Queries of the store's images, for tasks and users.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

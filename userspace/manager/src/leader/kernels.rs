@@ -1,4 +1,4 @@
-//! How the nodes' kernels are, by their agents' last words.
+//! Kernel status of each node, as its agent last reported it.
 //!
 //! Nothing is decided by it, so neither the control plane nor the store knows of it: a new leader
 //! hears it anew with each node's first heartbeat.

@@ -1,4 +1,4 @@
-//! Where a log's file lies, and how it is written anew when its disk did not keep it.
+//! Location of the log's file, and its rewrite after a failed flush.
 //!
 //! A flush that failed must not be repeated: the system may have dropped what it could not write,
 //! shows it as written nevertheless, and says yes to the next flush. After one, nothing that is

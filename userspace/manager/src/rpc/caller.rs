@@ -1,4 +1,4 @@
-//! Who calls, and whether it may: the one place that reads certificates.
+//! Caller authentication and authorization: the one place that reads certificates.
 //!
 //! A call is judged twice. Before anything of its message is read, by its path: [`CLASSES`] says
 //! whose certificate opens which method. Then by the method itself, which starts with the check of

@@ -1,4 +1,4 @@
-//! What the leader does about a write before and after its loop.
+//! Write handling on the leader, before and after its loop.
 //!
 //! Before: checks the request for a certificate, and draws what only chance can give: secrets of
 //! tokens, unlock keys, new roots. After: signs the certificate of a node whose join or renewal has

@@ -1,4 +1,4 @@
-//! Which gRPC status says what went wrong; no other file maps errors to codes.
+//! Status codes of gRPC for each error; no other file maps errors to codes.
 
 use std::error::Error as _;
 use std::io;

@@ -1,4 +1,4 @@
-//! Which snapshots are on the disk.
+//! Snapshot retention on disk.
 
 use std::fs;
 use std::path::Path;

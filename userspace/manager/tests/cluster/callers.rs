@@ -1,4 +1,4 @@
-//! Who may call what: every method that the protos name, asked by everybody.
+//! Authorization: every method that the protos name, called by every kind of caller.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

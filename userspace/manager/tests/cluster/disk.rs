@@ -1,4 +1,4 @@
-//! What the disk brings back, and what it must not.
+//! Restarts from disk: what is restored, and what must not be.
 
 use std::fs;
 

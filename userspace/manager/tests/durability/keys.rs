@@ -1,4 +1,4 @@
-//! What lies on the disk is sealed, and the unlock key decides who may open it.
+//! Encryption at rest, and the unlock key that controls access to it.
 
 use std::fs;
 

@@ -1,5 +1,5 @@
-//! What the disk brings back, what it must not show, and the ways back when managers are lost:
-//! whole managers on loopback, as in `tests/cluster`.
+//! Durability, encryption at rest and disaster recovery: whole managers on loopback, as in
+//! `tests/cluster`.
 
 #![allow(clippy::unwrap_used, reason = "the helpers are tests too")]
 

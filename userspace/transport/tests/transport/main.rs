@@ -1,4 +1,4 @@
-//! Who may connect to whom, over real connections.
+//! Mutual TLS over real connections: who may connect to whom.
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
 
 mod common;

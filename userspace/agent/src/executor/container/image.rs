@@ -1,4 +1,4 @@
-//! How a container runs, of what its service says and what its image does.
+//! Image defaults, merged with the service's spec into a container's settings.
 //!
 //! The service's words come first; the image's fill the gaps, by Docker's rules.
 //!

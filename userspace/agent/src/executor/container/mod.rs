@@ -1,4 +1,4 @@
-//! What a container is, whoever runs it: the executors say it alike.
+//! Container settings that all executors share.
 //!
 //! [`image`] puts together what a service and its image say, [`etc`] writes the files that are the
 //! task's own, and [`files`] hands over its secrets and configs.

@@ -1,4 +1,4 @@
-//! What this executor asks of an engine, and what it makes of the answers.
+//! Docker Engine client: this executor's requests, and how it reads the responses.
 //!
 //! An engine that does not answer is [`EngineError::Away`], whatever the reason: it may be
 //! upgraded, and comes back. Everything that is labelled here is one node's own; containers of

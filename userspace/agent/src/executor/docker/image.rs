@@ -1,4 +1,4 @@
-//! Whether an image is got from its registry before a task runs from it.
+//! Image pull policy: decides whether an image is pulled before a task runs from it.
 //!
 //! As Docker does it: a name may mean another image by now, so its registry is asked at each start
 //! of a task; where that fails, what the engine has is good enough.

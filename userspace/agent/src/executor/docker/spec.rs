@@ -1,4 +1,4 @@
-//! What the engine is told of a task, from its spec.
+//! Spec conversion: from a task to the engine's container configuration.
 //!
 //! The engine checks what it is told, and its words reach the user. Refused here is only what it
 //! would leave out silently, or could not know to be wrong.

@@ -1,4 +1,4 @@
-//! How a container waits for its network before its task's first instruction.
+//! Starter: holds a container before its task's first instruction, until its network is ready.
 //!
 //! An engine makes a container's network namespace only with the first process in it. So that
 //! process is ours: it calls the daemon, waits for its word, and becomes the task

@@ -1,4 +1,5 @@
-//! What the shim is told of a task, from its spec; or why this executor cannot run it.
+//! Spec conversion: from a task to the shim's configuration, or to the reason why this executor
+//! cannot run it.
 //!
 //! Whatever a spec asks for is done or refused with a sentence: nothing is left out silently.
 //! Validation has looked at the spec before (`shoal_api::validate`), but placeholders were filled
