@@ -1,5 +1,5 @@
-//! Whether packets between this node and the others pass: the managers' connections may, while a
-//! firewall keeps back what tasks send.
+//! Data-path probing between this node and the others: a firewall may pass the managers'
+//! connections and still drop the tasks' packets.
 //!
 //! Every node sends the others two datagrams in turn to the port of VXLAN, a short one and one as
 //! long as its uplink carries, and answers each that it gets by a short one. Their VXLAN header is
@@ -18,7 +18,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use shoal_api::{KernelReport, Way, WayState};
-use shoal_loops::{End, lasting};
+use shoal_loops::{End, supervise};
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -29,9 +29,9 @@ use self::probe::{Kind, Probe, READ, open};
 use crate::kernel::{Kernel, Nodes};
 
 /// Between two rounds.
-const PAUSE: Duration = Duration::from_secs(10);
+const ROUND_INTERVAL: Duration = Duration::from_secs(10);
 /// How long answers may take, and how soon a node that did not answer is asked again.
-const PATIENCE: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Rounds in a row without an answer that count: one datagram may get lost.
 const MISSED: u32 = 3;
 /// Nodes of one kind in one round; in a large cluster they take turns.
@@ -71,15 +71,15 @@ impl Paths {
     }
 }
 
-/// A look at the ways to the other nodes, to be kept apart from the agent.
+/// Status of the data paths to the other nodes, to be kept apart from the agent.
 #[derive(Clone, Debug)]
-pub struct Ways {
+pub struct PathStatus {
     found: watch::Receiver<Paths>,
     nodes: watch::Receiver<Nodes>,
     port: u16,
 }
 
-impl Ways {
+impl PathStatus {
     /// Those that are not known to be open.
     #[must_use]
     pub fn in_doubt(&self) -> Vec<Way> {
@@ -126,7 +126,7 @@ impl DataPath {
                     last: [own.ip(); 2],
                     carries_foreign: false,
                 };
-                looking.spawn(lasting("data-path", prober.run()));
+                looking.spawn(supervise("data-path", prober.run()));
             }
             Some((_, Err(error))) => tracing::warn!(%error, "the data path is not watched"),
         }
@@ -134,8 +134,8 @@ impl DataPath {
     }
 
     /// For those who ask this node.
-    pub(crate) fn ways(&self, kernel: &Kernel, port: u16) -> Ways {
-        Ways { found: self.found.clone(), nodes: kernel.nodes(), port }
+    pub(crate) fn ways(&self, kernel: &Kernel, port: u16) -> PathStatus {
+        PathStatus { found: self.found.clone(), nodes: kernel.nodes(), port }
     }
 }
 
@@ -198,13 +198,13 @@ impl Prober {
             let mut asked = self.next(true);
             if Instant::now() >= next_turn {
                 asked.extend(self.next(false));
-                next_turn = Instant::now() + PAUSE;
+                next_turn = Instant::now() + ROUND_INTERVAL;
             }
             self.ask(&asked).await;
             self.say();
             self.choose_replies().await;
             let in_doubt = self.peers.values().any(Peer::is_in_doubt);
-            let end = if in_doubt { Instant::now() + PATIENCE } else { next_turn };
+            let end = if in_doubt { Instant::now() + PROBE_TIMEOUT } else { next_turn };
             let mut nodes = self.nodes.clone();
             tokio::select! {
                 _ = self.answer_until(end, 0, usize::MAX) => {}
@@ -250,8 +250,8 @@ impl Prober {
             |it: &IpAddr| self.peers.get(it).is_some_and(|it| it.missed[0] + 1 >= MISSED);
         let silent: Vec<IpAddr> = asked.iter().copied().filter(is_silent).collect();
         let (answered, responding) = tokio::join!(
-            self.answer_until(Instant::now() + PATIENCE, round, all),
-            host::responding(silent.clone(), PATIENCE),
+            self.answer_until(Instant::now() + PROBE_TIMEOUT, round, all),
+            host::responding(silent.clone(), PROBE_TIMEOUT),
         );
         for address in asked {
             let Some(peer) = self.peers.get_mut(address) else { continue };

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_api::{Assignments, KernelReport};
-use shoal_loops::lasting;
+use shoal_loops::supervise;
 use shoal_routing::lower::Filter;
 use shoal_routing::plan::Gap;
 use shoal_routing::{Directory, Lower, Names, Outlook, TaskLink, Unhealthy};
@@ -30,14 +30,14 @@ use self::owner::{Outputs, Owner};
 pub(crate) use self::routes::Routes;
 use crate::conditions::ByTask;
 use crate::layout::ROUTES;
-use crate::traces::{self, Sighting};
+use crate::traces::{self, TraceItem};
 
 /// Commands that may wait; more senders than that wait themselves.
 const QUEUE: usize = 64;
 
 /// How often the kernel is compared with the plan: it takes some milliseconds, and what it mends is
 /// rare.
-const RESYNC: Duration = Duration::from_secs(30);
+const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Ids of the other nodes, by their data-path addresses.
 pub(crate) type Nodes = BTreeMap<IpAddr, String>;
@@ -98,7 +98,7 @@ impl Setup {
             file: state_dir.join(ROUTES),
             conditions: watch::channel(ByTask::new()).1,
             outlook: watch::channel(Outlook::default()).1,
-            resync_every: RESYNC,
+            resync_every: RESYNC_INTERVAL,
         }
     }
 }
@@ -114,7 +114,7 @@ enum Command {
     Counters(Answer<Counters>),
     Choices(Answer<Vec<(String, String)>>),
     Directory(Answer<Directory>),
-    Trace(Filter, mpsc::Sender<Sighting>, Answer<()>),
+    Trace(Filter, mpsc::Sender<TraceItem>, Answer<()>),
     /// Somebody who looked at packets is gone.
     Untrace,
     Stop(Answer<()>),
@@ -135,7 +135,7 @@ impl Kernel {
             health: outputs.health.subscribe(),
             wants_probe,
         };
-        tokio::spawn(lasting("kernel", Owner::new(lower, setup, outputs).run(inbox)));
+        tokio::spawn(supervise("kernel", Owner::new(lower, setup, outputs).run(inbox)));
         kernel
     }
 
@@ -214,8 +214,8 @@ impl Kernel {
     ///
     /// # Errors
     /// When its programs cannot be exchanged, or the agent was shut down.
-    pub async fn trace(&self, filter: Filter) -> Result<mpsc::Receiver<Sighting>, KernelError> {
-        let (to, sightings) = mpsc::channel(traces::QUEUE);
+    pub async fn trace(&self, filter: Filter) -> Result<mpsc::Receiver<TraceItem>, KernelError> {
+        let (to, items) = mpsc::channel(traces::QUEUE);
         let (commands, end) = (self.commands.clone(), to.clone());
         // From now on, since whoever asks may go away before there is an answer.
         tokio::spawn(async move {
@@ -227,7 +227,7 @@ impl Kernel {
             let _ = commands.send(Command::Untrace).await;
         });
         self.ask(|done| Command::Trace(filter, to, done)).await?;
-        Ok(sightings)
+        Ok(items)
     }
 
     /// Takes assignments and returns after the first attempt to apply them. `Ok` too when that

@@ -1,4 +1,4 @@
-//! What a node does with its tasks when it leaves its cluster.
+//! Removal of a node's tasks when it leaves its cluster.
 
 use std::fs;
 use std::io;
@@ -14,9 +14,9 @@ use crate::disk::TaskFiles;
 use crate::executor::docker::{self, Docker, attached};
 use crate::executor::mixed::{Mixed, Runtime};
 use crate::executor::native::{self, Native};
-use crate::executor::{Controller, Executor, ExecutorError, Standing};
+use crate::executor::{Controller, Executor, ExecutorError, RunState};
 use crate::layout::{MANAGERS, ROUTES, STARTING, TASKS};
-use crate::worker::KILL;
+use crate::worker::KILL_TIMEOUT;
 
 /// Removes the tasks of a node whose agent does not run, and what the agent keeps on disk, as
 /// [`Agent::remove_all`](crate::Agent::remove_all) does: each task is asked to stop and has its
@@ -63,7 +63,7 @@ pub async fn remove_tasks(
             let controller = executor.controller(&task);
             stopping.spawn(async move {
                 let grace = task.spec.clone().unwrap_or_default().stop_grace_period();
-                match timeout(grace + KILL, remove(controller, &task)).await {
+                match timeout(grace + KILL_TIMEOUT, remove(controller, &task)).await {
                     Ok(Ok(())) => {}
                     Ok(Err(error)) => {
                         tracing::warn!(task.id = %task.id, %error, "the task is not cleaned up");
@@ -98,7 +98,7 @@ pub(crate) fn remove_files(state_dir: &Path) {
 }
 
 async fn remove(mut controller: Box<dyn Controller>, task: &Task) -> Result<(), ExecutorError> {
-    if let Standing::Running { .. } = controller.inspect().await? {
+    if let RunState::Running { .. } = controller.inspect().await? {
         controller.shutdown().await?;
         let grace = task.spec.clone().unwrap_or_default().stop_grace_period();
         // Whoever is left after it is killed below.

@@ -6,34 +6,34 @@
 //! not a stop. Whoever embeds it must route the hidden subcommand `shim` to [`shoal_shim::main`]
 //! before any thread starts.
 
-mod accepting;
+mod accept_queue;
 mod backoff;
 mod conditions;
 mod config;
 mod data_path;
+mod desired_state;
 mod dial;
 mod disk;
+mod eviction;
 pub mod executor;
 pub mod files;
-mod goal;
 mod host_dns;
 mod kernel;
 mod layout;
 mod leaving;
-mod listening;
 pub mod logs;
 mod lookup;
 mod managers;
 mod network;
-mod news;
+mod notifications;
 mod obstacle;
 mod peers;
 pub mod priority;
 mod publisher;
-mod reception;
+mod readiness;
 mod reporter;
 mod resolver;
-mod room;
+mod reverse_tunnel;
 mod secrets;
 mod session;
 mod task;
@@ -49,7 +49,7 @@ use std::time::{Duration, SystemTime};
 
 use shoal_api::template::NodeFacts;
 use shoal_api::{SessionRequest, Standing};
-use shoal_loops::lasting;
+use shoal_loops::supervise;
 use shoal_routing::Lower;
 pub use shoal_routing::directory::{Directory, Task as TaskPlace};
 use tokio::sync::{oneshot, watch};
@@ -58,8 +58,9 @@ use tokio::task::JoinHandle;
 use crate::conditions::Conditions;
 pub use crate::config::Config;
 use crate::data_path::DataPath;
-pub use crate::data_path::Ways;
+pub use crate::data_path::PathStatus;
 use crate::disk::TaskFiles;
+use crate::eviction::DiskMonitor;
 use crate::executor::Executor;
 pub use crate::executor::docker::attached::{AttachedContainers, PrepareError};
 use crate::executor::docker::{self, Docker};
@@ -72,25 +73,24 @@ use crate::layout::{MANAGERS, STARTING, TASKS};
 pub use crate::leaving::remove_tasks;
 pub use crate::lookup::{LookupError, RunningTask, own_tasks, running_task};
 use crate::managers::Managers;
-use crate::news::News;
+use crate::notifications::Notifications;
 use crate::obstacle::Obstacles;
 pub use crate::peers::Peers;
 use crate::peers::Wiring;
 use crate::publisher::Publisher;
-pub use crate::reception::Answer;
-use crate::reception::Reception;
 use crate::reporter::Reporter;
 #[cfg(feature = "fuzzing")]
 pub use crate::resolver::fuzzing;
-use crate::room::Room;
+use crate::reverse_tunnel::ReverseTunnel;
+pub use crate::reverse_tunnel::TunnelHandler;
 pub use crate::session::hold_session;
-use crate::session::{Farewell, Session};
+use crate::session::{RestartNotice, Session};
 use crate::task::Sinks;
-pub use crate::traces::Sighting;
+pub use crate::traces::TraceItem;
 use crate::worker::Worker;
 
 /// How long a daemon that stops waits for the leader to hear of it.
-const FAREWELL: Duration = Duration::from_millis(500);
+const RESTART_NOTICE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a host that shuts down serves on: until the other nodes avoid its tasks, and with a
 /// health port, until load balancers with the usual settings have noticed.
 const SHUTDOWN: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
@@ -116,10 +116,10 @@ pub struct Agent {
     managers: watch::Receiver<Vec<String>>,
     state_dir: PathBuf,
     attached_containers: Option<AttachedContainers>,
-    ways: Ways,
+    ways: PathStatus,
     peers: Peers,
     alone_since: watch::Receiver<Option<SystemTime>>,
-    farewell: watch::Sender<Farewell>,
+    restart_notice: watch::Sender<RestartNotice>,
 }
 
 impl Agent {
@@ -187,11 +187,16 @@ impl Agent {
         let file = config.state_dir.join(MANAGERS);
         let managers = Managers::open(file.clone(), config.managers).map_err(error(&file))?;
 
-        let (news, conditions) = (News::new(), Conditions::default());
+        let (notifications, conditions) = (Notifications::new(), Conditions::default());
         let own = config.private_addr.or_else(|| config.data_path_addr.parse().ok());
         let own = own.map(|address| SocketAddr::new(address, config.data_path_port));
-        let (kernel, peers) =
-            start_routing(&config.node_id, &config.state_dir, own, lower, (&news, &conditions));
+        let (kernel, peers) = start_routing(
+            &config.node_id,
+            &config.state_dir,
+            own,
+            lower,
+            (&notifications, &conditions),
+        );
         let reporter = Reporter::default();
         let sinks = Sinks { files, reporter: reporter.clone(), conditions };
         let publisher = Publisher {
@@ -199,19 +204,19 @@ impl Agent {
             node_id: config.node_id.clone(),
             credentials: config.credentials.clone(),
         };
-        let reception =
-            Reception { answer: config.answer, credentials: config.credentials.clone() };
+        let reverse_tunnel =
+            ReverseTunnel { answer: config.answer, credentials: config.credentials.clone() };
         let node = NodeFacts {
             id: config.node_id.clone(),
             hostname: config.description.hostname.clone(),
             os: config.description.os.clone(),
             arch: config.description.arch.clone(),
         };
-        let room = Room::watch(config.state_dir.clone());
+        let eviction = DiskMonitor::watch(config.state_dir.clone());
         let engine = (config.runtime == Runtime::Docker).then_some(config.docker_socket);
         let obstacles = Arc::new(Obstacles::watch(config.state_dir.clone(), engine));
         let mut worker =
-            Worker::new(node, executor, kernel.clone(), sinks, room, Arc::clone(&obstacles));
+            Worker::new(node, executor, kernel.clone(), sinks, eviction, Arc::clone(&obstacles));
         worker.adopt().map_err(error(&tasks))?;
         let data_path = DataPath::watch(own, kernel.clone(), peers.receiver());
         let ways = data_path.ways(&kernel, config.data_path_port);
@@ -223,29 +228,31 @@ impl Agent {
             addr: config.addr,
             ..SessionRequest::default()
         };
-        news.managers.send_replace(managers.all());
-        let (standing, refused) = (news.standing.subscribe(), news.refused.subscribe());
-        let (known, alone_since) = (news.managers.subscribe(), news.alone_since.subscribe());
-        let farewell = watch::Sender::default();
+        notifications.managers.send_replace(managers.all());
+        let (standing, refused) =
+            (notifications.standing.subscribe(), notifications.refused.subscribe());
+        let (known, alone_since) =
+            (notifications.managers.subscribe(), notifications.alone_since.subscribe());
+        let restart_notice = watch::Sender::default();
         let session = Session {
             request,
             credentials: config.credentials,
-            news,
+            notifications,
             managers,
             worker,
             publisher,
-            reception,
+            reverse_tunnel,
             kernel: kernel.clone(),
             reporter,
             data_path,
             obstacles,
             peers: peers.clone(),
-            farewell: farewell.clone(),
+            restart_notice: restart_notice.clone(),
         };
         let (remove, removed) = oneshot::channel();
         Ok(Self {
             kernel,
-            session: tokio::spawn(lasting("session", session.run(removed))),
+            session: tokio::spawn(supervise("session", session.run(removed))),
             remove: Some(remove),
             standing,
             refused,
@@ -255,7 +262,7 @@ impl Agent {
             ways,
             peers,
             alone_since,
-            farewell,
+            restart_notice,
         })
     }
 
@@ -293,7 +300,7 @@ impl Agent {
 
     /// How this node's packets get to the others, to be kept apart from the agent.
     #[must_use]
-    pub fn ways(&self) -> Ways {
+    pub fn ways(&self) -> PathStatus {
         self.ways.clone()
     }
 
@@ -312,10 +319,11 @@ impl Agent {
     /// Tells the leader that the daemon is expected back soon, so that the node stays ready.
     pub async fn announce_restart(&self) {
         if self.alone_since.borrow().is_none() {
-            self.farewell.send_replace(Farewell::Due);
-            let mut farewell = self.farewell.subscribe();
-            let heard = farewell.wait_for(|farewell| *farewell == Farewell::Heard);
-            let _ = tokio::time::timeout(FAREWELL, heard).await;
+            self.restart_notice.send_replace(RestartNotice::Due);
+            let mut restart_notice = self.restart_notice.subscribe();
+            let heard =
+                restart_notice.wait_for(|restart_notice| *restart_notice == RestartNotice::Heard);
+            let _ = tokio::time::timeout(RESTART_NOTICE_TIMEOUT, heard).await;
         }
     }
 
@@ -378,7 +386,7 @@ fn start_routing<L: Lower>(
     state_dir: &Path,
     own: Option<SocketAddr>,
     lower: L,
-    (news, conditions): (&News, &Conditions),
+    (notifications, conditions): (&Notifications, &Conditions),
 ) -> (Kernel, Peers) {
     let (outlook, responses) = (watch::Sender::default(), lower.probe_responses());
     let setup = Setup {
@@ -390,7 +398,7 @@ fn start_routing<L: Lower>(
     let wiring = Wiring {
         routes: kernel.routes(),
         conditions: conditions.subscribe(),
-        alone_since: news.alone_since.subscribe(),
+        alone_since: notifications.alone_since.subscribe(),
         outlook,
     };
     (kernel, Peers::watch(own, responses, wiring))

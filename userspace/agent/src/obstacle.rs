@@ -1,5 +1,5 @@
-//! What keeps this node from running new tasks: its disk is full or read-only, or its Docker Engine
-//! is away. The managers are told, and give it none while that lasts.
+//! Obstacles: node conditions that prevent new tasks. The disk is full or read-only, or the Docker
+//! Engine is unavailable. The managers are told, and assign no tasks while that lasts.
 //!
 //! The disk is the daemon's own, and the one on which the engine has its data. What was full has
 //! room again when there is twice as much as it lacked, and has been for a while: else a node that
@@ -13,23 +13,23 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rustix::fs::{StatVfs, StatVfsMountFlags, statvfs};
 use shoal_api::Obstacle;
-use shoal_loops::{End, lasting};
+use shoal_loops::{End, supervise};
 use tokio::sync::watch;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep};
 
+use crate::eviction;
 use crate::executor::docker;
 use crate::executor::native::spec::is_folder;
-use crate::room;
 
 /// Between two looks.
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Looks at the disks for one at the engine, which costs more.
 const ENGINE: u32 = 5;
 /// How long an engine may be away: tasks wait for one that is upgraded.
-const AWAY: Duration = Duration::from_secs(10);
+const ENGINE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long all must have been well before new tasks come.
-const STEADY: Duration = Duration::from_secs(5);
+const RECOVERY_DELAY: Duration = Duration::from_secs(5);
 /// Room that a full disk must have again, compared with what made it full.
 const AGAIN: u64 = 2;
 
@@ -53,7 +53,7 @@ impl Obstacles {
         let (tell, seen) = watch::channel(on_disk(&state_dir, false));
         let disks = Disks(Arc::new(Mutex::new(vec![state_dir])));
         let mut looking = JoinSet::new();
-        looking.spawn(lasting("obstacles", look(engine, disks.clone(), tell.clone())));
+        looking.spawn(supervise("obstacles", look(engine, disks.clone(), tell.clone())));
         Self { seen, tell, disks, _looking: looking }
     }
 
@@ -71,9 +71,9 @@ impl Obstacles {
 }
 
 async fn look(engine: Option<PathBuf>, disks: Disks, tell: watch::Sender<Obstacle>) -> End {
-    let (mut judge, mut away_since, mut looks) = (Judge::default(), None, 0_u32);
+    let (mut debounce, mut away_since, mut looks) = (Debounce::default(), None, 0_u32);
     loop {
-        sleep(LOOK).await;
+        sleep(CHECK_INTERVAL).await;
         let was_full = *tell.borrow() == Obstacle::DiskFull;
         let mut found = disks.look(was_full).await;
         looks = (looks + 1) % ENGINE;
@@ -81,12 +81,12 @@ async fn look(engine: Option<PathBuf>, disks: Disks, tell: watch::Sender<Obstacl
             let answers = disks.learn(socket).await;
             away_since = (!answers).then(|| away_since.unwrap_or_else(Instant::now));
         }
-        let is_away = away_since.is_some_and(|since| since.elapsed() >= AWAY);
+        let is_away = away_since.is_some_and(|since| since.elapsed() >= ENGINE_TIMEOUT);
         if found == Obstacle::None && is_away {
             found = Obstacle::NoRuntime;
         }
         let told = *tell.borrow();
-        let now = judge.judge(told, found, Instant::now());
+        let now = debounce.debounce(told, found, Instant::now());
         if told != now {
             match now.sentence() {
                 "" => tracing::info!("new tasks can run here again"),
@@ -122,18 +122,18 @@ impl Disks {
 
 /// Since when there has been nothing to tell.
 #[derive(Debug, Default)]
-struct Judge {
+struct Debounce {
     well_since: Option<Instant>,
 }
 
-impl Judge {
+impl Debounce {
     /// What to tell, after what was told last.
-    fn judge(&mut self, told: Obstacle, found: Obstacle, now: Instant) -> Obstacle {
+    fn debounce(&mut self, told: Obstacle, found: Obstacle, now: Instant) -> Obstacle {
         if found != Obstacle::None {
             self.well_since = None;
             return found;
         }
-        let is_steady = now - *self.well_since.get_or_insert(now) >= STEADY;
+        let is_steady = now - *self.well_since.get_or_insert(now) >= RECOVERY_DELAY;
         if is_steady { Obstacle::None } else { told }
     }
 }
@@ -145,7 +145,7 @@ fn on_disk(folder: &Path, was_full: bool) -> Obstacle {
 fn of_disk(disk: &StatVfs, was_full: bool) -> Obstacle {
     if disk.f_flag.contains(StatVfsMountFlags::RDONLY) {
         Obstacle::DiskReadOnly
-    } else if room::lacking(disk, if was_full { AGAIN } else { 1 }).is_some() {
+    } else if eviction::lacking(disk, if was_full { AGAIN } else { 1 }).is_some() {
         Obstacle::DiskFull
     } else {
         Obstacle::None
@@ -172,9 +172,9 @@ mod tests {
     #[test]
     fn an_obstacle_counts_at_once_and_its_end_after_a_while() {
         let (start, full) = (Instant::now(), Obstacle::DiskFull);
-        let (mut judge, mut told) = (Judge::default(), Obstacle::None);
+        let (mut debounce, mut told) = (Debounce::default(), Obstacle::None);
         let mut at = |seconds, found| {
-            told = judge.judge(told, found, start + Duration::from_secs(seconds));
+            told = debounce.debounce(told, found, start + Duration::from_secs(seconds));
             told
         };
         assert_eq!([at(0, Obstacle::None), at(1, full)], [Obstacle::None, full]);

@@ -1,5 +1,5 @@
-//! What this node finds out about the others by itself, without managers: whether their hosts
-//! respond ([`Detector`]), and whether their tasks can take connections ([`queries`]).
+//! Peer failure detection without managers: whether other hosts respond ([`Detector`]), and whether
+//! their tasks can take connections ([`queries`]).
 //!
 //! The result is an [`Outlook`], which the rings follow. A thread of its own does the work, so that
 //! neither a disk nor a busy runtime delays it.
@@ -17,7 +17,7 @@ use std::time::{Instant, SystemTime};
 
 use parking_lot::Mutex;
 use shoal_api::Reachability;
-use shoal_loops::lasting_thread;
+use shoal_loops::supervise_thread;
 use shoal_routing::Outlook;
 use shoal_routing::lower::ProbeResponses;
 use shoal_routing::suspicion::Detector;
@@ -65,7 +65,7 @@ impl Peers {
         if let Some((own, responses)) = own.zip(responses) {
             let start = || {
                 let watcher = Watcher::open(own, responses, wiring, Arc::clone(&findings))?;
-                let run = move || lasting_thread("reachability", || watcher.run(&inbox));
+                let run = move || supervise_thread("reachability", || watcher.run(&inbox));
                 std::thread::Builder::new().name("reachability".into()).spawn(run)?;
                 io::Result::Ok(())
             };

@@ -26,7 +26,7 @@ use crate::executor::{Executor, ExecutorError};
 use crate::logs::Record;
 
 /// Before the leader is asked again for what is wanted: it may just have been elected.
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Streams of one node at a time. Each holds a block of output; more would be an attack or a fault.
 const STREAMS_MAX: usize = 1_024;
 
@@ -40,13 +40,13 @@ pub(crate) struct Publisher {
 
 /// One user's subscription.
 #[derive(Default)]
-struct Wish {
+struct ActiveSubscription {
     connection: Arc<OnceCell<Channel>>,
     streams: Vec<AbortHandle>,
 }
 
 impl Publisher {
-    /// Serves the leader's wishes for the life of one session.
+    /// Serves the leader's subscriptions for the life of one session.
     ///
     /// * `addr` - the leader's.
     pub(crate) async fn run(
@@ -59,7 +59,7 @@ impl Publisher {
             if let Err(status) = self.serve(channel.clone(), addr, session_id).await {
                 tracing::debug!(%status, "no log subscriptions");
             }
-            sleep(RETRY).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }
 
@@ -69,22 +69,22 @@ impl Publisher {
         let mut wanted = client.listen(request).await?.into_inner();
         // Dropped with this call, and with them all streams.
         let mut streams = JoinSet::new();
-        let mut wishes: BTreeMap<String, Wish> = BTreeMap::new();
+        let mut active: BTreeMap<String, ActiveSubscription> = BTreeMap::new();
         while let Some(subscription) = wanted.message().await? {
             while streams.try_join_next().is_some() {}
-            wishes.retain(|_, wish| {
-                wish.streams.retain(|stream| !stream.is_finished());
-                !wish.streams.is_empty()
+            active.retain(|_, entry| {
+                entry.streams.retain(|stream| !stream.is_finished());
+                !entry.streams.is_empty()
             });
             if subscription.close {
-                for stream in wishes.remove(&subscription.id).unwrap_or_default().streams {
+                for stream in active.remove(&subscription.id).unwrap_or_default().streams {
                     stream.abort();
                 }
             } else if streams.len() < STREAMS_MAX {
-                let wish = wishes.entry(subscription.id.clone()).or_default();
-                let connection = wish.connection.clone();
+                let entry = active.entry(subscription.id.clone()).or_default();
+                let connection = entry.connection.clone();
                 let published = self.clone().publish(connection, addr, subscription, session_id);
-                wish.streams.push(streams.spawn(published));
+                entry.streams.push(streams.spawn(published));
             } else {
                 tracing::warn!(subscription.id, "too many log subscriptions at once");
             }
@@ -124,7 +124,7 @@ impl Publisher {
                 Ok(channel) => return channel,
                 Err(error) => tracing::debug!(%addr, %error, "no connection for output"),
             }
-            sleep(RETRY).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }
 

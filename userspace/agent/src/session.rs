@@ -28,20 +28,20 @@ use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
 use self::call::{Ended, MISSED, answer, open, refused};
-pub(crate) use self::heartbeat::Farewell;
 use self::heartbeat::Heartbeat;
+pub(crate) use self::heartbeat::RestartNotice;
 pub use self::placeholder::hold_session;
 use crate::backoff::Backoff;
 use crate::data_path::DataPath;
 use crate::dial::connect_any;
 use crate::kernel::Kernel;
 use crate::managers::Managers;
-use crate::news::News;
+use crate::notifications::Notifications;
 use crate::obstacle::Obstacles;
 use crate::peers::Peers;
 use crate::publisher::Publisher;
-use crate::reception::Reception;
 use crate::reporter::Reporter;
+use crate::reverse_tunnel::ReverseTunnel;
 use crate::worker::Worker;
 
 /// Delays between tries to find a manager. A node is silent after three seconds: several tries must
@@ -52,7 +52,7 @@ const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_
 const REFUSED_RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
 /// How long a manager that was found dead is passed over, also when others still name it the
 /// leader: about an election. Not for ever: the link may have been cut, and it still leads.
-const SHUNNED: Duration = Duration::from_secs(2);
+const DEAD_MANAGER_BACKOFF: Duration = Duration::from_secs(2);
 /// Followers in a row that may name another leader before the agent waits: managers that are
 /// electing may point at each other.
 const REDIRECTS: u32 = 3;
@@ -61,17 +61,17 @@ const REDIRECTS: u32 = 3;
 pub(crate) struct Session {
     pub(crate) request: SessionRequest,
     pub(crate) credentials: Credentials,
-    pub(crate) news: News,
+    pub(crate) notifications: Notifications,
     pub(crate) managers: Managers,
     pub(crate) worker: Worker,
     pub(crate) publisher: Publisher,
-    pub(crate) reception: Reception,
+    pub(crate) reverse_tunnel: ReverseTunnel,
     pub(crate) kernel: Kernel,
     pub(crate) reporter: Reporter,
     pub(crate) obstacles: Arc<Obstacles>,
     pub(crate) data_path: DataPath,
     pub(crate) peers: Peers,
-    pub(crate) farewell: watch::Sender<Farewell>,
+    pub(crate) restart_notice: watch::Sender<RestartNotice>,
 }
 
 impl Session {
@@ -104,7 +104,7 @@ impl Session {
                 tried.clear();
             }
             let Some((addr, connected)) = connect_any(&self.credentials, addrs).await else {
-                self.news.alone("no manager is known");
+                self.notifications.alone("no manager is known");
                 sleep(backoff.next_delay()).await;
                 continue;
             };
@@ -113,9 +113,9 @@ impl Session {
                 Ok(channel) => self.attend(&addr, channel, &mut served).await,
                 Err(error) => error.into(),
             };
-            dead = dead.filter(|(_, since)| since.elapsed() < SHUNNED);
+            dead = dead.filter(|(_, since)| since.elapsed() < DEAD_MANAGER_BACKOFF);
             let shunned = dead.as_ref().map(|(addr, _)| addr.as_str());
-            self.news.alone(&format!("{addr}: {ended}"));
+            self.notifications.alone(&format!("{addr}: {ended}"));
             if served || matches!(ended, Ended::Unreachable(_)) {
                 tried.clear();
             } else if !tried.contains(&addr) {
@@ -145,7 +145,7 @@ impl Session {
                         self.give_up_tasks().await;
                     }
                     removed |= is_removed;
-                    self.news.refuse(status.message());
+                    self.notifications.refuse(status.message());
                     redirects = 0;
                     sleep(refused.next_delay()).await;
                     continue;
@@ -188,16 +188,16 @@ impl Session {
             obstacles: self.obstacles.seen.clone(),
             paths: self.data_path.found.clone(),
             peers: self.peers.clone(),
-            farewell: self.farewell.clone(),
+            restart_notice: self.restart_notice.clone(),
         };
         // A task of its own: this one writes assignments to the disk, which may stall.
         let mut beats = JoinSet::new();
         beats.spawn(heartbeat.run(client.clone(), start.clone()));
         let reporter = self.reporter.clone();
         let reports = report(client, &start, &reporter);
-        let (publisher, reception) = (self.publisher.clone(), self.reception.clone());
+        let (publisher, reverse_tunnel) = (self.publisher.clone(), self.reverse_tunnel.clone());
         let logs = publisher.run(channel.clone(), addr, &start.session_id);
-        let users = reception.run(channel, addr);
+        let users = reverse_tunnel.run(channel, addr);
         let assignments = self.receive(stream, served);
         let ended = tokio::select! {
             ended = beats.join_next() => ended.and_then(Result::ok).unwrap_or(Ended::Closed),
@@ -230,14 +230,14 @@ impl Session {
                     self.worker.assign(&assignments);
                     if !*served {
                         *served = true;
-                        self.news.welcome();
+                        self.notifications.welcome();
                     }
                 }
                 Some(Message::Managers(list)) => {
                     self.managers.update(&list.addrs);
-                    self.news.managers.send_replace(self.managers.all());
+                    self.notifications.managers.send_replace(self.managers.all());
                 }
-                Some(Message::Standing(standing)) => self.news.stand(standing),
+                Some(Message::Standing(standing)) => self.notifications.stand(standing),
                 // A newer manager may say more than we know.
                 Some(Message::Start(_)) | None => {}
             }

@@ -16,22 +16,22 @@ use shoal_routing::Condition;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use crate::accepting::{Accepting, Refusal};
+use crate::accept_queue::{AcceptMonitor, Refusal};
 use crate::backoff::Backoff;
 use crate::conditions::Conditions;
+use crate::desired_state::{DesiredState, DesiredTask, reached, reconnected};
 use crate::disk::TaskFiles;
+use crate::eviction::{DiskMonitor, DiskPressure, Writer};
 use crate::executor::health::{Monitor, Unhealthy};
-use crate::executor::{Controller, Executor, ExecutorError, Exit, Standing};
-use crate::goal::{Goal, Wish, reached, reconnected};
+use crate::executor::{Controller, Executor, ExecutorError, Exit, RunState};
 use crate::kernel::{Kernel, KernelError};
-use crate::listening;
 use crate::network::{self, NetworkError};
 use crate::obstacle::Obstacles;
+use crate::readiness;
 use crate::reporter::Reporter;
 use crate::resolver::{self, Serving};
-use crate::room::{Crowding, Room, Writer};
 use crate::secrets::Secrets;
-use crate::volumes::{Held, Volumes};
+use crate::volumes::{VolumeGuard, Volumes};
 
 /// Tries to attach a new task's network before it is given up.
 const ATTACH_TRIES: u32 = 4;
@@ -53,7 +53,7 @@ pub(crate) struct TaskLoop {
     /// Why they could not be.
     pub(crate) refusal: Option<TemplateError>,
     pub(crate) status: TaskStatus,
-    pub(crate) goal: watch::Receiver<Wish>,
+    pub(crate) desired: watch::Receiver<DesiredTask>,
     pub(crate) executor: Arc<dyn Executor>,
     pub(crate) controller: Box<dyn Controller>,
     pub(crate) kernel: Kernel,
@@ -61,11 +61,11 @@ pub(crate) struct TaskLoop {
     pub(crate) name_server: Option<Serving>,
     pub(crate) sinks: Sinks,
     pub(crate) secrets: Secrets,
-    pub(crate) room: Arc<Room>,
+    pub(crate) eviction: Arc<DiskMonitor>,
     pub(crate) obstacles: Arc<Obstacles>,
     pub(crate) volumes: Volumes,
     /// From before the command's start to its end.
-    pub(crate) held: Option<Held>,
+    pub(crate) volume_guard: Option<VolumeGuard>,
 }
 
 /// How a task ends.
@@ -84,17 +84,17 @@ impl TaskLoop {
     pub(crate) async fn run(mut self) {
         if !self.status.state().is_terminal() {
             if self.status.state() >= TaskState::Starting {
-                self.held = Some(self.volumes.keep(&self.task, &self.goal));
+                self.volume_guard = Some(self.volumes.keep(&self.task, &self.desired));
             }
             let end = self.live().await;
-            self.held = None;
+            self.volume_guard = None;
             self.end(end);
         }
         self.sinks.conditions.set(&self.task.id, Some(Condition::Ended));
         // It would keep the task's namespace.
         self.name_server = None;
         self.clean().await;
-        self.reached(Goal::Remove).await;
+        self.reached(DesiredState::Remove).await;
         self.forget().await;
         if let Err(error) = self.sinks.files.remove(&self.task.id) {
             tracing::warn!(task.id = %self.task.id, %error, "a removed task's files are left");
@@ -106,22 +106,22 @@ impl TaskLoop {
 
     async fn live(&mut self) -> End {
         self.advance(TaskState::Accepted, "accepted", 0);
-        let is_prepared = match self.standing().await {
-            Standing::Ended(exit) => return End::exited(exit),
-            Standing::Running { pid } if self.status.state() >= TaskState::Running => {
+        let is_prepared = match self.run_state().await {
+            RunState::Ended(exit) => return End::exited(exit),
+            RunState::Running { pid } if self.status.state() >= TaskState::Running => {
                 self.advance(TaskState::Running, "started", pid);
                 let health = self.health(true);
                 return self.running(true, health).await;
             }
             // Whether it can serve was not known yet.
-            Standing::Running { pid } => return self.started(pid, true).await,
-            Standing::Absent if self.status.state() >= TaskState::Starting => {
+            RunState::Running { pid } => return self.started(pid, true).await,
+            RunState::Absent if self.status.state() >= TaskState::Starting => {
                 return End::failed("the task is gone: the host or its shim stopped".into());
             }
-            Standing::Absent => false,
-            Standing::Created { .. } => true,
+            RunState::Absent => false,
+            RunState::Created { .. } => true,
         };
-        if self.goal.borrow().goal >= Goal::Stop {
+        if self.desired.borrow().state >= DesiredState::Stop {
             return self.stop_unstarted().await;
         }
         self.advance(TaskState::Preparing, "preparing", 0);
@@ -129,20 +129,22 @@ impl TaskLoop {
             return End::rejected(refusal.to_string());
         }
         if !is_prepared {
-            let mut goal = self.goal.clone();
+            let mut desired = self.desired.clone();
             let fetched = tokio::select! {
                 fetched = self.fetch() => fetched,
-                () = reached(&mut goal, Goal::Stop) => return self.stop_unstarted().await,
+                () = reached(&mut desired, DesiredState::Stop) => {
+                    return self.stop_unstarted().await;
+                }
             };
             if let Err(error) = fetched {
                 return self.rejected(&error).await;
             }
         }
         // A daemon that has just started waits for a manager to send them anew.
-        let mut goal = self.goal.clone();
+        let mut desired = self.desired.clone();
         let files = tokio::select! {
             files = self.secrets.files(&self.task) => files,
-            () = reached(&mut goal, Goal::Stop) => return self.stop_unstarted().await,
+            () = reached(&mut desired, DesiredState::Stop) => return self.stop_unstarted().await,
         };
         let files = match files {
             Ok(files) => files,
@@ -156,13 +158,13 @@ impl TaskLoop {
             return End::rejected(format!("attaching the network failed: {error}"));
         }
         self.advance(TaskState::Ready, "prepared", 0);
-        self.reached(Goal::Run).await;
-        let mut goal = self.goal.clone();
+        self.reached(DesiredState::Run).await;
+        let mut desired = self.desired.clone();
         tokio::select! {
-            held = self.volumes.take(&self.task, &self.goal) => self.held = Some(held),
-            () = reached(&mut goal, Goal::Stop) => return self.stop_unstarted().await,
+            volume_guard = self.volumes.take(&self.task, &self.desired) => self.volume_guard = Some(volume_guard),
+            () = reached(&mut desired, DesiredState::Stop) => return self.stop_unstarted().await,
         }
-        if self.goal.borrow().goal >= Goal::Stop {
+        if self.desired.borrow().state >= DesiredState::Stop {
             return self.stop_unstarted().await;
         }
         self.advance(TaskState::Starting, "starting", 0);
@@ -195,10 +197,10 @@ impl TaskLoop {
     /// From the command's start on: the task runs for others once it can serve.
     async fn started(&mut self, pid: u32, adopted: bool) -> End {
         let mut health = self.health(false);
-        let mut goal = self.goal.clone();
-        let crowded = self.crowded();
+        let mut desired = self.desired.clone();
+        let evicted = self.evicted();
         let serves = async {
-            let missing = listening::wait(pid, &self.task.ports).await;
+            let missing = readiness::wait(pid, &self.task.ports).await;
             match &mut health {
                 Some(health) => health.healthy().await.map(|()| missing),
                 None => Ok(missing),
@@ -209,8 +211,8 @@ impl TaskLoop {
                 Ok(missing) => missing,
                 Err(unhealthy) => return self.stop_unhealthy(unhealthy).await,
             },
-            () = reached(&mut goal, Goal::Stop) => return self.stop().await,
-            (crowding, writer) = crowded => return self.make_room(crowding, writer).await,
+            () = reached(&mut desired, DesiredState::Stop) => return self.stop().await,
+            (pressure, writer) = evicted => return self.evict(pressure, writer).await,
             exit = wait(&mut *self.controller, &self.task.id) => return End::exited(exit),
         };
         let missing = missing.map_or_else(String::new, |missing| missing.to_string());
@@ -229,10 +231,10 @@ impl TaskLoop {
         let netns = if adopted { self.controller.netns().await.ok() } else { None };
         let mut attaching = netns.is_some();
         let mut attached = pin!(self.attach_again(netns));
-        let mut goal = self.goal.clone();
-        let mut crowded = pin!(self.crowded());
+        let mut desired = self.desired.clone();
+        let mut evicted = pin!(self.evicted());
         let (pid, ports) = (self.status.pid, self.task.ports.clone());
-        let mut listens = pin!(async move { listening::later(pid, &ports).await });
+        let mut listens = pin!(async move { readiness::later(pid, &ports).await });
         let mut unhealthy = pin!(async {
             match &mut health {
                 Some(health) => health.unhealthy().await,
@@ -259,10 +261,10 @@ impl TaskLoop {
                     refusing = refusal;
                     self.refuses(refusal);
                 }
-                () = reached(&mut goal, Goal::Stop) => return self.stop().await,
+                () = reached(&mut desired, DesiredState::Stop) => return self.stop().await,
                 unhealthy = &mut unhealthy => return self.stop_unhealthy(unhealthy).await,
-                (crowding, writer) = &mut crowded => {
-                    return self.make_room(crowding, writer).await;
+                (pressure, writer) = &mut evicted => {
+                    return self.evict(pressure, writer).await;
                 }
                 () = &mut listens, if is_awaited => {
                     is_awaited = false;
@@ -272,12 +274,12 @@ impl TaskLoop {
                     self.attached(name_server);
                     attaching = false;
                 }
-                attachments = reconnected(self.goal.clone(), &self.task) => {
+                attachments = reconnected(self.desired.clone(), &self.task) => {
                     if let Ok(netns) = self.controller.netns().await {
                         self.task.attachments = attachments;
                         attached.set(self.attach_again(Some(netns)));
                         attaching = true;
-                    } else if let Standing::Ended(exit) = self.standing().await {
+                    } else if let RunState::Ended(exit) = self.run_state().await {
                         return End::exited(exit);
                     } else {
                         sleep(RETRY.0).await;
@@ -288,12 +290,12 @@ impl TaskLoop {
     }
 
     /// Begins to watch whether the task accepts connections, if it has published ports.
-    async fn accepting(&mut self, refusing: Option<Refusal>) -> Option<Accepting> {
-        if !Accepting::is_needed(&self.task) {
+    async fn accepting(&mut self, refusing: Option<Refusal>) -> Option<AcceptMonitor> {
+        if !AcceptMonitor::is_needed(&self.task) {
             return None;
         }
         let netns = self.controller.netns().await.ok()?;
-        let opened = Accepting::open(&self.task, &netns, refusing);
+        let opened = AcceptMonitor::open(&self.task, &netns, refusing);
         opened.inspect_err(|error| tracing::debug!(%error, "a task's ports are not watched")).ok()
     }
 
@@ -315,7 +317,7 @@ impl TaskLoop {
         if let Err(error) = self.controller.shutdown().await {
             tracing::warn!(task.id = %id, %error, "cannot ask the task to stop");
         }
-        let grace = self.goal.borrow().grace;
+        let grace = self.desired.borrow().grace;
         let exit = match timeout(grace, wait(&mut *self.controller, id)).await {
             Ok(exit) => exit,
             Err(_) => {
@@ -337,8 +339,8 @@ impl TaskLoop {
     }
 
     /// Waits until the running task has to end, since its host has no room for others.
-    fn crowded(&self) -> impl Future<Output = (Crowding, Writer)> + use<> {
-        let (room, id) = (Arc::clone(&self.room), self.task.id.clone());
+    fn evicted(&self) -> impl Future<Output = (DiskPressure, Writer)> + use<> {
+        let (eviction, id) = (Arc::clone(&self.eviction), self.task.id.clone());
         let runner = self.controller.runner();
         async move {
             let folders = match runner {
@@ -349,14 +351,14 @@ impl TaskLoop {
                 tracing::warn!(task.id = %id, %error, "nobody knows where the task writes to");
                 Vec::new()
             });
-            room.crowded(&id, folders).await
+            eviction.evicted(&id, folders).await
         }
     }
 
     /// Ends a task at once, and takes away what it wrote: its output, too, where an engine keeps
     /// that with the rest.
-    async fn make_room(&mut self, crowding: Crowding, writer: Writer) -> End {
-        let end = End::failed(crowding.to_string());
+    async fn evict(&mut self, pressure: DiskPressure, writer: Writer) -> End {
+        let end = End::failed(pressure.to_string());
         self.end(end.clone());
         let mut backoff = Backoff::new(RETRY.0, RETRY.1);
         while let Err(error) = self.controller.terminate().await {
@@ -379,11 +381,11 @@ impl TaskLoop {
         End::shutdown(None)
     }
 
-    async fn standing(&mut self) -> Standing {
+    async fn run_state(&mut self) -> RunState {
         let mut backoff = Backoff::new(RETRY.0, RETRY.1);
         loop {
             match self.controller.inspect().await {
-                Ok(standing) => return standing,
+                Ok(run_state) => return run_state,
                 Err(error) => {
                     tracing::warn!(task.id = %self.task.id, %error, "cannot look at the task");
                     sleep(backoff.next_delay()).await;
@@ -472,8 +474,8 @@ impl TaskLoop {
         }
     }
 
-    async fn reached(&mut self, goal: Goal) {
-        reached(&mut self.goal, goal).await;
+    async fn reached(&mut self, state: DesiredState) {
+        reached(&mut self.desired, state).await;
     }
 
     /// Takes the next state, if it is one.

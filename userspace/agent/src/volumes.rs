@@ -1,4 +1,4 @@
-//! Who writes to this node's volumes: of a task and its successor only one at a time.
+//! Volume locks of this node: a task and its successor never write at the same time.
 //!
 //! The managers start a successor when its predecessor has stopped, but they do not wait for ever,
 //! and of a node that was cut off they do not know. A database that two processes write to is lost,
@@ -13,10 +13,10 @@ use shoal_api::{MountType, Task};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::goal::{Goal, Wish};
+use crate::desired_state::{DesiredState, DesiredTask};
 
 /// Between two looks at who has a volume.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The tasks that run, or are about to, and write to what outlives them.
 #[derive(Clone, Debug, Default)]
@@ -28,35 +28,39 @@ struct Writer {
     name: String,
     /// Names of volumes and folders of the host.
     sources: BTreeSet<String>,
-    goal: watch::Receiver<Wish>,
+    desired: watch::Receiver<DesiredTask>,
 }
 
 /// A task's volumes, as long as this is there.
 #[derive(Debug)]
-pub(crate) struct Held {
+pub(crate) struct VolumeGuard {
     volumes: Volumes,
     task_id: String,
 }
 
 impl Volumes {
     /// Takes the volumes of a task that runs already.
-    pub(crate) fn keep(&self, task: &Task, goal: &watch::Receiver<Wish>) -> Held {
-        let writer = Writer { name: task.name(), sources: sources(task), goal: goal.clone() };
+    pub(crate) fn keep(&self, task: &Task, desired: &watch::Receiver<DesiredTask>) -> VolumeGuard {
+        let writer = Writer { name: task.name(), sources: sources(task), desired: desired.clone() };
         self.0.lock().insert(task.id.clone(), writer);
-        Held { volumes: self.clone(), task_id: task.id.clone() }
+        VolumeGuard { volumes: self.clone(), task_id: task.id.clone() }
     }
 
     /// Takes a task's volumes as soon as no task that it replaces has them.
-    pub(crate) async fn take(&self, task: &Task, goal: &watch::Receiver<Wish>) -> Held {
+    pub(crate) async fn take(
+        &self,
+        task: &Task,
+        desired: &watch::Receiver<DesiredTask>,
+    ) -> VolumeGuard {
         let (name, own) = (task.name(), sources(task));
         let mut is_told = false;
         while let Some(other) = self.former_writer(&name, &own) {
             if !std::mem::replace(&mut is_told, true) {
                 tracing::info!(task.id = %task.id, %other, "the task waits for its volume");
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
-        self.keep(task, goal)
+        self.keep(task, desired)
     }
 
     /// A task of this name that is to stop, and has not yet.
@@ -64,14 +68,14 @@ impl Volumes {
         let writers = self.0.lock();
         let is_former = |writer: &Writer| {
             writer.name == name
-                && writer.goal.borrow().goal >= Goal::Stop
+                && writer.desired.borrow().state >= DesiredState::Stop
                 && !writer.sources.is_disjoint(sources)
         };
         writers.iter().find(|(_, writer)| is_former(writer)).map(|(id, _)| id.clone())
     }
 }
 
-impl Drop for Held {
+impl Drop for VolumeGuard {
     fn drop(&mut self) {
         self.volumes.0.lock().remove(&self.task_id);
     }
@@ -104,14 +108,16 @@ mod tests {
     #[tokio::test]
     async fn a_task_begins_when_the_one_that_it_replaces_has_left_its_volume() {
         let volumes = Volumes::default();
-        let runs = Wish { goal: Goal::Run, grace: Duration::ZERO, attachments: None };
-        let (goal, of_old) = watch::channel(runs.clone());
-        let (_goal, of_new) = watch::channel(runs);
+        let runs =
+            DesiredTask { state: DesiredState::Run, grace: Duration::ZERO, attachments: None };
+        let (desired, of_old) = watch::channel(runs.clone());
+        let (_desired, of_new) = watch::channel(runs);
         let old = volumes.keep(&task("old", "db", "data"), &of_old);
-        let begins =
-            async |task: Task| timeout(LOOK * 3, volumes.take(&task, &of_new)).await.is_ok();
+        let begins = async |task: Task| {
+            timeout(POLL_INTERVAL * 3, volumes.take(&task, &of_new)).await.is_ok()
+        };
         assert!(begins(task("new", "db", "data")).await, "with start-first both run");
-        goal.send_modify(|wish| wish.goal = Goal::Stop);
+        desired.send_modify(|newest| newest.state = DesiredState::Stop);
         assert!(!begins(task("new", "db", "data")).await);
         assert!(begins(task("new", "db", "other")).await);
         assert!(begins(task("new", "backup", "data")).await, "a volume may be shared");

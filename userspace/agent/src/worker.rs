@@ -15,19 +15,19 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::backoff::Backoff;
+use crate::desired_state::{DesiredState, DesiredTask};
 use crate::disk::usable_id;
+use crate::eviction::DiskMonitor;
 use crate::executor::Executor;
-use crate::goal::{Goal, Wish};
 use crate::kernel::Kernel;
 use crate::obstacle::Obstacles;
-use crate::room::Room;
 use crate::secrets::Secrets;
 use crate::task::{Sinks, TaskLoop};
 use crate::volumes::Volumes;
 
 /// How long a task may take to be gone once it is killed: a node must be able to leave although one
 /// cannot be.
-pub(crate) const KILL: Duration = Duration::from_secs(20);
+pub(crate) const KILL_TIMEOUT: Duration = Duration::from_secs(20);
 /// First and longest delay before a task is taken over again whose loop has failed.
 const AGAIN: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
@@ -38,11 +38,11 @@ pub(crate) struct Worker {
     executor: Arc<dyn Executor>,
     kernel: Kernel,
     sinks: Sinks,
-    room: Arc<Room>,
+    eviction: Arc<DiskMonitor>,
     obstacles: Arc<Obstacles>,
     volumes: Volumes,
     secrets: Secrets,
-    goals: HashMap<String, watch::Sender<Wish>>,
+    desired: HashMap<String, watch::Sender<DesiredTask>>,
     loops: JoinSet<()>,
 }
 
@@ -52,12 +52,23 @@ impl Worker {
         executor: Arc<dyn Executor>,
         kernel: Kernel,
         sinks: Sinks,
-        room: Room,
+        eviction: DiskMonitor,
         obstacles: Arc<Obstacles>,
     ) -> Self {
-        let (room, secrets) = (Arc::new(room), Secrets::new(node.clone()));
-        let (volumes, goals, loops) = (Volumes::default(), HashMap::new(), JoinSet::new());
-        Self { node, executor, kernel, sinks, room, obstacles, volumes, secrets, goals, loops }
+        let (eviction, secrets) = (Arc::new(eviction), Secrets::new(node.clone()));
+        let (volumes, desired, loops) = (Volumes::default(), HashMap::new(), JoinSet::new());
+        Self {
+            node,
+            executor,
+            kernel,
+            sinks,
+            eviction,
+            obstacles,
+            volumes,
+            secrets,
+            desired,
+            loops,
+        }
     }
 
     /// Takes over what an earlier daemon left.
@@ -78,7 +89,7 @@ impl Worker {
     /// Makes the tasks those that are assigned.
     pub(crate) fn assign(&mut self, assignments: &Assignments) {
         while self.loops.try_join_next().is_some() {}
-        self.goals.retain(|_, goal| !goal.is_closed());
+        self.desired.retain(|_, desired| !desired.is_closed());
         self.secrets.assign(assignments);
         let mut named = HashSet::new();
         for change in &assignments.changes {
@@ -92,7 +103,7 @@ impl Worker {
         }
         if assignments.r#type() == AssignmentsType::Complete {
             let gone: Vec<String> =
-                self.goals.keys().filter(|id| !named.contains(id.as_str())).cloned().collect();
+                self.desired.keys().filter(|id| !named.contains(id.as_str())).cloned().collect();
             for id in gone {
                 self.remove(&id);
             }
@@ -102,7 +113,7 @@ impl Worker {
     /// Stops all tasks, each in its grace period, and removes all that is of them. What cannot be
     /// killed, as a process that waits for a dead disk, stays.
     pub(crate) async fn remove_all(&mut self) {
-        self.remove_within(KILL).await;
+        self.remove_within(KILL_TIMEOUT).await;
     }
 
     async fn remove_within(&mut self, kill: Duration) {
@@ -110,8 +121,8 @@ impl Worker {
         let grace =
             tasks.iter().filter_map(|(task, _)| Some(task.spec.as_ref()?.stop_grace_period()));
         let limit = grace.max().unwrap_or_default() + kill;
-        for goal in self.goals.values() {
-            goal.send_modify(|known| known.goal = Goal::Remove);
+        for desired in self.desired.values() {
+            desired.send_modify(|known| known.state = DesiredState::Remove);
         }
         let all = async { while self.loops.join_next().await.is_some() {} };
         if timeout(limit, all).await.is_err() {
@@ -119,12 +130,12 @@ impl Worker {
             tracing::warn!(tasks, "tasks do not end; what is left of them stays");
             self.loops.shutdown().await;
         }
-        self.goals.clear();
+        self.desired.clear();
     }
 
     fn put(&mut self, task: &Task) {
-        if let Some(goal) = self.goals.get(&task.id) {
-            if goal.send_if_modified(|known| known.follow(Wish::of(task))) {
+        if let Some(desired) = self.desired.get(&task.id) {
+            if desired.send_if_modified(|known| known.follow(DesiredTask::of(task))) {
                 self.keep(task);
             }
             return;
@@ -145,8 +156,8 @@ impl Worker {
     }
 
     fn remove(&mut self, task_id: &str) {
-        if let Some(goal) = self.goals.get(task_id) {
-            goal.send_modify(|known| known.goal = Goal::Remove);
+        if let Some(desired) = self.desired.get(task_id) {
+            desired.send_modify(|known| known.state = DesiredState::Remove);
         }
     }
 
@@ -169,28 +180,28 @@ impl Worker {
     }
 
     fn start(&mut self, mut task: Task, status: TaskStatus) {
-        let (goal, wanted) = watch::channel(Wish::of(&task));
-        self.goals.insert(task.id.clone(), goal);
+        let (desired, wanted) = watch::channel(DesiredTask::of(&task));
+        self.desired.insert(task.id.clone(), desired);
         let refusal = self.fill_in(&mut task).err();
         let (executor, kernel) = (Arc::clone(&self.executor), self.kernel.clone());
         let (sinks, secrets) = (self.sinks.clone(), self.secrets.clone());
-        let (room, obstacles) = (Arc::clone(&self.room), Arc::clone(&self.obstacles));
+        let (eviction, obstacles) = (Arc::clone(&self.eviction), Arc::clone(&self.obstacles));
         let volumes = self.volumes.clone();
         let take_over = move |status| TaskLoop {
             task: task.clone(),
             refusal: refusal.clone(),
             status,
-            goal: wanted.clone(),
+            desired: wanted.clone(),
             executor: Arc::clone(&executor),
             controller: executor.controller(&task),
             kernel: kernel.clone(),
             name_server: None,
             sinks: sinks.clone(),
             secrets: secrets.clone(),
-            room: Arc::clone(&room),
+            eviction: Arc::clone(&eviction),
             obstacles: Arc::clone(&obstacles),
             volumes: volumes.clone(),
-            held: None,
+            volume_guard: None,
         };
         self.loops.spawn(attend(take_over, status));
     }
@@ -223,7 +234,7 @@ mod tests {
 
     use super::*;
     use crate::disk::TaskFiles;
-    use crate::executor::{Controller, ExecutorError, Exit, Logs, MemoryFile, Standing};
+    use crate::executor::{Controller, ExecutorError, Exit, Logs, MemoryFile, RunState};
     use crate::kernel::{Counters, Setup};
     use crate::reporter::Reporter;
 
@@ -246,11 +257,11 @@ mod tests {
 
     #[async_trait]
     impl Controller for Undying {
-        async fn inspect(&mut self) -> Result<Standing, ExecutorError> {
+        async fn inspect(&mut self) -> Result<RunState, ExecutorError> {
             let fails = |left: u32| left.checked_sub(1);
             let failed = self.faults.fetch_update(Ordering::Relaxed, Ordering::Relaxed, fails);
             assert!(failed.is_err(), "a fault");
-            Ok(Standing::Running { pid: 1 })
+            Ok(RunState::Running { pid: 1 })
         }
         async fn prepare(&mut self, _: &[MemoryFile]) -> Result<(), ExecutorError> {
             Ok(())
@@ -308,9 +319,9 @@ mod tests {
         let files = TaskFiles::open(dir.to_owned()).unwrap();
         let sinks = Sinks { files, reporter: Reporter::default(), conditions: Default::default() };
         let kernel = Kernel::start(NoKernel, Setup::new("n", dir));
-        let room = Room::watch(dir.to_owned());
+        let eviction = DiskMonitor::watch(dir.to_owned());
         let obstacles = Arc::new(Obstacles::watch(dir.to_owned(), None));
-        Worker::new(NodeFacts::default(), Arc::new(executor), kernel, sinks, room, obstacles)
+        Worker::new(NodeFacts::default(), Arc::new(executor), kernel, sinks, eviction, obstacles)
     }
 
     #[tokio::test]

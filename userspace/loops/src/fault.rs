@@ -1,7 +1,7 @@
 //! Faults at a test's word, in debug builds alone.
 //!
-//! Where `SHOAL_TEST_FAULTS` names a folder, each lasting loop leaves a file of its name there. One
-//! whose file is taken away panics; one whose file says "stuck" begins a step that never ends.
+//! Where `SHOAL_TEST_FAULTS` names a folder, each supervised loop leaves a file of its name there.
+//! One whose file is taken away panics; one whose file says "stuck" begins a step that never ends.
 
 use std::collections::HashSet;
 use std::path::PathBuf;
@@ -19,7 +19,7 @@ static FOLDER: LazyLock<Option<PathBuf>> =
 static KNOWN: Mutex<Option<HashSet<&str>>> = Mutex::new(None);
 
 /// Between two looks at the file.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The loop, with its fault when the test wants it.
 pub(crate) async fn among(name: &'static str, work: impl Future<Output = End>) -> End {
@@ -29,7 +29,7 @@ pub(crate) async fn among(name: &'static str, work: impl Future<Output = End>) -
     let fault = async {
         loop {
             strike(name);
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
     match select(pin!(work), pin!(fault)).await {
@@ -60,6 +60,6 @@ pub(crate) fn strike(name: &'static str) {
 }
 
 /// How long a step may last: a test does not wait for minutes.
-pub(crate) fn patience(usual: Duration) -> Duration {
+pub(crate) fn stuck_timeout(usual: Duration) -> Duration {
     if FOLDER.is_some() { Duration::from_secs(2) } else { usual }
 }

@@ -23,17 +23,17 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use tracing::{debug, info};
 
 use crate::address_book::AddressBook;
-use crate::leader::{self, Command, Desk, LastHeard};
+use crate::leader::{self, Command, LastHeard, Mailbox};
 use crate::network;
 use crate::state_machine::Raft;
 use crate::state_machine::View;
-use crate::tempo::Metronome;
+use crate::timing::AdaptiveTiming;
 use crate::types::TypeConfig;
 
 /// Between two rounds: fast enough for a cluster that is down, and a handful of small calls.
-const ROUND: Duration = Duration::from_secs(1);
+const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// How long one manager may take to answer: more than a handshake with a far and busy machine.
-const ANSWER: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Addresses of one round: more than any cluster has, whatever a name stands for.
 const ASKED: usize = 64;
 
@@ -46,7 +46,7 @@ pub struct Announcer {
     /// The addresses.
     pub book: Arc<AddressBook>,
     /// Where the leader's loop takes a new address.
-    pub desk: Desk,
+    pub mailbox: Mailbox,
     /// When a leader was heard.
     pub last_heard: LastHeard,
     /// This node's certificate.
@@ -54,7 +54,7 @@ pub struct Announcer {
     /// Names by which the managers were found once.
     pub join_addrs: Vec<String>,
     /// How long a leader may be silent.
-    pub metronome: Metronome,
+    pub timing: AdaptiveTiming,
 }
 
 impl Announcer {
@@ -63,7 +63,7 @@ impl Announcer {
     pub async fn run(self) -> End {
         // The latter do not change with each heartbeat.
         let (metrics, mut members) = (self.raft.metrics(), self.raft.server_metrics());
-        let mut round = interval(ROUND);
+        let mut round = interval(ROUND_INTERVAL);
         round.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
@@ -99,14 +99,14 @@ impl Announcer {
             _ => {
                 let own = self.book.own();
                 let moved = self.book.moved().iter().any(|moved| moved.raft_id == own.raft_id);
-                moved || !self.last_heard.within(self.metronome.tempo().lease)
+                moved || !self.last_heard.within(self.timing.current().lease)
             }
         }
     }
 
     /// As the leader: gets the addresses that changed into the store.
     fn write_down(&self) {
-        if !self.desk.is_open() {
+        if !self.mailbox.is_open() {
             return;
         }
         let store = self.view.store();
@@ -125,7 +125,7 @@ impl Announcer {
             let write = Box::new(Write { write: Some(write::Write::Moved(address)) });
             // Nobody waits: what is not written now is found again in the next round.
             let (reply, _) = oneshot::channel();
-            drop(self.desk.send(Command::Write { write, reply }));
+            drop(self.mailbox.send(Command::Write { write, reply }));
         }
     }
 
@@ -133,7 +133,7 @@ impl Announcer {
         let mut addrs = BTreeSet::new();
         for name in &self.join_addrs {
             // A name may stand for several managers, and for others than a moment ago.
-            if let Ok(Ok(found)) = timeout(ANSWER, tokio::net::lookup_host(name)).await {
+            if let Ok(Ok(found)) = timeout(RESPONSE_TIMEOUT, tokio::net::lookup_host(name)).await {
                 addrs.extend(found.map(|addr| addr.to_string()));
             }
         }
@@ -144,7 +144,7 @@ impl Announcer {
     }
 
     async fn ask(&self, addr: &str) {
-        let answer = timeout(ANSWER, async {
+        let answer = timeout(RESPONSE_TIMEOUT, async {
             let channel = network::connect(&self.credentials, addr).await?;
             let request = AnnounceRequest { from: Some(self.book.own().clone()) };
             let answer = LeaderClient::new(channel).announce(request).await?;

@@ -8,10 +8,8 @@
 mod address_book;
 mod announce;
 pub mod backup;
-mod chronicle;
 mod compaction;
 mod config;
-mod deed;
 mod error;
 mod events;
 mod external_ca;
@@ -21,8 +19,9 @@ mod founding;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod identity;
-mod keeper;
+mod key_rotation;
 mod leader;
+mod leadership_log;
 mod links;
 mod listeners;
 mod log_broker;
@@ -30,17 +29,18 @@ mod log_store;
 mod manager;
 mod members;
 mod network;
-mod pacemaker;
+mod observation;
 #[doc(hidden)]
 pub mod parts;
 mod platform;
 mod proxy_broker;
+mod raft_tick;
 mod rpc;
-mod shelf;
 mod size;
 mod snapshot;
+mod snapshot_store;
 mod state_machine;
-mod tempo;
+mod timing;
 mod types;
 mod vault;
 

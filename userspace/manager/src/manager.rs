@@ -22,7 +22,7 @@ use shoal_api::{
 };
 use shoal_control::Store;
 use shoal_identity::BackupKey;
-use shoal_loops::{Steps, lasting};
+use shoal_loops::{Watchdog, supervise};
 use tokio::runtime::Runtime;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::{AbortHandle, JoinHandle};
@@ -34,25 +34,25 @@ use tracing::{info, warn};
 use crate::address_book::AddressBook;
 use crate::announce::Announcer;
 use crate::backup::{self, NodeFiles, Source};
-use crate::chronicle;
 use crate::compaction;
 use crate::config::Config;
 use crate::error::ManagerError;
 use crate::force;
 use crate::founding::Founding;
 use crate::identity::{self, LOG, explain};
-use crate::keeper::Keeper;
-use crate::leader::{Clocks, Desk, LastHeard, Leadership, Reply};
+use crate::key_rotation::KeyRotation;
+use crate::leader::{Clocks, LastHeard, Leadership, Mailbox, Reply};
+use crate::leadership_log;
 use crate::links::Links;
 use crate::log_store::{self, LogStore, OpenError};
 use crate::network::Network;
-use crate::pacemaker;
 use crate::platform::Env;
+use crate::raft_tick;
 use crate::rpc::{self, Shared};
 use crate::snapshot;
 use crate::state_machine::Raft;
 use crate::state_machine::{StateMachine, View};
-use crate::tempo::Metronome;
+use crate::timing::AdaptiveTiming;
 use crate::types::Identity;
 use crate::types::{Peer, SnapshotMeta, TypeConfig};
 use crate::vault::Vault;
@@ -60,15 +60,15 @@ use crate::vault::Vault;
 /// Raft id of the manager that founds a cluster.
 const FOUNDER: u64 = 1;
 /// How long a new cluster may take: one manager on its own disk.
-const INIT: Duration = Duration::from_secs(20);
+const INIT_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a leaving leader waits for another to take over.
-const HAND_OVER: Duration = Duration::from_secs(2);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the log's writer may take to end: one flush, unless the disk is full.
-const CLOSE: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 const NO_STATE: &str = "this manager has not received the cluster's state yet";
 /// How long a step of the leader's loop may last: ten times as long as it takes to schedule a
 /// million tasks on 10,000 nodes.
-const STEP: Duration = Duration::from_secs(120);
+const WATCHDOG_TIMEOUT: Duration = Duration::from_secs(120);
 /// Raft's threads: one flows over to the other while it writes.
 const THREADS: usize = 2;
 
@@ -83,7 +83,7 @@ pub struct Manager {
     shared: Arc<Shared>,
     leadership: AbortHandle,
     /// Of the leader's loop.
-    steps: Steps,
+    watchdog: Watchdog,
     runtime: RaftRuntime,
 }
 
@@ -98,7 +98,7 @@ impl Manager {
         identity::claim(&folder, &config.vault, &identity, Some(&founding))?;
         let (reply, founded) = oneshot::channel();
         let manager = Self::start(config, identity, Some(reply)).await?;
-        match tokio::time::timeout(INIT, founded).await {
+        match tokio::time::timeout(INIT_TIMEOUT, founded).await {
             Ok(Ok(Ok(_))) => Ok(manager),
             Ok(Ok(Err(refusal))) => {
                 manager.shutdown().await;
@@ -107,7 +107,9 @@ impl Manager {
                 Err(ManagerError::Refused { reason: refusal.to_string() })
             }
             Ok(Err(_dropped)) => Err(ManagerError::raft("it ended while the cluster was founded")),
-            Err(_late) => Err(ManagerError::Timeout { what: "founding the cluster", limit: INIT }),
+            Err(_late) => {
+                Err(ManagerError::Timeout { what: "founding the cluster", limit: INIT_TIMEOUT })
+            }
         }
     }
 
@@ -184,7 +186,7 @@ impl Manager {
         let disk = log.trouble();
         let machine = open_machine(&state_dir, &vault, &view, &log)?;
         let kept_log = log.clone();
-        let keeper = Keeper {
+        let key_rotation = KeyRotation {
             folder: state_dir.clone(),
             raft_id,
             vault,
@@ -201,8 +203,8 @@ impl Manager {
         let runtime = RaftRuntime::new().map_err(|e| ManagerError::io("run", &state_dir, e))?;
         let env = Env::default();
         let clocks = Clocks::new(env.clone());
-        let metronome = Metronome::new(timings.clone(), view.clone());
-        let links = Links::new(book.clone(), credentials.clone(), metronome.clone());
+        let timing = AdaptiveTiming::new(timings.clone(), view.clone());
+        let links = Links::new(book.clone(), credentials.clone(), timing.clone());
         let raft = {
             let network = Network {
                 id: raft_id,
@@ -210,7 +212,7 @@ impl Manager {
                 links: links.clone(),
                 credentials: credentials.clone(),
                 clocks: clocks.clone(),
-                metronome: metronome.clone(),
+                timing: timing.clone(),
             };
             let start = Raft::new(raft_id, Arc::new(raft_config), network, log, machine);
             runtime.spawn(start).await.map_err(ManagerError::raft)?
@@ -231,7 +233,7 @@ impl Manager {
             node_id,
             view: view.clone(),
             disk,
-            desk: Desk::default(),
+            mailbox: Mailbox::default(),
             last_heard: LastHeard::new(env.clone()),
             credentials: credentials.clone(),
             book: book.clone(),
@@ -240,48 +242,48 @@ impl Manager {
             proxy: Arc::default(),
             snapshots: Semaphore::new(rpc::raft::SNAPSHOTS),
             links: links.clone(),
-            metronome: metronome.clone(),
+            timing: timing.clone(),
         });
         let announcer = Announcer {
             raft: raft.clone(),
             view: view.clone(),
             book,
-            desk: shared.desk.clone(),
+            mailbox: shared.mailbox.clone(),
             last_heard: shared.last_heard.clone(),
             credentials,
             join_addrs,
-            metronome: metronome.clone(),
+            timing: timing.clone(),
         };
         let limits =
             compaction::Limits { interval: timings.snapshot_after, kept: timings.kept_entries };
-        runtime.spawn(lasting("announcer", announcer.run()));
-        let pacemaker =
-            pacemaker::run(raft.clone(), shared.last_heard.clone(), metronome.clone(), env.clone());
-        runtime.spawn(lasting("pacemaker", pacemaker));
-        runtime.spawn(lasting("links", links.follow(raft.clone())));
-        runtime.spawn(lasting("chronicle", chronicle::run(shared.clone())));
+        runtime.spawn(supervise("announcer", announcer.run()));
+        let raft_tick =
+            raft_tick::run(raft.clone(), shared.last_heard.clone(), timing.clone(), env.clone());
+        runtime.spawn(supervise("pacemaker", raft_tick));
+        runtime.spawn(supervise("links", links.follow(raft.clone())));
+        runtime.spawn(supervise("chronicle", leadership_log::run(shared.clone())));
         let fitting = move |upto, bytes| kept_log.fitting(upto, bytes);
         let compaction = compaction::run(raft.clone(), fitting, view.clone(), limits);
-        runtime.spawn(lasting("compaction", compaction));
+        runtime.spawn(supervise("compaction", compaction));
         let leadership = Leadership {
             raft,
             env,
             raft_id,
             view,
-            desk: shared.desk.clone(),
+            mailbox: shared.mailbox.clone(),
             last_heard: shared.last_heard.clone(),
             clocks,
             bootstrap: founder.map(Founding::into_control),
             forced,
             founding: Mutex::new(founding),
             agent_heartbeat: timings.agent_heartbeat,
-            metronome,
+            timing,
         };
-        let steps = Steps::default();
-        let leadership = steps.clone().count(lasting("leader", leadership.run()));
+        let watchdog = Watchdog::default();
+        let leadership = watchdog.clone().count(supervise("leader", leadership.run()));
         let leadership = runtime.spawn(leadership).abort_handle();
-        runtime.spawn(lasting("keeper", keeper.run()));
-        Ok(Self { shared, leadership, steps, runtime })
+        runtime.spawn(supervise("keeper", key_rotation.run()));
+        Ok(Self { shared, leadership, watchdog, runtime })
     }
 
     /// What to serve at the advertised address. Turn Nagle's algorithm off there: Raft waits for
@@ -364,7 +366,7 @@ impl Manager {
     /// Whether this manager leads and serves.
     #[must_use]
     pub fn is_leader(&self) -> bool {
-        self.shared.desk.is_open()
+        self.shared.mailbox.is_open()
     }
 
     /// Id under which it takes part in Raft.
@@ -390,7 +392,7 @@ impl Manager {
     pub async fn stopped(&self) -> String {
         tokio::select! {
             reason = self.raft_stopped() => reason,
-            () = self.steps.stuck(STEP) => "the leader's loop is stuck".into(),
+            () = self.watchdog.stuck(WATCHDOG_TIMEOUT) => "the leader's loop is stuck".into(),
         }
     }
 
@@ -447,7 +449,7 @@ impl Manager {
         }
         let disk = self.shared.disk.clone();
         self.runtime.shutdown().await;
-        if tokio::time::timeout(CLOSE, log_store::closed(disk)).await.is_err() {
+        if tokio::time::timeout(CLOSE_TIMEOUT, log_store::closed(disk)).await.is_err() {
             warn!("the log is not closed yet");
         }
     }
@@ -470,7 +472,7 @@ impl Manager {
             return;
         }
         let handed_over = |metrics: &RaftMetrics<TypeConfig>| metrics.state != ServerState::Leader;
-        if self.until(HAND_OVER, "handing leadership over", handed_over).await.is_err() {
+        if self.until(TRANSFER_TIMEOUT, "handing leadership over", handed_over).await.is_err() {
             warn!("no other manager took over in time");
         }
     }
@@ -570,7 +572,7 @@ impl RaftRuntime {
     async fn shutdown(&self) {
         let runtime = self.0.lock().take();
         if let Some(runtime) = runtime {
-            let end = tokio::task::spawn_blocking(move || runtime.shutdown_timeout(CLOSE));
+            let end = tokio::task::spawn_blocking(move || runtime.shutdown_timeout(CLOSE_TIMEOUT));
             drop(end.await);
         }
     }

@@ -17,8 +17,8 @@ use shoal_api::escape::terminal;
 use shoal_control::Store;
 use tracing::{info, warn};
 
-use crate::deed::Deed;
-use crate::leader::{Command, Desk};
+use crate::leader::{Command, Mailbox};
+use crate::observation::Observation;
 use crate::platform::{Env, Platform};
 use crate::state_machine::Raft;
 use crate::state_machine::View;
@@ -27,9 +27,9 @@ use crate::types::{Peer, Types};
 /// Entries that a learner may lack when it becomes a voter: it gets them within one round trip.
 const CAUGHT_UP: u64 = 64;
 /// Before a refused change is looked at again.
-const RETRY: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// How long another manager may take to take over: an election without its time-out.
-const HAND_OVER: Duration = Duration::from_secs(2);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The next step towards the wanted membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,7 +85,7 @@ pub async fn reconcile<P: Platform>(
     raft: &Raft<P>,
     raft_id: u64,
     view: &View,
-    desk: &Desk,
+    mailbox: &Mailbox,
     env: &Env,
 ) -> Option<u64> {
     let mut metrics = raft.metrics();
@@ -104,7 +104,7 @@ pub async fn reconcile<P: Platform>(
         if let Some(members) = members {
             for raft_id in gone(&store, &members) {
                 // With a full queue it is told again after the next change.
-                drop(desk.send(Command::MemberRemoved { raft_id }));
+                drop(mailbox.send(Command::MemberRemoved { raft_id }));
             }
             if let Some(step) = next(&wanted(&store), &members, raft_id) {
                 let what = step.tell(view, &members);
@@ -119,9 +119,9 @@ pub async fn reconcile<P: Platform>(
                     if is_new {
                         warn!("Raft refused that {what}, and is asked again: {refused}");
                     }
-                    env.sleep(RETRY).await;
+                    env.sleep(RETRY_INTERVAL).await;
                 } else {
-                    env.witness(&Deed::ChangedMembers(&what));
+                    env.witness(&Observation::ChangedMembers(&what));
                 }
                 continue;
             }
@@ -151,7 +151,7 @@ pub async fn hand_over<P: Platform>(raft: &Raft<P>, heir: u64, env: &Env) {
             }
         }
     };
-    if env.timeout(HAND_OVER, handed_over).await.is_none() {
+    if env.timeout(TRANSFER_TIMEOUT, handed_over).await.is_none() {
         warn!(raft.id = heir, "no other manager took over in time");
     }
 }

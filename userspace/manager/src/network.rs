@@ -26,9 +26,9 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use crate::leader::Clocks;
-use crate::links::{Link, Links, RETRY, dial};
+use crate::links::{Link, Links, RETRY_INTERVAL, dial};
 use crate::state_machine::View;
-use crate::tempo::Metronome;
+use crate::timing::AdaptiveTiming;
 use crate::types::{ENCODING, Peer, Snapshot, TypeConfig, Vote, from_message, to_message};
 
 /// Messages may be larger than gRPC's default of 4 MiB: a few hundred entries go in one.
@@ -36,7 +36,7 @@ pub const MAX_MESSAGE: usize = 64 << 20;
 /// Bytes of a snapshot in one message.
 const PIECE: usize = 1 << 20;
 /// How long a peer may take to store entries; a disk's flush can take a while under load.
-const APPEND: Duration = Duration::from_secs(1);
+const APPEND_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longest message that goes over the link.
 const SHORT: usize = 32 << 10;
 /// Round trips in which a new connection is made and TCP finds its pace.
@@ -68,7 +68,7 @@ pub struct Network {
     /// What time the others have.
     pub clocks: Clocks,
     /// How far away they are.
-    pub metronome: Metronome,
+    pub timing: AdaptiveTiming,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
@@ -127,8 +127,7 @@ impl Connection {
         let message = self.message(request).map_err(|e| network(&e))?;
         let bytes = message.payload.len();
         let windows = u32::try_from(bytes / WINDOW).unwrap_or(u32::MAX).saturating_add(WARM_UP);
-        let ttl =
-            ttl + self.network.metronome.round_trip() * if bytes > SHORT { windows } else { 2 };
+        let ttl = ttl + self.network.timing.round_trip() * if bytes > SHORT { windows } else { 2 };
         let answer = async {
             if bytes > SHORT {
                 let answer = send(client(self.bulk()?), message).await;
@@ -171,7 +170,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
-        let ttl = if request.entries.is_empty() { option.soft_ttl() } else { APPEND };
+        let ttl = if request.entries.is_empty() { option.soft_ttl() } else { APPEND_TIMEOUT };
         self.call(RPCTypes::AppendEntries, ttl, &request, |mut client, message| async move {
             client.append_entries(message).await
         })
@@ -244,7 +243,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     }
 
     fn backoff(&self) -> Option<Backoff> {
-        Some(Backoff::new(std::iter::repeat(RETRY)))
+        Some(Backoff::new(std::iter::repeat(RETRY_INTERVAL)))
     }
 }
 

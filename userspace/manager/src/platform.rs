@@ -1,7 +1,6 @@
-//! What the core of a manager takes from its machine: clocks, timers, chance, tasks, and a place
-//! for its snapshot.
+//! Platform of a manager's core: clocks, timers, randomness, tasks, and the snapshot store.
 //!
-//! The leader's loop and its supervisor, the members, the pacemaker, the compaction and the state
+//! The leader's loop and its supervisor, the members, the Raft tick, the compaction and the state
 //! machine reach the machine only through these. So `tests/simulation` runs the same code under a
 //! seed. There, `tokio::select!` must be `biased`, and a `tokio::sync::watch` may have one waiter
 //! only: both draw numbers that no seed governs.
@@ -13,14 +12,14 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use futures::future::BoxFuture;
 use shoal_api::time::Timestamp;
 
-use crate::deed::Deed;
-use crate::shelf::{Folder, Shelf};
+use crate::observation::Observation;
+use crate::snapshot_store::{Folder, SnapshotStore};
 use crate::types::{Real, Runs};
 
 /// The types that differ between a real machine and a simulated one.
 pub trait Platform: Runs {
     /// Where the snapshot is kept.
-    type Shelf: Shelf;
+    type SnapshotStore: SnapshotStore;
 }
 
 /// One machine's clocks, chance and tasks.
@@ -36,7 +35,7 @@ pub trait Surroundings: Send + Sync {
     /// Runs a task beside the caller.
     fn spawn(&self, task: BoxFuture<'static, ()>);
     /// Hears what the manager does, to check it.
-    fn witness(&self, _deed: &Deed<'_>) {}
+    fn witness(&self, _deed: &Observation<'_>) {}
 }
 
 /// Shared [`Surroundings`]; by default those of this process.
@@ -75,7 +74,7 @@ impl Deref for Env {
 }
 
 impl Platform for Real {
-    type Shelf = Folder;
+    type SnapshotStore = Folder;
 }
 
 impl Surroundings for Real {

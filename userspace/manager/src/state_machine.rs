@@ -19,17 +19,17 @@ use shoal_api::escape::terminal;
 use shoal_control::{Claim, Store};
 use tracing::{debug, error};
 
-use crate::deed::Deed;
 use crate::events::Events;
+use crate::observation::Observation;
 use crate::platform::{Env, Platform};
-use crate::shelf::{Folder, Shelf as _};
 use crate::size::Size;
 use crate::snapshot::{self, older};
+use crate::snapshot_store::{Folder, SnapshotStore as _};
 use crate::types::{LogId, Outcome, Real, Snapshot, SnapshotMeta, StoredMembership, Types};
 use crate::vault::Vault;
 
 /// Between two tries to write a snapshot to a disk that refuses: the log only grows meanwhile.
-const RETRY: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// What readers share with the state machine.
 #[derive(Default)]
@@ -85,7 +85,7 @@ pub type Raft<P = Real> = openraft::Raft<Types<P>, StateMachine<P>>;
 #[derive(Clone)]
 pub struct StateMachine<P: Platform = Real> {
     view: Arc<View>,
-    shelf: P::Shelf,
+    snapshot_store: P::SnapshotStore,
     env: Env,
     applied: Option<LogId>,
     membership: StoredMembership,
@@ -116,7 +116,7 @@ impl StateMachine {
     /// The disk refused.
     pub async fn reseal(&self) -> io::Result<()> {
         let _only_one = self.saving.lock().await;
-        self.shelf.reseal().await
+        self.snapshot_store.reseal().await
     }
 
     /// Takes away all but the newest `count` of the snapshots beside the newest.
@@ -125,24 +125,24 @@ impl StateMachine {
     /// The disk refused.
     pub async fn prune_older(&self, count: usize) -> io::Result<()> {
         let _only_one = self.saving.lock().await;
-        self.shelf.prune_older(count).await
+        self.snapshot_store.prune_older(count).await
     }
 }
 
 impl<P: Platform> StateMachine<P> {
-    /// Starts from the snapshot that is `stored` on the shelf, or empty.
+    /// Starts from the snapshot that is `stored` in the snapshot store, or empty.
     ///
     /// # Errors
     /// The snapshot is damaged.
     pub fn new(
-        shelf: P::Shelf,
+        snapshot_store: P::SnapshotStore,
         stored: Option<&[u8]>,
         view: Arc<View>,
         env: Env,
     ) -> io::Result<Self> {
         let mut machine = Self {
             view,
-            shelf,
+            snapshot_store,
             env,
             applied: None,
             membership: StoredMembership::default(),
@@ -151,7 +151,7 @@ impl<P: Platform> StateMachine<P> {
         };
         if let Some(bytes) = stored {
             let (meta, store) = snapshot::decode(bytes)?;
-            machine.env.witness(&Deed::Restores { meta: &meta, store: &store, sent: false });
+            machine.env.witness(&Observation::Restores { meta: &meta, store: &store, sent: false });
             machine.take(&meta, store, bytes.len());
             *machine.current.write() = Some(Current { meta, bytes: Weak::new() });
         }
@@ -181,7 +181,7 @@ impl<P: Platform> StateMachine<P> {
     async fn save(&self, meta: &SnapshotMeta, bytes: Arc<Vec<u8>>) {
         while let Err(refused) = self.try_save(meta, &bytes).await {
             error!(error = %refused, "cannot write a snapshot, trying again");
-            self.env.sleep(RETRY).await;
+            self.env.sleep(RETRY_INTERVAL).await;
         }
     }
 
@@ -193,7 +193,7 @@ impl<P: Platform> StateMachine<P> {
         }
         let last = self.current.read().as_ref().and_then(|current| current.meta.last_log_id);
         let keep = older::wanted(&self.view.store()).unwrap_or(0);
-        self.shelf.save(bytes.clone(), last.map(|last| last.index), keep).await?;
+        self.snapshot_store.save(bytes.clone(), last.map(|last| last.index), keep).await?;
         *self.current.write() = Some(Current { meta: meta.clone(), bytes: Arc::downgrade(bytes) });
         Ok(())
     }
@@ -220,7 +220,7 @@ impl<P: Platform> RaftStateMachine<Types<P>> for StateMachine<P> {
         S: Stream<Item = io::Result<EntryResponder<Types<P>>>> + Unpin + Send,
     {
         while let Some((entry, responder)) = entries.try_next().await? {
-            self.env.witness(&Deed::Applies { before: self.applied, entry: &entry });
+            self.env.witness(&Observation::Applies { before: self.applied, entry: &entry });
             let index = entry.log_id.index;
             let mut outcome = Outcome { index, ..Outcome::default() };
             let (mut at_ns, mut bytes) = (0, 0);
@@ -236,7 +236,7 @@ impl<P: Platform> RaftStateMachine<Types<P>> for StateMachine<P> {
                         Err(conflict) => {
                             debug!(index, %conflict, "a batch was refused");
                             let conflict = outcome.conflict.insert(conflict.to_string());
-                            self.env.witness(&Deed::Refuses(index, conflict));
+                            self.env.witness(&Observation::Refuses(index, conflict));
                         }
                     }
                 }
@@ -264,7 +264,7 @@ impl<P: Platform> RaftStateMachine<Types<P>> for StateMachine<P> {
         let (_, store) = snapshot::decode(&bytes)?;
         let length = bytes.len();
         self.save(meta, bytes).await;
-        self.env.witness(&Deed::Restores { meta, store: &store, sent: true });
+        self.env.witness(&Observation::Restores { meta, store: &store, sent: true });
         self.take(meta, store, length);
         Ok(())
     }
@@ -283,7 +283,7 @@ impl<P: Platform> RaftStateMachine<Types<P>> for StateMachine<P> {
         if let Some(snapshot) = known {
             return Ok(Some(Snapshot { meta, snapshot }));
         }
-        let bytes = self.shelf.load().await?;
+        let bytes = self.snapshot_store.load().await?;
         let bytes = Arc::new(bytes.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?);
         *self.current.write() = Some(Current { meta: meta.clone(), bytes: Arc::downgrade(&bytes) });
         Ok(Some(Snapshot { meta, snapshot: bytes }))

@@ -15,15 +15,15 @@ use parking_lot::Mutex;
 use shoal_control::Founding;
 use shoal_manager::Timings;
 use shoal_manager::parts::{
-    Clocks, Desk, Env, LastHeard, Leadership, Limits, Metronome, Shelf as _, StateMachine, View,
-    compaction, pacemaker,
+    AdaptiveTiming, Clocks, Env, LastHeard, Leadership, Limits, Mailbox, SnapshotStore as _,
+    StateMachine, View, compaction, raft_tick,
 };
 
 use super::disk::Mount;
 use super::host::Host;
 use super::log_store::LogStore;
 use super::raft_net::Network;
-use super::shelf::SnapshotFile;
+use super::snapshot_store::SnapshotFile;
 use super::surroundings::Seat;
 use super::types::{Raft, host_of, peer_on};
 use super::world::World;
@@ -37,9 +37,9 @@ pub(super) struct Running {
     pub(super) raft_id: u64,
     pub(super) raft: Raft,
     pub(super) view: Arc<View>,
-    pub(super) desk: Desk,
+    pub(super) mailbox: Mailbox,
     pub(super) last_heard: LastHeard,
-    pub(super) metronome: Metronome,
+    pub(super) timing: AdaptiveTiming,
     pub(super) log: LogStore,
     mount: Mount,
     loops: Mutex<Vec<AbortHandle>>,
@@ -130,17 +130,17 @@ pub(super) async fn start(
     }));
     let log = LogStore::open(world, &mount, raft_id).map_err(|e| fail(&e))?;
     let view = Arc::new(View::default());
-    let shelf = SnapshotFile(mount.clone());
-    let stored = shelf.load().await.map_err(|e| fail(&e))?;
-    let machine = StateMachine::new(shelf, stored.as_deref(), view.clone(), env.clone());
+    let snapshot_store = SnapshotFile(mount.clone());
+    let stored = snapshot_store.load().await.map_err(|e| fail(&e))?;
+    let machine = StateMachine::new(snapshot_store, stored.as_deref(), view.clone(), env.clone());
     let machine = machine.map_err(|e| fail(&e))?;
     let timings = Timings::default();
     // Raft reads the runtime's clock, which is right; this host's is not.
     let skewed = Timings { lease: host.clock.takes(timings.lease), ..timings.clone() };
     let config = Arc::new(skewed.raft().validate().map_err(|e| fail(&e))?);
-    let metronome = Metronome::new(timings.clone(), view.clone());
+    let timing = AdaptiveTiming::new(timings.clone(), view.clone());
     // The probes that measure it are gRPC calls, and not simulated.
-    metronome.measured(0, world.rules.round_trip);
+    timing.measured(0, world.rules.round_trip);
     let clocks = Clocks::new(env.clone());
     let network = Network {
         world: Arc::downgrade(world),
@@ -156,9 +156,9 @@ pub(super) async fn start(
         raft_id,
         raft: raft.clone(),
         view: view.clone(),
-        desk: Desk::default(),
+        mailbox: Mailbox::default(),
         last_heard: LastHeard::new(env.clone()),
-        metronome: metronome.clone(),
+        timing: timing.clone(),
         log,
         mount,
         loops: Mutex::default(),
@@ -176,7 +176,7 @@ pub(super) async fn start(
     }
     *host.running.lock() = Some(running.clone());
     let last_heard = running.last_heard.clone();
-    let beats = pacemaker(raft.clone(), last_heard.clone(), metronome.clone(), env.clone());
+    let beats = raft_tick(raft.clone(), last_heard.clone(), timing.clone(), env.clone());
     running.keep(world, "pacemaker", beats);
     let all_fit = |_upto, _bytes| u64::MAX;
     running.keep(world, "compaction", compaction(raft.clone(), all_fit, view.clone(), LIMITS));
@@ -185,14 +185,14 @@ pub(super) async fn start(
         env,
         raft_id,
         view,
-        desk: running.desk.clone(),
+        mailbox: running.mailbox.clone(),
         last_heard,
         clocks,
         bootstrap: founding,
         forced: None,
         founding: Mutex::new(None),
         agent_heartbeat: timings.agent_heartbeat,
-        metronome,
+        timing,
     };
     running.keep(world, "leader", leadership.run());
     Ok(())

@@ -28,26 +28,26 @@ use tracing::{debug, error, info, warn};
 
 use self::clock::Clock;
 pub use self::clock::Clocks;
-use self::desk::Inbox;
-pub use self::desk::{Command, Desk, LastHeard, Messages, NotServing, Reply};
-use self::held_up::watched;
 use self::kernels::Kernels;
+use self::mailbox::Inbox;
+pub use self::mailbox::{Command, LastHeard, Mailbox, Messages, NotServing, Reply};
 use self::reports::Reports;
+use self::stall::detect_stall;
 pub use self::supervisor::{Leadership, has_quorum};
-use crate::deed::Deed;
 use crate::members;
+use crate::observation::Observation;
 use crate::platform::{Env, Platform};
 use crate::rpc::status;
 use crate::state_machine::Raft;
 use crate::state_machine::View;
-use crate::tempo::Metronome;
+use crate::timing::AdaptiveTiming;
 use crate::types::{Outcome, Proposal};
 
 mod clock;
-mod desk;
-mod held_up;
 mod kernels;
+mod mailbox;
 mod reports;
+mod stall;
 mod supervisor;
 
 /// Commands that one step takes in, so that their changes share a batch. A report counts as many
@@ -56,10 +56,10 @@ const TAKEN: usize = 400;
 /// Messages that may wait for one agent. One that is further behind gets a full set anew.
 pub const SESSION_QUEUE: usize = 1024;
 /// Between two tries to propose while the leader's lease is in doubt.
-const RETRY: Duration = Duration::from_millis(30);
+const RETRY_INTERVAL: Duration = Duration::from_millis(30);
 /// How long a loop that was held up listens before it judges who is silent: what nodes said
 /// meanwhile is still on its way through this process.
-const LISTEN: Duration = Duration::from_millis(200);
+const STALL_GRACE_PERIOD: Duration = Duration::from_millis(200);
 
 /// Largest report of probes: two bytes for each node of the largest cluster, and some to spare.
 const REACHABILITY_BYTES: usize = 10 << 10;
@@ -80,7 +80,7 @@ struct Leader<P: Platform> {
     control: Control,
     /// Where the cluster's spec says nothing.
     usual_heartbeat: Duration,
-    metronome: Metronome,
+    timing: AdaptiveTiming,
     sessions: BTreeMap<String, Session>,
     kernels: Kernels,
     /// Who waits for the answer to a ticket.
@@ -90,7 +90,7 @@ struct Leader<P: Platform> {
     inputs: Vec<Input>,
     reports: Reports,
     /// Since it listened last.
-    held_up: bool,
+    stalled: bool,
 }
 
 impl<P: Platform> Leader<P> {
@@ -109,7 +109,7 @@ impl<P: Platform> Leader<P> {
             clock,
             control,
             usual_heartbeat: leadership.agent_heartbeat,
-            metronome: leadership.metronome.clone(),
+            timing: leadership.timing.clone(),
             sessions: BTreeMap::new(),
             kernels: Kernels::default(),
             waiting: BTreeMap::new(),
@@ -117,7 +117,7 @@ impl<P: Platform> Leader<P> {
             managers: store.manager_addrs(),
             inputs: vec![Input::Leader { raft_id: leadership.raft_id }],
             reports: Reports::default(),
-            held_up: false,
+            stalled: false,
         };
         if store.cluster().is_none()
             && let Some(founding) = leadership.bootstrap.clone()
@@ -146,15 +146,16 @@ impl<P: Platform> Leader<P> {
             let deadlines = [self.control.deadline(), self.reports.deadline()];
             let deadline = deadlines.into_iter().flatten().min();
             let wait = deadline.map_or(Duration::MAX, |deadline| deadline.since(self.clock.now()));
-            let (next, held_up) = watched(&self.env, self.env.timeout(wait, inbox.next())).await;
+            let (next, stalled) =
+                detect_stall(&self.env, self.env.timeout(wait, inbox.next())).await;
             let mut next = match next {
                 Some(None) => return,
                 Some(first) => first,
                 // A deadline is due.
                 None => None,
             };
-            if std::mem::take(&mut self.held_up) || held_up {
-                self.env.sleep(LISTEN).await;
+            if std::mem::take(&mut self.stalled) || stalled {
+                self.env.sleep(STALL_GRACE_PERIOD).await;
             }
             for beat in inbox.beats() {
                 self.take(beat);
@@ -263,7 +264,7 @@ impl<P: Platform> Leader<P> {
     /// Which managers' nodes answer this leader.
     fn reachable(&self, store: &Store) -> BTreeSet<String> {
         let metrics = self.raft.metrics();
-        let lease = self.metronome.tempo().lease;
+        let lease = self.timing.current().lease;
         let reachable = members::reachable(&metrics.borrow_watched(), lease);
         let nodes = store.managers().filter(|node| {
             node.manager.as_ref().is_some_and(|manager| reachable.contains(&manager.raft_id))
@@ -289,8 +290,8 @@ impl<P: Platform> Leader<P> {
         }
         let mut committed = None;
         if let Some(batch) = step.batch {
-            let (outcome, held_up) = watched(&self.env, self.propose(batch)).await;
-            self.held_up |= held_up;
+            let (outcome, stalled) = detect_stall(&self.env, self.propose(batch)).await;
+            self.stalled |= stalled;
             let outcome = outcome?;
             if let Some(conflict) = outcome.conflict {
                 // Only a fault in a role can do this; what it staged is dropped and made anew.
@@ -300,7 +301,7 @@ impl<P: Platform> Leader<P> {
                 for id in lost.chain(step.refused.iter().map(|(id, _)| id)) {
                     self.waiting.remove(id);
                 }
-                self.env.sleep(RETRY).await;
+                self.env.sleep(RETRY_INTERVAL).await;
                 return Some(());
             }
             self.control.committed(outcome.index);
@@ -344,7 +345,7 @@ impl<P: Platform> Leader<P> {
             }
         };
         if let Some(index) = committed {
-            self.env.witness(&Deed::Answers { term: self.term, index });
+            self.env.witness(&Observation::Answers { term: self.term, index });
             return tell();
         }
         let raft = self.raft.clone();
@@ -357,7 +358,7 @@ impl<P: Platform> Leader<P> {
 
     /// Proposes until Raft takes the batch: a starved machine's lease may be in doubt for a moment.
     async fn propose(&self, batch: Batch) -> Option<Outcome> {
-        self.env.witness(&Deed::Proposes(self.term, &batch));
+        self.env.witness(&Observation::Proposes(self.term, &batch));
         loop {
             let (responder, complete) = ProgressResponder::complete_only();
             let write = self.raft.write(Proposal(batch.clone()));
@@ -370,8 +371,8 @@ impl<P: Platform> Leader<P> {
                 // It was refused before it entered the log, so it may be proposed again.
                 Ok(Err(ClientWriteError::ForwardToLeader(reason))) => {
                     debug!(%reason, "the proposal must wait");
-                    self.env.witness(&Deed::Waits);
-                    self.env.sleep(RETRY).await;
+                    self.env.witness(&Observation::Waits);
+                    self.env.sleep(RETRY_INTERVAL).await;
                 }
                 Ok(Err(failure)) => {
                     warn!(%failure, "the proposal failed");

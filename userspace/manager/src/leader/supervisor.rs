@@ -16,22 +16,22 @@ use shoal_loops::End;
 use tracing::{debug, warn};
 
 use super::clock::{Clock, Clocks};
-use super::{Desk, LastHeard, Leader, Reply, knows};
-use crate::deed::Deed;
+use super::{LastHeard, Leader, Mailbox, Reply, knows};
 use crate::members;
+use crate::observation::Observation;
 use crate::platform::{Env, Platform};
 use crate::state_machine::Raft;
 use crate::state_machine::View;
-use crate::tempo::Metronome;
+use crate::timing::AdaptiveTiming;
 use crate::types::{Real, Types};
 
 /// How long a leader goes on without a word of a quorum: longer than its lease, which a starved
 /// machine may miss for a moment, and shorter than the silence after which a node is down. It may
 /// be the one that is cut off, so it must not judge nodes by their silence. Latency does not
 /// stretch it: the newest answer is a heartbeat and a round trip old at most, which is far less.
-const ALONE: Duration = Duration::from_secs(2);
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a leader that hands over finishes what it has taken.
-const DRAIN: Duration = Duration::from_secs(1);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// A new leader gives the last one's node a second to open a session, however long the election
 /// took: both may have been restarted.
 const HEARD_AT_MOST: Duration = Duration::from_secs(2);
@@ -47,7 +47,7 @@ pub struct Leadership<P: Platform = Real> {
     /// The store.
     pub view: Arc<View>,
     /// Where commands are handed in.
-    pub desk: Desk,
+    pub mailbox: Mailbox,
     /// The leader before.
     pub last_heard: LastHeard,
     /// What time the other managers have.
@@ -61,7 +61,7 @@ pub struct Leadership<P: Platform = Real> {
     /// How often an agent must send a heartbeat, where the cluster's spec says nothing.
     pub agent_heartbeat: Duration,
     /// How long the other managers are waited for.
-    pub metronome: Metronome,
+    pub timing: AdaptiveTiming,
 }
 
 impl<P: Platform> Leadership<P> {
@@ -81,9 +81,9 @@ impl<P: Platform> Leadership<P> {
                 (leads && has_quorum(&now)).then_some(now.current_term)
             };
             if let Some(term) = term {
-                let commands = self.desk.open();
+                let commands = self.mailbox.open();
                 debug!(term, "leading");
-                self.env.witness(&Deed::Leads(term));
+                self.env.witness(&Observation::Leads(term));
                 let mut leader = pin!(Leader::new(&self, term).run(commands));
                 tokio::select! {
                     biased;
@@ -92,17 +92,17 @@ impl<P: Platform> Leadership<P> {
                     () = &mut leader => {}
                     heir = self.reconcile() => if let Some(heir) = heir {
                         // What was taken is answered; what comes now waits for the next leader.
-                        self.desk.close();
-                        let drain = DRAIN + self.metronome.round_trip() * 3;
+                        self.mailbox.close();
+                        let drain = DRAIN_TIMEOUT + self.timing.round_trip() * 3;
                         if self.env.timeout(drain, leader).await.is_none() {
                             warn!("some writes have no answer yet");
                         }
                         members::hand_over(&self.raft, heir, &self.env).await;
                     },
                 }
-                self.desk.close();
+                self.mailbox.close();
                 debug!(term, "not leading any more");
-                self.env.witness(&Deed::StopsLeading);
+                self.env.witness(&Observation::StopsLeading);
             }
             if metrics.changed().await.is_err() {
                 return End::Told;
@@ -119,7 +119,7 @@ impl<P: Platform> Leadership<P> {
                 return None;
             }
         }
-        members::reconcile(&self.raft, self.raft_id, &self.view, &self.desk, &self.env).await
+        members::reconcile(&self.raft, self.raft_id, &self.view, &self.mailbox, &self.env).await
     }
 
     /// Returns when this manager does not lead in `term` any more, or nobody follows: its nodes are
@@ -150,7 +150,7 @@ impl<P: Platform> Leadership<P> {
         // Used once: nobody led since whom this manager followed.
         let Some((raft_id, heard)) = self.last_heard.take() else { return BTreeMap::new() };
         // A session takes four round trips to open.
-        let back = HEARD_AT_MOST.saturating_sub(self.metronome.round_trip() * 4);
+        let back = HEARD_AT_MOST.saturating_sub(self.timing.round_trip() * 4);
         let of_old_leader = |node: &shoal_api::Node| {
             node.manager.as_ref().is_some_and(|manager| manager.raft_id == raft_id)
         };
@@ -170,8 +170,9 @@ pub fn has_quorum<P: Platform>(now: &RaftMetrics<Types<P>>) -> bool {
 /// For how long that still holds without another answer.
 fn quorum_lasts<P: Platform>(now: &RaftMetrics<Types<P>>) -> Duration {
     if now.membership_config.membership().voter_ids().count() == 1 {
-        return ALONE;
+        return QUORUM_TIMEOUT;
     }
     let acked = now.last_quorum_acked.as_ref();
-    acked.map_or(Duration::ZERO, |acked| ALONE.saturating_sub(acked.into_inner().elapsed()))
+    acked
+        .map_or(Duration::ZERO, |acked| QUORUM_TIMEOUT.saturating_sub(acked.into_inner().elapsed()))
 }

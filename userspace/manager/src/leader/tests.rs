@@ -31,7 +31,7 @@ const SILENCE: Duration = Duration::from_secs(3);
 
 /// A manager that leads alone, all of it on the test's own thread.
 struct Alone {
-    desk: Desk,
+    mailbox: Mailbox,
     view: Arc<View>,
     token: String,
 }
@@ -59,35 +59,35 @@ impl Alone {
         let log = LogStore::open(&folder.join(LOG), &vault, &identity).unwrap();
         let machine = StateMachine::open(folder.into(), vault, view.clone()).unwrap();
         let book = Arc::new(AddressBook::new(shoal_api::ManagerAddress::default()));
-        let metronome = Metronome::new(Timings::default(), view.clone());
+        let timing = AdaptiveTiming::new(Timings::default(), view.clone());
         let network = RaftNetwork {
             id: 1,
             view: view.clone(),
-            links: Links::new(book, credentials.clone(), metronome.clone()),
+            links: Links::new(book, credentials.clone(), timing.clone()),
             credentials,
             clocks: clocks.clone(),
-            metronome: metronome.clone(),
+            timing: timing.clone(),
         };
         let config = Arc::new(Timings::default().raft().validate().unwrap());
         let raft = Raft::new(1, config, network, log, machine).await.unwrap();
         raft.initialize(BTreeMap::from([(1, Peer::default())])).await.unwrap();
-        let desk = Desk::default();
+        let mailbox = Mailbox::default();
         let leadership = Leadership {
             raft,
             env: Env::default(),
             raft_id: 1,
             view: view.clone(),
-            desk: desk.clone(),
+            mailbox: mailbox.clone(),
             last_heard: LastHeard::new(Env::default()),
             clocks,
             bootstrap: Some(founding.into_control()),
             forced: None,
             founding: Mutex::new(None),
             agent_heartbeat: Duration::from_secs(1),
-            metronome,
+            timing,
         };
         tokio::spawn(leadership.run());
-        let alone = Self { desk, view, token };
+        let alone = Self { mailbox, view, token };
         alone.until("it leads", |store| store.cluster().is_some()).await;
         alone
     }
@@ -104,7 +104,7 @@ impl Alone {
         let (reply, answer) = oneshot::channel();
         let write = Write { write: Some(write::Write::Join(request(number, &self.token))) };
         let write = Box::new(write);
-        self.desk.send(Command::Write { write, reply }).unwrap();
+        self.mailbox.send(Command::Write { write, reply }).unwrap();
         answer.await.unwrap().unwrap();
     }
 
@@ -114,7 +114,7 @@ impl Alone {
         tokio::spawn(async move { while taken.recv().await.is_some() {} });
         let request = SessionRequest { node_id: node(number), ..SessionRequest::default() };
         let session_id = session(number);
-        self.desk.send(Command::Open { session_id, request, messages }).unwrap();
+        self.mailbox.send(Command::Open { session_id, request, messages }).unwrap();
     }
 
     /// A sign of life, and whether the loop knew the session.
@@ -122,7 +122,7 @@ impl Alone {
         let (reply, known) = oneshot::channel();
         let request =
             HeartbeatRequest { session_id: session(number), ..HeartbeatRequest::default() };
-        self.desk.send(Command::Heartbeat { caller: node(number), request, reply }).unwrap();
+        self.mailbox.send(Command::Heartbeat { caller: node(number), request, reply }).unwrap();
         known
     }
 }
@@ -164,7 +164,7 @@ async fn a_leader_that_was_held_up_hears_all_nodes_before_it_judges_one() {
     std::thread::sleep(SILENCE + Duration::from_millis(100));
     let mut beats: Vec<_> = (1..NODES).map(|number| leader.beat(number)).collect();
     // What the last one said took longer through this process.
-    tokio::time::sleep(LISTEN / 4).await;
+    tokio::time::sleep(STALL_GRACE_PERIOD / 4).await;
     beats.push(leader.beat(NODES));
     for (at, known) in futures::future::join_all(beats).await.into_iter().enumerate() {
         assert!(known.unwrap().is_some(), "node {} has no session any more", at + 1);

@@ -61,7 +61,7 @@ impl Leader for LeaderRpc {
         request: Request<ReadIndexRequest>,
     ) -> Result<Response<ReadIndexResponse>, Status> {
         caller::colleague(&self.0, &request)?;
-        let deadline = Instant::now() + self.0.metronome.tempo().read;
+        let deadline = Instant::now() + self.0.timing.current().read;
         let caught = to_leader::own_read_index(&self.0, deadline).await;
         let caught = caught.ok_or_else(|| self.not_leader())?;
         let leader_id = self.0.node_id.clone();
@@ -76,7 +76,7 @@ impl Leader for LeaderRpc {
         caller::colleague(&self.0, &request)?;
         let (reply, answer) = oneshot::channel();
         let StatusRequest { kernels } = request.into_inner();
-        self.0.desk.send(Command::Progress { kernels, reply }).map_err(|_| self.not_leader())?;
+        self.0.mailbox.send(Command::Progress { kernels, reply }).map_err(|_| self.not_leader())?;
         let nodes = answer.await.map_err(|_dropped| self.not_leader())?;
         let applied_index = *self.0.view.events.applied().borrow();
         let leader_id = self.0.node_id.clone();

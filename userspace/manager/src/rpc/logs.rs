@@ -20,16 +20,16 @@ use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::to_leader::{Way, way};
+use super::to_leader::{BrokerRoute, broker_route};
 use super::{Shared, caller, quota, status};
 use crate::listeners::Wanted;
 use crate::log_broker::{self, Listening};
 
 /// Between two looks at the store for new tasks: a busy cluster changes hundreds of times a second,
 /// and each look goes through the service's tasks.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Without a change of the store for this long it is looked whether this manager still leads.
-const PATIENCE: Duration = Duration::from_secs(5);
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Both services.
 #[derive(Clone)]
@@ -48,10 +48,10 @@ impl Logs for LogsRpc {
         let reader = caller::manager(&self.0, &request).await?;
         let connection = caller::connection(&self.0, &request);
         let request = request.into_inner();
-        let lines = match way(&self.0).await? {
-            Way::Here => own_lines(&self.0, request),
+        let lines = match broker_route(&self.0).await? {
+            BrokerRoute::Here => own_lines(&self.0, request),
             // The leader knows this manager by its certificate, and this manager the user.
-            Way::There(channel) => {
+            BrokerRoute::There(channel) => {
                 Box::pin(LogsClient::new(channel).subscribe(request).await?.into_inner())
             }
         };
@@ -79,11 +79,11 @@ fn stores(shared: Arc<Shared>) -> impl Stream<Item = Store> + Send {
     let applied = shared.view.events.applied();
     stream::unfold((shared, applied, true), |(shared, mut applied, first)| async move {
         if !first {
-            sleep(LOOK).await;
-            let _ = timeout(PATIENCE, applied.changed()).await;
+            sleep(POLL_INTERVAL).await;
+            let _ = timeout(LEADER_CHECK_INTERVAL, applied.changed()).await;
         }
         applied.borrow_and_update();
-        let store = shared.desk.is_open().then(|| shared.view.store())?;
+        let store = shared.mailbox.is_open().then(|| shared.view.store())?;
         Some((store, (shared, applied, false)))
     })
 }
@@ -113,7 +113,7 @@ impl LogBroker for LogsRpc {
         request: Request<ListenRequest>,
     ) -> Result<Response<Subscriptions>, Status> {
         let Caller { node_id, .. } = caller::member(&self.0, &request)?;
-        if !self.0.desk.is_open() {
+        if !self.0.mailbox.is_open() {
             return Err(status::no_leader());
         }
         let still_member = Box::new(caller::still_member(&self.0, &request, &node_id));

@@ -36,14 +36,14 @@ use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 
 use crate::address_book::AddressBook;
-use crate::leader::{Desk, LastHeard};
+use crate::leader::{LastHeard, Mailbox};
 use crate::links::Links;
 use crate::log_broker::LogBroker;
 use crate::network::MAX_MESSAGE;
 use crate::proxy_broker::ProxyBroker;
 use crate::state_machine::Raft;
 use crate::state_machine::View;
-use crate::tempo::Metronome;
+use crate::timing::AdaptiveTiming;
 
 /// Longest request for a certificate: a few kilobytes are usual, and anybody may send one.
 const MAX_JOIN: usize = 64 << 10;
@@ -58,7 +58,7 @@ pub struct Shared {
     pub view: Arc<View>,
     /// Why the disk refuses writes.
     pub disk: watch::Receiver<Option<String>>,
-    pub desk: Desk,
+    pub mailbox: Mailbox,
     pub last_heard: LastHeard,
     /// This node's certificate.
     pub credentials: Credentials,
@@ -75,14 +75,15 @@ pub struct Shared {
     /// To the other managers.
     pub links: Links,
     /// How long they are waited for.
-    pub metronome: Metronome,
+    pub timing: AdaptiveTiming,
 }
 
 impl Shared {
     /// Whether this manager leads or was just led by another than this Raft member: its store then
     /// has all that happened but for the last moment.
     fn has_leader_beside(&self, raft_id: u64) -> bool {
-        self.desk.is_open() || self.last_heard.another_within(raft_id, self.metronome.tempo().lease)
+        self.mailbox.is_open()
+            || self.last_heard.another_within(raft_id, self.timing.current().lease)
     }
 
     /// Node id of a Raft member.

@@ -1,4 +1,4 @@
-//! What the leader does about a write before and after its loop.
+//! Write handling on the leader, before and after its loop.
 //!
 //! Before: checks the request for a certificate, and draws what only chance can give: secrets of
 //! tokens, unlock keys, new roots. After: signs the certificate of a node whose join or renewal has
@@ -60,7 +60,7 @@ pub async fn write(
     caller: &Caller,
     write: Write,
 ) -> Result<WriteResult, Unserved> {
-    if !shared.desk.is_open() {
+    if !shared.mailbox.is_open() {
         return Err(Unserved::NotHere);
     }
     let store = shared.view.store();
@@ -70,7 +70,7 @@ pub async fn write(
     }
     let Prepared { write, wanted } = prepare(&store, write, now())?;
     let (reply, answer) = oneshot::channel();
-    shared.desk.send(Command::Write { write: Box::new(write), reply })?;
+    shared.mailbox.send(Command::Write { write: Box::new(write), reply })?;
     let result = match answer.await {
         Ok(Ok(result)) => result,
         Ok(Err(refusal)) => return Err(Unserved::Refused(status::refused(&refusal))),
@@ -192,7 +192,7 @@ async fn sign(
 }
 
 /// How long a certificate lives that a manager gives itself.
-const STOPGAP: Duration = Duration::from_secs(60 * 60);
+const TEMPORARY_CERT_LIFE: Duration = Duration::from_secs(60 * 60);
 
 /// A certificate for this manager by itself, until a leader gives it a proper one. Where all
 /// managers' certificates have expired none of them speaks to another, and there would never be a
@@ -203,11 +203,11 @@ pub async fn stopgap(shared: &Shared, csr: &[u8]) -> Result<IssuedCertificate, S
     // After a start the store is read from the disk first.
     let mut applied = shared.view.events.applied();
     let known = applied.wait_for(|_| shared.view.store().cluster().is_some());
-    let known = tokio::time::timeout(shared.metronome.tempo().read, known).await;
+    let known = tokio::time::timeout(shared.timing.current().read, known).await;
     drop(known.map_err(|_late| status::no_leader())?);
     let store = shared.view.store();
     let root_ca = store.cluster().and_then(|cluster| cluster.root_ca.clone()).unwrap_or_default();
-    ca::issue_for(&root_ca, STOPGAP, &request, &identity, now(), rand::random())
+    ca::issue_for(&root_ca, TEMPORARY_CERT_LIFE, &request, &identity, now(), rand::random())
         .map_err(|reason| status::no_signature(&reason))
 }
 

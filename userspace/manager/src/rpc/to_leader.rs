@@ -26,13 +26,13 @@ use crate::leader::Command;
 use crate::{members, network};
 
 /// Between two looks for a leader.
-const RETRY: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a leader is looked for whose brokers are wanted.
-const LOOKING: Duration = Duration::from_secs(5);
+const FIND_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// What a leader that is there answers within; a dead one must not take up a read's whole time.
-const ANSWER: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How late a heartbeat may be beside half a round trip, see [`is_fresh`].
-const LATE: Duration = Duration::from_millis(100);
+const HEARTBEAT_TOLERANCE: Duration = Duration::from_millis(100);
 
 /// The connection to the leader that was used last: where to, and with which of our certificates.
 #[derive(Default)]
@@ -56,7 +56,7 @@ pub fn leader(shared: &Shared) -> Option<(u64, String)> {
 }
 
 /// Where the leader's brokers are.
-pub enum Way {
+pub enum BrokerRoute {
     /// This manager leads.
     Here,
     /// Another does, by a connection of its own: what nobody reads must not hold up other calls.
@@ -67,27 +67,27 @@ pub enum Way {
 ///
 /// # Errors
 /// There is none.
-pub async fn way(shared: &Shared) -> Result<Way, Status> {
-    let deadline = Instant::now() + LOOKING.max(shared.metronome.tempo().read);
+pub async fn broker_route(shared: &Shared) -> Result<BrokerRoute, Status> {
+    let deadline = Instant::now() + FIND_LEADER_TIMEOUT.max(shared.timing.current().read);
     loop {
-        if shared.desk.is_open() {
-            return Ok(Way::Here);
+        if shared.mailbox.is_open() {
+            return Ok(BrokerRoute::Here);
         }
         if let Some((_, addr)) = leader(shared).filter(|(id, _)| *id != shared.raft_id)
             && let Ok(channel) = network::connect(&shared.credentials, &addr).await
         {
-            return Ok(Way::There(channel));
+            return Ok(BrokerRoute::There(channel));
         }
         if Instant::now() >= deadline {
             return Err(status::no_leader());
         }
-        sleep(RETRY).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
 /// Does a write on the leader.
 pub async fn write(shared: &Shared, caller: Caller, write: Write) -> Result<WriteResult, Status> {
-    let deadline = Instant::now() + shared.metronome.tempo().write;
+    let deadline = Instant::now() + shared.timing.current().write;
     loop {
         match timeout_at(deadline, serve::write(shared, &caller, write.clone())).await {
             Ok(Ok(result)) => return Ok(result),
@@ -122,7 +122,7 @@ pub async fn write(shared: &Shared, caller: Caller, write: Write) -> Result<Writ
 
 /// Waits until this manager's store holds all that was acknowledged before the call.
 pub async fn catch_up(shared: &Shared) -> Result<Caught, Status> {
-    let deadline = Instant::now() + shared.metronome.tempo().read;
+    let deadline = Instant::now() + shared.timing.current().read;
     let caught = loop {
         if let Some(caught) = read_index(shared, deadline).await {
             break caught;
@@ -163,7 +163,7 @@ pub async fn own_read_index(shared: &Shared, deadline: Instant) -> Option<Caught
     let read = shared.raft.get_read_log_id(ReadPolicy::ReadIndex);
     let (read_log_id, _) = timeout_at(deadline, read).await.ok()?.ok()?;
     let metrics = shared.raft.metrics();
-    let reachable = members::reachable(&metrics.borrow_watched(), shared.metronome.tempo().lease);
+    let reachable = members::reachable(&metrics.borrow_watched(), shared.timing.current().lease);
     Some(Caught { index: read_log_id.log_id().index, reachable })
 }
 
@@ -172,11 +172,11 @@ pub async fn progress(
     shared: &Shared,
     request: StatusRequest,
 ) -> Result<Vec<NodeProgress>, Status> {
-    let deadline = Instant::now() + shared.metronome.tempo().read;
+    let deadline = Instant::now() + shared.timing.current().read;
     let StatusRequest { kernels } = request;
     loop {
         let (reply, answer) = oneshot::channel();
-        if shared.desk.send(Command::Progress { kernels, reply }).is_ok() {
+        if shared.mailbox.send(Command::Progress { kernels, reply }).is_ok() {
             if let Ok(Ok(progress)) = timeout_at(deadline, answer).await {
                 return Ok(progress);
             }
@@ -215,14 +215,16 @@ async fn client(shared: &Shared, deadline: Instant) -> Option<LeaderClient<Chann
 /// Whether the leader is worth a call without a new connection: a write that a dead one's
 /// connection swallows has no known outcome.
 fn is_fresh(shared: &Shared) -> bool {
-    let tempo = shared.metronome.tempo();
-    shared.last_heard.within(tempo.heartbeat.max(tempo.round_trip) + tempo.round_trip / 2 + LATE)
+    let current = shared.timing.current();
+    shared.last_heard.within(
+        current.heartbeat.max(current.round_trip) + current.round_trip / 2 + HEARTBEAT_TOLERANCE,
+    )
 }
 
 /// When a leader that is there has answered: the question and its answer take one round trip, a
 /// heartbeat that is under way and the one that confirms the leader take two more.
 fn answer_by(shared: &Shared, deadline: Instant) -> Instant {
-    deadline.min(Instant::now() + ANSWER + shared.metronome.round_trip() * 3)
+    deadline.min(Instant::now() + RESPONSE_TIMEOUT + shared.timing.round_trip() * 3)
 }
 
 /// The next call to the leader makes a new connection.
@@ -241,10 +243,10 @@ fn keep_or_hang_up(shared: &Shared, failure: Option<Status>) {
 }
 
 async fn pause(shared: &Shared, deadline: Instant) -> Result<(), Status> {
-    if Instant::now() + RETRY >= deadline {
+    if Instant::now() + RETRY_INTERVAL >= deadline {
         return Err(trouble(shared));
     }
-    sleep(RETRY).await;
+    sleep(RETRY_INTERVAL).await;
     Ok(())
 }
 

@@ -8,9 +8,9 @@
 mod address_change;
 mod addresses;
 mod backups;
+mod cert_renewal;
 mod init;
 mod joining;
-mod keeper;
 mod leaving;
 mod member;
 mod roles;
@@ -21,7 +21,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use anyhow::Context as _;
-use shoal_agent::{Agent, Answer, AttachedContainers, Kernel, LookupError, Peers, Ways};
+use shoal_agent::{
+    Agent, AttachedContainers, Kernel, LookupError, PathStatus, Peers, TunnelHandler,
+};
 use shoal_api::{FindTaskResponse, NodeDescription, NodeRole, Task};
 use shoal_cli::config::Config;
 use shoal_cli::sentence::sentence;
@@ -57,7 +59,7 @@ struct Inner {
     /// They stay when the node leaves.
     images: Images,
     /// Answers users who come through the managers.
-    answer: Answer,
+    answer: TunnelHandler,
     /// Tells this start of the daemon from others on copies of the same state.
     instance: String,
     gate: Gate,
@@ -82,7 +84,7 @@ pub struct MembershipView {
     /// Gives networks to containers of users.
     pub attached_containers: Option<AttachedContainers>,
     /// How this node's packets get to the others.
-    pub ways: Option<Ways>,
+    pub ways: Option<PathStatus>,
     /// What this node's probes find.
     pub peers: Option<Peers>,
     /// Since when the node has had no manager.
@@ -135,7 +137,7 @@ impl Cluster {
         runtime: Chosen,
         state: StateDir,
         images: Images,
-        answer: Answer,
+        answer: TunnelHandler,
     ) -> Self {
         let inner = Inner {
             config,

@@ -11,9 +11,9 @@ use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context as _, bail, ensure};
 use nix::unistd::{Gid, Group, chown};
-use shoal_agent::Answer;
+use shoal_agent::TunnelHandler;
 use shoal_engine_api::ForOthers;
-use shoal_loops::{End, lasting};
+use shoal_loops::{End, supervise};
 use shoal_shim::exec::{Exec, Streams};
 use tokio::task::JoinHandle;
 use tonic::service::Routes;
@@ -89,8 +89,8 @@ impl EngineApi {
                 Err(error) => End::Failed(error.to_string()),
             }
         };
-        let remote = self.remote.map(|remote| lasting("engine-api-remote", remote.serve()));
-        let serving = std::iter::once(tokio::spawn(lasting("engine-api", serving)));
+        let remote = self.remote.map(|remote| supervise("engine-api-remote", remote.serve()));
+        let serving = std::iter::once(tokio::spawn(supervise("engine-api", serving)));
         let serving = serving.chain(remote.map(tokio::spawn)).collect();
         Serving { _socket: self.socket, serving }
     }
@@ -110,9 +110,9 @@ impl Answers {
     }
 
     /// For the agent.
-    pub fn answer(&self) -> Answer {
+    pub fn answer(&self) -> TunnelHandler {
         let begun = self.begun.clone();
-        Answer::new(move |user| {
+        TunnelHandler::new(move |user| {
             let (answers, gone) = (begun.get().cloned(), user.gone());
             Box::pin(async move {
                 if let Some(answers) = answers {

@@ -24,7 +24,7 @@ use shoal_api::{
     AttachRequest, ContainerSpec, Mount, MountType, PrepareContainerRequest,
     PrepareContainerResponse, Task, TaskSpec, id,
 };
-use shoal_loops::{End, lasting};
+use shoal_loops::{End, supervise};
 use shoal_transport::Credentials;
 use tokio::net::UnixListener;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -35,7 +35,7 @@ use super::engine::{EngineError, patiently};
 use super::starter::{self, Starter};
 use super::{Node, spec};
 use crate::dial::connect;
-use crate::executor::{Controller, ExecutorError, Exit, MemoryFile, Standing};
+use crate::executor::{Controller, ExecutorError, Exit, MemoryFile, RunState};
 use crate::kernel::Kernel;
 use crate::network;
 
@@ -47,7 +47,7 @@ pub(super) use connect::Connections;
 /// Folder in the daemon's with one folder for each of them.
 pub(crate) const DIR: &str = "attached";
 /// File there with what was asked for.
-const WISH: &str = "networks";
+const DESIRED_NETWORKS: &str = "networks";
 /// File in the task's folder with the container's first process.
 const PID: &str = "attached.pid";
 /// Label with the key of a container's folder.
@@ -56,17 +56,17 @@ const LABEL: &str = "shoal.attached";
 const SHORT_ID: usize = 12;
 
 /// How long the network of a container that begins may take, as in Docker.
-const PATIENCE: Duration = Duration::from_secs(20);
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(20);
 /// How the managers begin to say that a network is full.
 const FULL: &str = "no address is free";
 /// How long they are asked again then: they may not know yet that a container there has ended.
 const FULL_TIMEOUT: Duration = Duration::from_secs(2);
 /// After a call that could not be taken.
-const RETRY: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How often folders are looked for whose container was removed.
-const SWEEP: Duration = Duration::from_secs(60);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 /// A container that is prepared may be made so much later: its image may still be pulled.
-const MADE_WITHIN: Duration = Duration::from_hours(1);
+const CREATE_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// Why a container cannot have the networks that it is to have.
 #[derive(Debug, thiserror::Error)]
@@ -145,7 +145,7 @@ struct Shared {
     kernel: Kernel,
     credentials: Credentials,
     managers: watch::Receiver<Vec<String>>,
-    /// Held while a container's wish is changed.
+    /// Held while a container's desired networks are changed.
     connecting: tokio::sync::Mutex<()>,
 }
 
@@ -161,7 +161,7 @@ impl AttachedContainers {
         let shared =
             Arc::new(Shared { node, kernel, credentials, managers, connecting: ().into() });
         let (prepared, inbox) = mpsc::channel(1);
-        let serving = lasting("attached-containers", Arc::clone(&shared).serve(inbox));
+        let serving = supervise("attached-containers", Arc::clone(&shared).serve(inbox));
         let serving = Arc::new(Serving(tokio::spawn(serving)));
         Self { shared, prepared, _serving: serving }
     }
@@ -178,7 +178,7 @@ impl AttachedContainers {
         let key = id::from_bits(rand::random());
         let (state_dir, dir) = (&self.shared.node.options.state_dir, self.shared.dir(&key));
         fs::create_dir_all(&dir)?;
-        fs::write(dir.join(WISH), request.encode_to_vec())?;
+        fs::write(dir.join(DESIRED_NETWORKS), request.encode_to_vec())?;
         starter::install(state_dir, &dir)?;
         let listener = starter::listen(&dir)?;
         // Without its reader the agent has ended, and the container finds nobody.
@@ -238,7 +238,7 @@ impl Shared {
                 Err(error) => tracing::warn!(%error, key, "a container will not find its networks"),
             }
         }
-        let mut sweep = interval(SWEEP);
+        let mut sweep = interval(SWEEP_INTERVAL);
         loop {
             tokio::select! {
                 new = prepared.recv() => {
@@ -266,7 +266,7 @@ impl Shared {
         // An engine that is away still has them.
         let Ok(there) = self.node.engine.values_of(LABEL).await else { return };
         known.retain(|key, (answers, since)| {
-            if there.contains(key) || since.elapsed() < MADE_WITHIN {
+            if there.contains(key) || since.elapsed() < CREATE_TIMEOUT {
                 return true;
             }
             answers.abort();
@@ -284,7 +284,7 @@ impl Shared {
                 Ok(starter) => starter,
                 Err(error) => {
                     tracing::warn!(%error, key, "a container's call is lost");
-                    sleep(RETRY).await;
+                    sleep(RETRY_INTERVAL).await;
                     continue;
                 }
             };
@@ -302,7 +302,7 @@ impl Shared {
 
     async fn admit(&self, key: &str, starter: Starter) {
         let mut starter = Some(starter);
-        let admitted = timeout(PATIENCE, self.attach(key, &mut starter)).await;
+        let admitted = timeout(ATTACH_TIMEOUT, self.attach(key, &mut starter)).await;
         let refusal = match admitted {
             Ok(Ok(())) => return,
             Ok(Err(refusal)) => refusal,
@@ -324,9 +324,10 @@ impl Shared {
         let container = patiently(None, || self.node.engine.with_label(LABEL, key)).await;
         let (id, name) = container.map_err(text)?.ok_or("the container is gone")?;
         let dir = self.dir(key);
-        let wish = fs::read(dir.join(WISH)).map_err(|error| error.to_string())?;
-        let wish = PrepareContainerRequest::decode(&*wish).map_err(|error| error.to_string())?;
-        let request = attach_request(&id, name, wish);
+        let desired = fs::read(dir.join(DESIRED_NETWORKS)).map_err(|error| error.to_string())?;
+        let desired =
+            PrepareContainerRequest::decode(&*desired).map_err(|error| error.to_string())?;
+        let request = attach_request(&id, name, desired);
         let (begun, has_begun) = oneshot::channel();
         if let Some(starter) = starter.take() {
             let key = key.to_owned();
@@ -342,7 +343,7 @@ impl Shared {
         loop {
             match self.ask_once(request.clone()).await {
                 Err(why) if why.starts_with(FULL) && begun.elapsed() < FULL_TIMEOUT => {
-                    sleep(RETRY).await;
+                    sleep(RETRY_INTERVAL).await;
                 }
                 answer => return answer,
             }
@@ -371,17 +372,17 @@ impl Shared {
 }
 
 /// Asks for a new task that gives the container with this id what it is to have.
-fn attach_request(id: &str, name: String, wish: PrepareContainerRequest) -> AttachRequest {
+fn attach_request(id: &str, name: String, desired: PrepareContainerRequest) -> AttachRequest {
     let short_id = || id.chars().take(SHORT_ID).collect();
-    let hostname = Some(wish.hostname).filter(|name| !name.is_empty());
+    let hostname = Some(desired.hostname).filter(|name| !name.is_empty());
     let container = ContainerSpec {
         hostname: hostname.unwrap_or_else(short_id),
-        dns: wish.dns,
+        dns: desired.dns,
         ..ContainerSpec::default()
     };
     let spec = TaskSpec {
         container: Some(container),
-        networks: wish.networks,
+        networks: desired.networks,
         attached_container: id.to_owned(),
         ..TaskSpec::default()
     };
@@ -445,13 +446,13 @@ impl Controller for AttachedController {
         self.container.clone()
     }
 
-    async fn inspect(&mut self) -> Result<Standing, ExecutorError> {
+    async fn inspect(&mut self) -> Result<RunState, ExecutorError> {
         if let Some(pid) = self.node.beginning.pid(&self.container) {
-            return Ok(Standing::Created { pid });
+            return Ok(RunState::Created { pid });
         }
         Ok(match self.pid().await? {
-            Some(pid) => Standing::Running { pid },
-            None => Standing::Ended(Exit { code: Some(0), error: None }),
+            Some(pid) => RunState::Running { pid },
+            None => RunState::Ended(Exit { code: Some(0), error: None }),
         })
     }
 

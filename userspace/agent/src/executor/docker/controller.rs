@@ -23,13 +23,13 @@ use super::{CONTAINER, Docker, Node, image, spec};
 use crate::executor::container::files::{output, places};
 use crate::executor::container::{self, etc};
 use crate::executor::health;
-use crate::executor::{Controller, ExecutorError, Exit, MemoryFile, Ran, Runner, Standing};
+use crate::executor::{Controller, ExecutorError, Exit, MemoryFile, Ran, RunState, Runner};
 
 /// How long a task that begins waits for an engine that is away: longer than an upgrade takes. Then
 /// the managers may try another node.
-const PATIENCE: Duration = Duration::from_secs(20);
+const ENGINE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a container that has started may take to its first call: a busy host runs it late.
-const CALL: Duration = Duration::from_secs(20);
+const STARTER_TIMEOUT: Duration = Duration::from_secs(20);
 /// Length of the name that an engine gives a volume without one.
 const VOLUME_ID: usize = 64;
 /// What Docker stops a container with.
@@ -66,20 +66,20 @@ impl DockerController {
         }
     }
 
-    async fn stand(&mut self) -> Result<Standing, EngineError> {
+    async fn stand(&mut self) -> Result<RunState, EngineError> {
         self.id = self.find().await?;
-        let Some(id) = &self.id else { return Ok(Standing::Absent) };
+        let Some(id) = &self.id else { return Ok(RunState::Absent) };
         let found = self.node.engine.inspect(id).await?;
         let state = found.and_then(|container| container.state).unwrap_or_default();
         Ok(match state.status {
-            None | Some(Status::EMPTY | Status::CREATED | Status::REMOVING) => Standing::Absent,
+            None | Some(Status::EMPTY | Status::CREATED | Status::REMOVING) => RunState::Absent,
             // It waited for a daemon that has ended since, and has ended as well.
             Some(_) if starter::waits(&self.dir) => match &self.starter {
-                Some(starter) => Standing::Created { pid: starter.pid },
-                None => Standing::Absent,
+                Some(starter) => RunState::Created { pid: starter.pid },
+                None => RunState::Absent,
             },
-            Some(Status::EXITED | Status::DEAD) => Standing::Ended(exit(&state)),
-            Some(_) => Standing::Running { pid: pid(&state).unwrap_or_default() },
+            Some(Status::EXITED | Status::DEAD) => RunState::Ended(exit(&state)),
+            Some(_) => RunState::Running { pid: pid(&state).unwrap_or_default() },
         })
     }
 
@@ -113,7 +113,7 @@ impl DockerController {
             EngineError::Refused { message, .. } => failed(message),
             away @ EngineError::Away { .. } => away,
         })?;
-        match timeout(CALL, Starter::accept(&listener, command)).await {
+        match timeout(STARTER_TIMEOUT, Starter::accept(&listener, command)).await {
             Ok(Ok(starter)) => Ok((id, starter)),
             Ok(Err(error)) => Err(failed(error.to_string())),
             Err(_) => Err(failed("its first process does not call the daemon".into())),
@@ -121,7 +121,11 @@ impl DockerController {
     }
 
     /// Gives a container that waits its secrets and configs.
-    async fn lend(&self, starter: &Starter, files: &[MemoryFile]) -> Result<(), ExecutorError> {
+    async fn inject_secrets(
+        &self,
+        starter: &Starter,
+        files: &[MemoryFile],
+    ) -> Result<(), ExecutorError> {
         if files.is_empty() {
             return Ok(());
         }
@@ -130,7 +134,7 @@ impl DockerController {
         let mut shim = Command::new(&self.node.options.shim_exe);
         shim.args(["shim", "--lend"]).arg(starter.pid.to_string()).arg(&self.dir).arg(places);
         shim.env_clear().stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
-        let ended = timeout(CALL, output(&mut shim, files)).await;
+        let ended = timeout(STARTER_TIMEOUT, output(&mut shim, files)).await;
         let ended = ended.map_err(|_| failed("its secrets and configs take too long"))?;
         let ended = ended.map_err(|error| failed(&error.to_string()))?;
         if ended.status.success() {
@@ -204,14 +208,14 @@ impl Controller for DockerController {
         Some(Box::new(DockerRunner { node: Arc::clone(&self.node), id }))
     }
 
-    async fn inspect(&mut self) -> Result<Standing, ExecutorError> {
+    async fn inspect(&mut self) -> Result<RunState, ExecutorError> {
         Ok(self.stand().await?)
     }
 
     async fn prepare(&mut self, files: &[MemoryFile]) -> Result<(), ExecutorError> {
         let node = Arc::clone(&self.node);
-        let (_, api) = patiently(Some(PATIENCE), || node.engine.version()).await?;
-        if matches!(self.stand().await?, Standing::Created { .. }) {
+        let (_, api) = patiently(Some(ENGINE_TIMEOUT), || node.engine.version()).await?;
+        if matches!(self.stand().await?, RunState::Created { .. }) {
             return Ok(());
         }
         let mut body = spec::body(&self.task, &node.options, files, api)?;
@@ -221,13 +225,13 @@ impl Controller for DockerController {
         let options = self.container().pull_options;
         let login = options.and_then(|options| Login::read(&options.registry_auth));
         let pull = || image::pull(&node.engine, &image, prefer_local, login.as_ref());
-        patiently(Some(PATIENCE), pull).await?;
+        patiently(Some(ENGINE_TIMEOUT), pull).await?;
         // Without one, the engine says what is missing when it is told to use it.
-        if let Some(image) = patiently(Some(PATIENCE), || node.engine.image(&image)).await? {
+        if let Some(image) = patiently(Some(ENGINE_TIMEOUT), || node.engine.image(&image)).await? {
             self.fill_in(&mut body, image)?;
         }
-        let (id, starter) = patiently(Some(PATIENCE), || self.make(body.clone())).await?;
-        self.lend(&starter, files).await?;
+        let (id, starter) = patiently(Some(ENGINE_TIMEOUT), || self.make(body.clone())).await?;
+        self.inject_secrets(&starter, files).await?;
         (self.id, self.starter) = (Some(id), Some(starter));
         Ok(())
     }
@@ -247,19 +251,19 @@ impl Controller for DockerController {
         let Err(why) = starter.go(&self.dir, starter::BEGIN).await else { return Ok(pid) };
         // It never ran, so that it has no output to keep.
         let id = self.container_id();
-        patiently(Some(PATIENCE), || self.node.engine.remove(&id)).await?;
+        patiently(Some(ENGINE_TIMEOUT), || self.node.engine.remove(&id)).await?;
         Err(failed(why))
     }
 
     async fn wait(&mut self) -> Result<Exit, ExecutorError> {
         loop {
             match self.stand().await? {
-                Standing::Ended(exit) => return Ok(exit),
-                Standing::Absent | Standing::Created { .. } => {
+                RunState::Ended(exit) => return Ok(exit),
+                RunState::Absent | RunState::Created { .. } => {
                     let error = "the task's container was removed before it told how it ended";
                     return Ok(Exit { code: None, error: Some(error.into()) });
                 }
-                Standing::Running { .. } => {
+                RunState::Running { .. } => {
                     self.node.engine.wait(&self.container_id()).await?;
                 }
             }
@@ -275,7 +279,7 @@ impl Controller for DockerController {
     }
 
     async fn remove(&mut self) -> Result<(), ExecutorError> {
-        let has_ended = matches!(self.stand().await?, Standing::Ended(_));
+        let has_ended = matches!(self.stand().await?, RunState::Ended(_));
         // One that ran keeps its output; one that never did has none.
         match &self.id {
             Some(id) if !has_ended => Ok(self.node.engine.remove(id).await?),

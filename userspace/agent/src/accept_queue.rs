@@ -1,4 +1,5 @@
-//! Whether a running task still accepts connections on its published TCP ports.
+//! Accept queue monitor: detects a running task that no longer accepts connections on its published
+//! TCP ports.
 //!
 //! Once a second, the kernel is asked for each port's listening socket (`sock_diag(7)`). That is
 //! one hash look-up, however many connections the task has, and the task sees nothing of it. While
@@ -20,7 +21,7 @@ use shoal_routing::Condition;
 /// Looks in a row at an accept queue that does not shrink, before the task counts as stuck.
 const STUCK_LOOKS: u32 = 20;
 /// Between two looks while connections wait.
-const CLOSELY: Duration = Duration::from_millis(100);
+const BACKLOG_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Ports of a task that are watched.
 const PORTS_MAX: usize = 8;
 
@@ -60,14 +61,14 @@ pub(crate) struct Refusal {
 
 /// Watches one task.
 #[derive(Debug)]
-pub(crate) struct Accepting {
+pub(crate) struct AcceptMonitor {
     /// In the task's network namespace, which it keeps alive.
     socket: OwnedFd,
     address: Ipv4Addr,
     ports: Vec<Port>,
 }
 
-impl Accepting {
+impl AcceptMonitor {
     /// Whether the task has anything to watch.
     pub(crate) fn is_needed(task: &Task) -> bool {
         address(task).is_some() && ports(task).next().is_some()
@@ -107,7 +108,7 @@ impl Accepting {
             let left = 1_000_000_000 - u64::from(now.subsec_nanos());
             let is_in_doubt = known.is_none() && self.ports.iter().any(|it| it.lengths.1 != 0);
             let left = Duration::from_nanos(left);
-            tokio::time::sleep(if is_in_doubt { CLOSELY } else { left }).await;
+            tokio::time::sleep(if is_in_doubt { BACKLOG_POLL_INTERVAL } else { left }).await;
             let refusing = self.look();
             if refusing != known {
                 return refusing;

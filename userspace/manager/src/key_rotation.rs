@@ -1,4 +1,4 @@
-//! Keeps what lies on this manager's disk in step with what the cluster says.
+//! Key rotation on this manager's disk, and the removal of files that the cluster no longer needs.
 //!
 //! When the cluster's unlock key changes, the vault is locked by the new one, everything is sealed
 //! under a new data key, and then the old one is forgotten. A manager that was killed in between
@@ -22,10 +22,10 @@ use crate::state_machine::{StateMachine, View};
 use crate::vault::Vault;
 
 /// Between two tries on a disk that refuses.
-const RETRY: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// What the task needs.
-pub struct Keeper {
+pub struct KeyRotation {
     /// The Raft folder.
     pub folder: PathBuf,
     /// This manager's id in Raft.
@@ -40,7 +40,7 @@ pub struct Keeper {
     pub view: Arc<View>,
 }
 
-impl Keeper {
+impl KeyRotation {
     /// Follows the store until the manager ends.
     pub async fn run(self) -> End {
         let mut applied = self.view.events.applied();
@@ -59,7 +59,7 @@ impl Keeper {
             };
             if let Err(failure) = done {
                 error!(%failure, "the manager's keys or files are not in order, trying again");
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
                 continue;
             }
             if applied.changed().await.is_err() {

@@ -1,4 +1,5 @@
-//! Keeps this node's certificate valid, its roots those of the cluster, its role the wished one.
+//! Certificate renewal: keeps this node's certificate valid, with the cluster's roots and the
+//! desired role.
 //!
 //! One task for as long as the node is a member. It renews between 50 and 80 % of the certificate's
 //! life, and at once when the cluster wants another role or root (`Standing`). Connections live on.
@@ -9,7 +10,7 @@ use anyhow::Context as _;
 use shoal_api::{NodeRole, RenewRequest, RenewResponse, Standing};
 use shoal_cli::sentence::sentence;
 use shoal_identity::Key;
-use shoal_loops::{End, lasting};
+use shoal_loops::{End, supervise};
 use shoal_manager::Manager;
 use shoal_transport::Credentials;
 use tokio::sync::watch;
@@ -23,7 +24,7 @@ use crate::daemon::renewal::{self, Pause};
 use crate::daemon::state::Role;
 
 /// How long the manager on this node may take to give a certificate: longer than an election.
-const OWN: Duration = Duration::from_secs(8);
+const LOCAL_MANAGER_TIMEOUT: Duration = Duration::from_secs(8);
 /// What a node says while its certificate has expired.
 const EXPIRED: &str = "Swarm certificates have expired. This node gets a new one from the first \
      manager that it reaches.";
@@ -47,7 +48,7 @@ impl Cluster {
         let heard = Heard { standing: agent.standing(), refused: agent.refused() };
         let cluster = self.clone();
         let keeping = async move { cluster.keep_on(heard).await };
-        running.watchers.push(tokio::spawn(lasting("certificates", keeping)));
+        running.watchers.push(tokio::spawn(supervise("certificates", keeping)));
     }
 
     async fn keep_on(&self, mut heard: Heard) -> End {
@@ -160,7 +161,7 @@ impl Cluster {
                 Err(status) => warn!(%status, "this manager cannot renew its own certificate"),
             }
         }
-        match tokio::time::timeout(OWN, manager.renew(csr)).await {
+        match tokio::time::timeout(LOCAL_MANAGER_TIMEOUT, manager.renew(csr)).await {
             Ok(Ok(certificate)) => Some(given(certificate)),
             Ok(Err(status)) => {
                 debug!(%status, "the manager on this node gives no certificate");
@@ -238,7 +239,7 @@ mod tests {
         let images = crate::daemon::images::of(&config);
         let native = Chosen { runtime: shoal_agent::Runtime::Native, release: None };
         let state = StateDir::open(dir).unwrap();
-        let answer = shoal_agent::Answer::new(|_| Box::pin(std::future::ready(())));
+        let answer = shoal_agent::TunnelHandler::new(|_| Box::pin(std::future::ready(())));
         let cluster = Cluster::new(config, native, state, images, answer);
         let root = Root::found(&[1; 32], issued);
         let key = Key::from_seed(&[2; 32]);
