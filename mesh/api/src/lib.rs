@@ -24,6 +24,7 @@ mod ports;
 mod reference;
 mod secrets;
 mod shared;
+pub mod size;
 pub mod template;
 pub mod text;
 pub mod time;

@@ -25,7 +25,7 @@ pub fn truth(text: &str) -> Result<bool, String> {
 
 /// `64m`, `1.5GiB`, `512`: bytes, with units of 1024.
 pub fn bytes(text: &str) -> Result<u64, String> {
-    units::bytes(text).map_err(|_| format!("invalid size: '{text}'"))
+    shoal_api::size::parse(text).map_err(|_| format!("invalid size: '{text}'"))
 }
 
 /// As [`bytes`], and -1 for no limit.

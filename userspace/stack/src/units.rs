@@ -6,33 +6,7 @@
 //! Source: `docker/go-units`, size.go; `docker/cli`, opts/opts.go; `mattn/go-shellwords`.
 
 pub use shoal_api::duration::nanos;
-
-/// `1G`, `1gb`, `1024m`, `1.5GiB`, `512`: bytes, with units of 1024.
-///
-/// # Errors
-/// Not such a size.
-pub fn bytes(text: &str) -> Result<u64, String> {
-    let error = || format!("'{text}' is no size: use one such as 512M or 1.5G");
-    let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (number, unit) = text.split_at(end);
-    let number: f64 = number.parse().map_err(|_| error())?;
-    let power = match unit.trim_start().to_ascii_lowercase().as_str() {
-        "" | "b" => 0,
-        "k" | "kb" | "kib" => 1,
-        "m" | "mb" | "mib" => 2,
-        "g" | "gb" | "gib" => 3,
-        "t" | "tb" | "tib" => 4,
-        "p" | "pb" | "pib" => 5,
-        _ => return Err(error()),
-    };
-    let size = number * 1024f64.powi(power);
-    // 2^63: what a signed size holds, and more than any memory.
-    if !(0.0..9_223_372_036_854_775_808.0).contains(&size) {
-        return Err(error());
-    }
-    #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "in range")]
-    Ok(size as u64)
-}
+pub use shoal_api::size::parse as bytes;
 
 /// `0.5`, `2`, `1/4` CPUs, in billionths.
 ///
@@ -155,18 +129,6 @@ fn split(text: &str, operators: &[char], escaped: fn(char) -> char) -> Result<Ve
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn sizes_have_units_of_1024_in_any_case() {
-        for (text, size) in
-            [("1G", 1 << 30), ("1gb", 1 << 30), ("1024m", 1 << 30), ("1.5 GiB", 3 << 29), ("7", 7)]
-        {
-            assert_eq!(bytes(text), Ok(size), "{text}");
-        }
-        for text in ["", "G", "1x", "-1", "1..2k", "9e9", "99999999p"] {
-            assert!(bytes(text).unwrap_err().contains("is no size"), "{text}");
-        }
-    }
 
     #[test]
     fn durations_are_gos() {

@@ -230,7 +230,10 @@ fn log(driver: &LogDriver) -> Result<LogLimits, ExecutorError> {
     for (name, value) in &driver.options {
         let invalid = || ExecutorError(format!("invalid value for log option {name}: {value:?}"));
         match name.as_str() {
-            "max-size" => limits.max_bytes = size(value).ok_or_else(invalid)?,
+            "max-size" => {
+                let bytes = shoal_api::size::parse(value).ok().filter(|bytes| *bytes > 0);
+                limits.max_bytes = bytes.ok_or_else(invalid)?;
+            }
             "max-file" if driver.name == "none" => {}
             "max-file" => {
                 let files = value.parse().ok().filter(|files| *files > 0);
@@ -243,20 +246,6 @@ fn log(driver: &LogDriver) -> Result<LogLimits, ExecutorError> {
         }
     }
     Ok(limits)
-}
-
-/// `10m`, in bytes: units are powers of 1024, as in Docker.
-fn size(text: &str) -> Option<u64> {
-    let lower = text.to_ascii_lowercase();
-    let digits = lower.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let unit: u64 = match &lower[digits.len()..] {
-        "" | "b" => 1,
-        "k" | "kb" | "kib" => 1 << 10,
-        "m" | "mb" | "mib" => 1 << 20,
-        "g" | "gb" | "gib" => 1 << 30,
-        _ => return None,
-    };
-    digits.parse::<u64>().ok()?.checked_mul(unit).filter(|bytes| *bytes > 0)
 }
 
 /// The mounts, outer ones first.
