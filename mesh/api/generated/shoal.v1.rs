@@ -1272,6 +1272,28 @@ pub struct Task {
     /// A rebalance moves the task: it is replaced like one that is out of date.
     #[prost(bool, tag = "22")]
     pub surplus: bool,
+    /// Why the scheduler finds no node for the pending task; `status.err` has it in words. Unset
+    /// once the task is assigned, and under managers before 0.2.
+    #[prost(message, optional, tag = "23")]
+    pub unschedulable: ::core::option::Option<Unschedulable>,
+}
+/// Why a task fits on no node.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Unschedulable {
+    /// The filter that excludes most nodes comes first.
+    #[prost(message, repeated, tag = "1")]
+    pub exclusions: ::prost::alloc::vec::Vec<Exclusion>,
+    /// A node could take the task once other tasks have ended.
+    #[prost(bool, tag = "2")]
+    pub awaits_capacity: bool,
+}
+/// The nodes that fail one filter, and pass those before it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Exclusion {
+    #[prost(enumeration = "SchedulerFilter", tag = "1")]
+    pub filter: i32,
+    #[prost(uint32, tag = "2")]
+    pub nodes: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Network {
@@ -1594,6 +1616,67 @@ impl TaskState {
             "TASK_STATE_REJECTED" => Some(Self::Rejected),
             "TASK_STATE_REMOVE" => Some(Self::Remove),
             "TASK_STATE_ORPHANED" => Some(Self::Orphaned),
+            _ => None,
+        }
+    }
+}
+/// Why a node cannot take a task.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum SchedulerFilter {
+    /// The node is not ready, is paused or is drained.
+    Ready = 0,
+    /// The node's disk is full.
+    DiskFull = 1,
+    /// The node's disk is read-only.
+    DiskReadOnly = 2,
+    /// The node's Docker Engine does not respond.
+    Runtime = 3,
+    /// The node has less free than the task reserves.
+    Resource = 4,
+    /// The task needs a volume driver or log driver that nodes do not have.
+    Plugin = 5,
+    /// The node does not meet a constraint.
+    Constraint = 6,
+    /// The image is for another platform.
+    Platform = 7,
+    /// Another task on the node, or the node itself, uses the host port.
+    HostPort = 8,
+    /// The node has as many tasks of the service as it may have.
+    MaxReplicas = 9,
+}
+impl SchedulerFilter {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Ready => "SCHEDULER_FILTER_READY",
+            Self::DiskFull => "SCHEDULER_FILTER_DISK_FULL",
+            Self::DiskReadOnly => "SCHEDULER_FILTER_DISK_READ_ONLY",
+            Self::Runtime => "SCHEDULER_FILTER_RUNTIME",
+            Self::Resource => "SCHEDULER_FILTER_RESOURCE",
+            Self::Plugin => "SCHEDULER_FILTER_PLUGIN",
+            Self::Constraint => "SCHEDULER_FILTER_CONSTRAINT",
+            Self::Platform => "SCHEDULER_FILTER_PLATFORM",
+            Self::HostPort => "SCHEDULER_FILTER_HOST_PORT",
+            Self::MaxReplicas => "SCHEDULER_FILTER_MAX_REPLICAS",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SCHEDULER_FILTER_READY" => Some(Self::Ready),
+            "SCHEDULER_FILTER_DISK_FULL" => Some(Self::DiskFull),
+            "SCHEDULER_FILTER_DISK_READ_ONLY" => Some(Self::DiskReadOnly),
+            "SCHEDULER_FILTER_RUNTIME" => Some(Self::Runtime),
+            "SCHEDULER_FILTER_RESOURCE" => Some(Self::Resource),
+            "SCHEDULER_FILTER_PLUGIN" => Some(Self::Plugin),
+            "SCHEDULER_FILTER_CONSTRAINT" => Some(Self::Constraint),
+            "SCHEDULER_FILTER_PLATFORM" => Some(Self::Platform),
+            "SCHEDULER_FILTER_HOST_PORT" => Some(Self::HostPort),
+            "SCHEDULER_FILTER_MAX_REPLICAS" => Some(Self::MaxReplicas),
             _ => None,
         }
     }

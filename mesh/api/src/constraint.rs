@@ -10,8 +10,11 @@
 //!
 //! Source: `SwarmKit`, manager/constraint.
 
+mod unmet;
+
 use std::net::IpAddr;
 
+pub use self::unmet::{abridged, matching, unmet};
 use crate::{Node, Platform};
 
 /// Why a constraint is refused, in `SwarmKit`'s words.
@@ -120,11 +123,8 @@ pub fn platform_fits(platforms: &[Platform], node: &Node) -> bool {
 /// is neither `node.labels.NAME` nor `engine.labels.NAME`.
 #[must_use]
 pub fn spread_value<'n>(key: &str, node: &'n Node) -> Option<&'n str> {
-    match Key::parse(key) {
-        Key::NodeLabel(name) => Some(node_label(node, &name)),
-        Key::EngineLabel(name) => Some(engine_label(node, &name)),
-        _ => None,
-    }
+    let key = Key::parse(key);
+    key.is_label().then(|| key.value(node))
 }
 
 impl Constraint {
@@ -147,30 +147,40 @@ impl Constraint {
     }
 
     fn holds(&self, node: &Node) -> bool {
-        let description = node.description.as_ref();
-        let same = |own: &str| self.value.eq_ignore_ascii_case(own);
+        let own = self.key.value(node);
+        let same = self.value.eq_ignore_ascii_case(own);
         let met = match &self.key {
-            Key::Id => same(&node.id),
-            Key::Hostname => same(description.map_or("", |it| &it.hostname)),
             Key::Ip(None) | Key::Unknown => return false,
-            Key::Ip(Some(range)) => {
-                let addr = node.status.as_ref().and_then(|status| status.addr.parse().ok());
-                addr.is_some_and(|addr| range.contains(addr))
-            }
-            Key::Role => same(if node.is_manager() { "manager" } else { "worker" }),
-            Key::Os => same(description.map_or("", |it| &it.os)),
-            Key::Arch => {
-                let own = description.map_or("", |it| &it.arch);
-                same(own) || common_arch(&self.value.to_ascii_lowercase()) == common_arch(own)
-            }
-            Key::NodeLabel(name) => same(node_label(node, name)),
-            Key::EngineLabel(name) => same(engine_label(node, name)),
+            Key::Ip(Some(range)) => own.parse().is_ok_and(|addr| range.contains(addr)),
+            Key::Arch => same || common_arch(&self.value.to_ascii_lowercase()) == common_arch(own),
+            _ => same,
         };
         met == self.equal
     }
 }
 
 impl Key {
+    /// The node's value for this key; empty if it has none.
+    fn value<'n>(&self, node: &'n Node) -> &'n str {
+        let description = node.description.as_ref();
+        let value = match self {
+            Self::Id => Some(&node.id),
+            Self::Hostname => description.map(|it| &it.hostname),
+            Self::Ip(_) => node.status.as_ref().map(|status| &status.addr),
+            Self::Role => return if node.is_manager() { "manager" } else { "worker" },
+            Self::Os => description.map(|it| &it.os),
+            Self::Arch => description.map(|it| &it.arch),
+            Self::NodeLabel(name) => node.spec.as_ref().and_then(|spec| spec.labels.get(name)),
+            Self::EngineLabel(name) => description.and_then(|it| it.labels.get(name)),
+            Self::Unknown => None,
+        };
+        value.map_or("", String::as_str)
+    }
+
+    fn is_label(&self) -> bool {
+        matches!(self, Self::NodeLabel(_) | Self::EngineLabel(_))
+    }
+
     /// Keys are compared without regard to case, but labels' names are not.
     fn parse(text: &str) -> Self {
         if let Some(name) = after(text, "node.labels.") {
@@ -240,15 +250,6 @@ fn common_arch(arch: &str) -> &str {
         "aarch64" => "arm64",
         other => other,
     }
-}
-
-fn node_label<'n>(node: &'n Node, name: &str) -> &'n str {
-    node.spec.as_ref().and_then(|spec| spec.labels.get(name)).map_or("", String::as_str)
-}
-
-fn engine_label<'n>(node: &'n Node, name: &str) -> &'n str {
-    let description = node.description.as_ref();
-    description.and_then(|it| it.labels.get(name)).map_or("", String::as_str)
 }
 
 #[cfg(test)]

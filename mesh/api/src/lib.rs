@@ -29,6 +29,7 @@ pub mod template;
 pub mod text;
 pub mod time;
 pub mod token;
+mod unschedulable;
 pub mod validate;
 mod words;
 

@@ -1,4 +1,6 @@
-//! The text of a user's file, whatever editor or shell has saved it.
+//! Text decoding for users' files, and the natural sort order of names.
+
+use std::cmp::Ordering;
 
 /// A file that holds something else, or text in an encoding that is not to be told from others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -44,9 +46,43 @@ pub fn decode_ascii(bytes: &[u8]) -> String {
     decode(bytes).unwrap_or_else(|_| String::from_utf8_lossy(bytes).into_owned())
 }
 
+/// `n2` before `n10`: runs of digits are compared as numbers, as Docker sorts names.
+#[must_use]
+pub fn natural(mut a: &str, mut b: &str) -> Ordering {
+    fn digits(text: &str) -> (&str, &str) {
+        text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()))
+    }
+    loop {
+        let ((a_digits, a_rest), (b_digits, b_rest)) = (digits(a), digits(b));
+        if !a_digits.is_empty() && !b_digits.is_empty() {
+            let (a_number, b_number) =
+                (a_digits.trim_start_matches('0'), b_digits.trim_start_matches('0'));
+            let order = a_number.len().cmp(&b_number.len()).then_with(|| a_number.cmp(b_number));
+            if order != Ordering::Equal {
+                return order;
+            }
+            (a, b) = (a_rest, b_rest);
+            continue;
+        }
+        let (mut a_chars, mut b_chars) = (a.chars(), b.chars());
+        match (a_chars.next(), b_chars.next()) {
+            (None, None) => return Ordering::Equal,
+            (a_char, b_char) if a_char != b_char => return a_char.cmp(&b_char),
+            _ => (a, b) = (a_chars.as_str(), b_chars.as_str()),
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn hosts_are_sorted_by_their_numbers() {
+        let mut names = ["n10", "n9", "n", "m20", "n09a", "n1-2", "n1-10"];
+        names.sort_by(|a, b| natural(a, b));
+        assert_eq!(names, ["m20", "n", "n1-2", "n1-10", "n9", "n09a", "n10"]);
+    }
 
     #[test]
     fn a_text_is_the_same_however_it_was_saved() {

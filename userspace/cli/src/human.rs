@@ -3,10 +3,10 @@
 //! `About a minute` is go-units' `HumanDuration`, `1m30s` is Go's `time.ParseDuration`, and
 //! instants are RFC 3339 with as many digits of a second as they have.
 
-use std::cmp::Ordering;
 use std::time::Duration;
 
 pub use shoal_api::size::format as bytes;
+pub use shoal_api::text::natural;
 
 /// `Less than a second`, `5 seconds`, `About an hour`, `3 weeks`.
 pub fn duration(duration: Duration) -> String {
@@ -108,32 +108,6 @@ pub fn capitalized(word: &str) -> String {
     chars.next().map(|first| first.to_uppercase().chain(chars).collect()).unwrap_or_default()
 }
 
-/// `n2` before `n10`: runs of digits are compared as numbers, as Docker sorts names.
-pub fn natural(mut a: &str, mut b: &str) -> Ordering {
-    fn digits(text: &str) -> (&str, &str) {
-        text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()))
-    }
-    loop {
-        let ((a_digits, a_rest), (b_digits, b_rest)) = (digits(a), digits(b));
-        if !a_digits.is_empty() && !b_digits.is_empty() {
-            let (a_number, b_number) =
-                (a_digits.trim_start_matches('0'), b_digits.trim_start_matches('0'));
-            let order = a_number.len().cmp(&b_number.len()).then_with(|| a_number.cmp(b_number));
-            if order != Ordering::Equal {
-                return order;
-            }
-            (a, b) = (a_rest, b_rest);
-            continue;
-        }
-        let (mut a_chars, mut b_chars) = (a.chars(), b.chars());
-        match (a_chars.next(), b_chars.next()) {
-            (None, None) => return Ordering::Equal,
-            (a_char, b_char) if a_char != b_char => return a_char.cmp(&b_char),
-            _ => (a, b) = (a_chars.as_str(), b_chars.as_str()),
-        }
-    }
-}
-
 /// The clock, in nanoseconds since the epoch.
 pub fn now_ns() -> u64 {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
@@ -172,13 +146,6 @@ mod tests {
         assert_eq!(rfc3339(951_782_400_000_000_000), "2000-02-29T00:00:00Z");
         assert_eq!(rfc3339(1_795_206_632_500_000_000), "2026-11-20T20:30:32.5Z");
         assert_eq!(rfc3339(4_107_542_400_000_000_001), "2100-03-01T00:00:00.000000001Z");
-    }
-
-    #[test]
-    fn hosts_are_sorted_by_their_numbers() {
-        let mut names = ["n10", "n9", "n", "m20", "n09a", "n1-2", "n1-10"];
-        names.sort_by(|a, b| natural(a, b));
-        assert_eq!(names, ["m20", "n", "n1-2", "n1-10", "n9", "n09a", "n10"]);
     }
 
     #[test]

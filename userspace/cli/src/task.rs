@@ -11,7 +11,6 @@ use crate::filter::{Filter, Filters};
 use crate::human::{ago, capitalized, now_ns};
 use crate::image::without_digest;
 use crate::listing::{Format, Listing, Output, short};
-use crate::service::unfit;
 use crate::{exec, inspect, logs, publish, say};
 
 /// Verbs of `shoal task`.
@@ -99,9 +98,8 @@ pub async fn run(client: &Client, verb: Verb) -> anyhow::Result<()> {
             inspect::print(&words, &tasks, format.as_ref())
         }
         Verb::Ls(list) => {
-            let (mut tasks, nodes) = (client.tasks().await?, client.nodes().await?);
+            let (tasks, nodes) = (client.tasks().await?, client.nodes().await?);
             let services = client.services().await?;
-            unfit::name_what_is_free(client, &mut tasks, &services, &nodes).await?;
             say(&show(tasks, &nodes, &services, &list)?);
             Ok(())
         }
@@ -135,22 +133,8 @@ pub fn show(
     }
     let names = Names::new(nodes, services, list.no_resolve);
     tasks.retain(|task| is_wanted(task, &filters, &names));
-    name_what_is_missing(&mut tasks, nodes, &names);
     name_silent_nodes(&mut tasks, &names);
     Ok(render(tasks, &names, list, now_ns()))
-}
-
-/// Adds to tasks that find no node what the nodes lack. Those of a service lack the same.
-fn name_what_is_missing(tasks: &mut [Task], nodes: &[Node], names: &Names<'_>) {
-    let mut known = BTreeMap::new();
-    for task in tasks.iter_mut().filter(|task| task.state() == TaskState::Pending) {
-        let Some(service) = names.services.get(task.service_id.as_str()) else { continue };
-        let Some(status) = &mut task.status else { continue };
-        let key = (task.service_id.clone(), status.err.clone());
-        let explained =
-            known.entry(key).or_insert_with(|| unfit::explain(&status.err, service, nodes));
-        status.err.clone_from(explained);
-    }
 }
 
 /// Says of tasks that wait for a silent node that their state is only the last one known.

@@ -4,46 +4,21 @@
 //! Resources and ports are read from the task's own spec. Placement is read from the service's
 //! present spec, since a change of placement alone makes no new version.
 //!
-//! Source: `SwarmKit`, manager/scheduler/filter.go, for the order of the filters and their words.
+//! Source: `SwarmKit`, manager/scheduler/filter.go, for the order of the filters.
 
 use std::collections::BTreeMap;
 
 use shoal_api::constraint::{self, Constraint};
 use shoal_api::{
-    GenericResource, MountType, Node, Obstacle, Placement, Platform, PortConfig, Service, Task,
-    TaskSpec, TaskState, generic_resource, single_ports,
+    GenericResource, MountType, Node, Obstacle, Placement, PortConfig, SchedulerFilter as Filter,
+    Service, Task, TaskSpec, generic_resource, single_ports,
 };
 
 use super::node_set::{HostPort, NodeInfo, host_port};
 use crate::ports::DYNAMIC_PORTS;
 use crate::store::{Claim, Store};
 
-/// Why a node cannot take a task, in the order in which the filters are asked.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Filter {
-    /// The node is not ready, is paused or is drained.
-    Ready,
-    /// The node has no room on its disk.
-    DiskFull,
-    /// The node cannot write to its disk.
-    DiskReadOnly,
-    /// The node's Docker Engine does not answer.
-    Runtime,
-    /// The node has less left than the task reserves.
-    Resource,
-    /// The task needs a volume driver or log driver that nodes do not have.
-    Plugin,
-    /// The node does not meet a constraint.
-    Constraint,
-    /// The image is for another platform.
-    Platform,
-    /// Another task on the node, or the node itself, uses the host port.
-    HostPort,
-    /// The node has as many tasks of the service as it may have.
-    MaxReplicas,
-}
-
-/// All filters, in order.
+/// All filters, in the order in which they are applied, which is that of their numbers.
 pub(super) const FILTERS: [Filter; 10] = [
     Filter::Ready,
     Filter::DiskFull,
@@ -57,7 +32,6 @@ pub(super) const FILTERS: [Filter; 10] = [
     Filter::MaxReplicas,
 ];
 
-const MAX_REPLICAS: &str = "max replicas per node limit exceed";
 /// Log drivers that every node has.
 const LOG_DRIVERS: [&str; 4] = ["", "json-file", "local", "none"];
 /// Volume drivers that every node has.
@@ -66,20 +40,18 @@ const VOLUME_DRIVERS: [&str; 2] = ["", "local"];
 /// What a group of tasks needs.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Needs {
-    nano_cpus: u64,
-    memory_bytes: u64,
-    generic: BTreeMap<String, u64>,
-    /// `None` if they cannot be read. No node meets them then.
+    pub(super) nano_cpus: u64,
+    pub(super) memory_bytes: u64,
+    pub(super) generic: BTreeMap<String, u64>,
+    pub(super) placement: Placement,
+    /// The placement's constraints, parsed. `None` if they cannot be: no node meets them then.
     constraints: Option<Vec<Constraint>>,
-    platforms: Vec<Platform>,
     host_ports: Vec<HostPort>,
     /// The spec leaves a host port open, so one must be chosen on the node.
     pub(super) chooses_ports: bool,
     missing_plugin: bool,
     /// The image is a folder of the host, which needs no Docker Engine.
     from_folder: bool,
-    /// 0 means that there is no limit.
-    max_replicas: u64,
     /// Labels whose values the tasks are spread over, the most important first.
     pub(super) spread: Vec<String>,
 }
@@ -115,14 +87,13 @@ impl Needs {
             memory_bytes: wish.map_or(0, |wish| wish.memory_bytes),
             generic,
             constraints: constraint::parse(&placement.constraints).ok(),
-            platforms: placement.platforms.clone(),
+            placement: placement.clone(),
             host_ports: host.iter().copied().filter(|(_, port)| *port != 0).collect(),
             chooses_ports: host.iter().any(|(_, port)| *port == 0),
             missing_plugin: spec.is_some_and(|spec| needs_plugin(spec)),
             from_folder: spec
                 .and_then(|spec| spec.container.as_ref())
                 .is_some_and(|container| container.image.starts_with("rootfs:/")),
-            max_replicas: placement.max_replicas,
             spread: spread.filter(is_label).cloned().collect(),
         }
     }
@@ -149,13 +120,14 @@ impl Needs {
         if !self.constraints.as_ref().is_some_and(|it| constraint::matches(it, node)) {
             return Some(Filter::Constraint);
         }
-        if !constraint::platform_fits(&self.platforms, node) {
+        if !constraint::platform_fits(&self.placement.platforms, node) {
             return Some(Filter::Platform);
         }
         if self.host_ports.iter().any(|port| row.uses_port(*port)) {
             return Some(Filter::HostPort);
         }
-        let full = self.max_replicas != 0 && u64::from(of_service) >= self.max_replicas;
+        let limit = self.placement.max_replicas;
+        let full = limit != 0 && u64::from(of_service) >= limit;
         full.then_some(Filter::MaxReplicas)
     }
 
@@ -166,7 +138,7 @@ impl Needs {
             || self.memory_bytes > has.map_or(0, |has| has.memory_bytes)
     }
 
-    fn has_resources(&self, row: &NodeInfo) -> bool {
+    pub(super) fn has_resources(&self, row: &NodeInfo) -> bool {
         if self.nano_cpus != 0 || self.memory_bytes != 0 {
             let (cpus, memory) = row.free();
             if self.nano_cpus > cpus || self.memory_bytes > memory {
@@ -231,79 +203,4 @@ fn needs_plugin(spec: &TaskSpec) -> bool {
     });
     let log = spec.log_driver.as_ref().is_some_and(|it| !LOG_DRIVERS.contains(&it.name.as_str()));
     volume || log
-}
-
-/// The error of a task that fits on no node: `no suitable node (insufficient resources on 3 nodes;
-/// …)`, most nodes first.
-///
-/// * `counts` - number of nodes that fail each filter first, in the order of [`FILTERS`].
-pub(super) fn explain(counts: &[u32; FILTERS.len()]) -> String {
-    let mut failed: Vec<_> = FILTERS.iter().zip(counts).filter(|(_, count)| **count > 0).collect();
-    failed.sort_by_key(|(_, count)| std::cmp::Reverse(**count));
-    let reasons: Vec<_> = failed.into_iter().map(|(filter, count)| filter.text(*count)).collect();
-    if reasons.is_empty() {
-        return "no suitable node".into();
-    }
-    format!("no suitable node ({})", reasons.join("; "))
-}
-
-/// Whether a task waits for nothing but another task of its own service to go: every node would
-/// take it then.
-pub(crate) fn waits_for_its_service(task: &Task) -> bool {
-    let err = task.status.as_ref().map_or("", |status| &status.err);
-    task.state() == TaskState::Pending && err == format!("no suitable node ({MAX_REPLICAS})")
-}
-
-impl Filter {
-    fn text(self, count: u32) -> String {
-        let nodes = if count == 1 { "1 node".to_owned() } else { format!("{count} nodes") };
-        match self {
-            Self::Ready => format!("{nodes} not available for new tasks"),
-            Self::DiskFull => format!("disk full on {nodes}"),
-            Self::DiskReadOnly => format!("disk read-only on {nodes}"),
-            Self::Runtime => format!("no Docker Engine answers on {nodes}"),
-            Self::Resource => format!("insufficient resources on {nodes}"),
-            Self::Plugin => format!("missing plugin on {nodes}"),
-            Self::Constraint => format!("scheduling constraints not satisfied on {nodes}"),
-            Self::Platform => format!("unsupported platform on {nodes}"),
-            Self::HostPort => format!("host-mode port already in use on {nodes}"),
-            Self::MaxReplicas => MAX_REPLICAS.to_owned(),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// * `counts` - of the first filter, of those for obstacles, and of the others.
-    fn check(first: u32, obstacles: [u32; 3], others: [u32; 6], expected: &str) {
-        let counts = [&[first][..], &obstacles, &others].concat();
-        assert_eq!(explain(&counts.try_into().unwrap()), expected);
-    }
-
-    #[test]
-    fn the_reasons_are_in_dockers_words_and_most_nodes_come_first() {
-        let none = [0; 3];
-        check(0, none, [0; 6], "no suitable node");
-        check(1, none, [0; 6], "no suitable node (1 node not available for new tasks)");
-        check(0, none, [1, 0, 0, 0, 0, 0], "no suitable node (insufficient resources on 1 node)");
-        check(0, none, [0, 0, 0, 0, 0, 3], "no suitable node (max replicas per node limit exceed)");
-        check(
-            0,
-            [1, 2, 1],
-            [0; 6],
-            "no suitable node (disk read-only on 2 nodes; disk full on 1 node; \
-             no Docker Engine answers on 1 node)",
-        );
-        check(
-            1,
-            none,
-            [3, 1, 2, 1, 1, 1],
-            "no suitable node (insufficient resources on 3 nodes; \
-             scheduling constraints not satisfied on 2 nodes; 1 node not available for new tasks; \
-             missing plugin on 1 node; unsupported platform on 1 node; \
-             host-mode port already in use on 1 node; max replicas per node limit exceed)",
-        );
-    }
 }

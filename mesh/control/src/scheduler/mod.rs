@@ -14,7 +14,7 @@
 //!    ([`Rooms`]).
 //! 5. A task with a node-local volume goes where its slot's last task ran, if it fits there.
 //!
-//! A task that fits nowhere stays `PENDING` and says why. It is tried again when a node or its
+//! A task that fits nowhere stays `PENDING` with a [`Reason`]. It is tried again when a node or its
 //! tasks change, and only on those nodes. If the batch has not enough room, the groups take turns.
 //!
 //! Source: `SwarmKit`, design/scheduler.md, "Scheduling algorithm".
@@ -27,6 +27,7 @@ mod node_set;
 mod plan;
 mod succession;
 mod surplus;
+mod unschedulable;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash as _, Hasher as _};
@@ -35,18 +36,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_api::time::Timestamp;
-use shoal_api::{Task, TaskState, TaskStatus};
+use shoal_api::{Exclusion, SchedulerFilter as Filter, Task, TaskState, TaskStatus};
 
 pub use self::alone::schedule_alone;
 use self::failures::SpecKey;
-pub(crate) use self::filters::waits_for_its_service;
-use self::filters::{FILTERS, Filter, Needs};
+use self::filters::Needs;
 use self::hash::{Map, Mix};
 use self::node_set::{NodeInfo, NodeSet};
 use self::plan::Plan;
 use self::succession::Left;
 pub(crate) use self::succession::{Rooms, Succession};
 pub(crate) use self::surplus::surplus;
+use self::unschedulable::Reason;
+pub(crate) use self::unschedulable::waits_for_its_service;
 use crate::draft::{Draft, Touched};
 use crate::id::Id;
 use crate::role::{Role, StepContext};
@@ -56,6 +58,10 @@ use crate::store::Store;
 /// nodes come and go, its reason changes all the time, and telling every task would fill all
 /// batches.
 const TOLD_PER_SECOND: u64 = 1_000;
+/// A reason's details, such as free memory, change with other services' tasks. They are rewritten
+/// at most once in this interval, which grows by [`DETAILS_INTERVAL_PER_TASK`].
+const DETAILS_INTERVAL: Duration = Duration::from_secs(5);
+const DETAILS_INTERVAL_PER_TASK: Duration = Duration::from_millis(100);
 
 /// A group: its spec version, and a digest of the host ports, since these may change while tasks
 /// with the old ones wait.
@@ -95,11 +101,15 @@ struct Group {
     /// `None` while no task waits for a node.
     plan: Option<Plan>,
     /// Why the tasks wait, as they were told.
-    reason: String,
+    reason: Reason,
+    /// Position in the node set's log that the reason describes; `None` if it is for other needs.
+    described: Option<u64>,
     /// Tasks that may not know the reason yet.
     untold: BTreeSet<(u64, Id)>,
     /// Until then the tasks are not told of another reason.
     quiet_until: Timestamp,
+    /// Until then they are not told of other details of the same reason.
+    details_until: Timestamp,
     /// Nothing can be done before something changes.
     idle: bool,
 }
@@ -206,6 +216,7 @@ impl Scheduler {
             let needs = Needs::of(task, service.map(|it| &**it));
             if needs != group.needs {
                 (group.needs, group.plan, group.idle) = (needs, None, false);
+                group.described = None;
                 if group.bound > 0 {
                     let nodes = self.bound.iter().filter(|(_, tasks)| of_key(tasks).is_some());
                     self.bound_due.extend(nodes.map(|(node, _)| *node));
@@ -263,10 +274,11 @@ impl Scheduler {
     fn confirm(&mut self, draft: &mut Draft<'_>, node: Id, id: Id, key: GroupKey) -> bool {
         let message = "scheduler confirmed task can run on preassigned node";
         let Err(fails) = self.assign_to(draft, node, id, key, message) else { return true };
-        if let Some(filter) = fails {
-            let mut counts = [0; FILTERS.len()];
-            counts[filter as usize] = 1;
-            tell(draft, &id, &filters::explain(&counts));
+        if let (Some(filter), Some(row), Some(group)) =
+            (fails, self.nodes.row_of(&node), self.groups.get(&key))
+        {
+            // The details change only with the node's own tasks, so they need no pace.
+            tell(draft, &id, &Reason::on_node(filter, &group.needs, self.nodes.info(row)));
         }
         false
     }
@@ -371,18 +383,17 @@ impl Scheduler {
             }
         }
         if !group.waiting.is_empty() && plan.best().is_none() {
-            cut |= group.tell(draft, plan.explain());
-            if group.quiet_until > draft.now() && !group.idle {
-                let at = group.quiet_until;
-                self.tell_at = Some(self.tell_at.map_or(at, |earlier| earlier.min(at)));
-            }
+            let later = group.update_reason(nodes, plan.exclusions(), draft.now());
+            self.tell_at = self.tell_at.into_iter().chain(later).min();
+            cut |= group.tell(draft);
+            group.idle = later.is_none() && group.untold.is_empty();
         }
         group.fresh.clear();
         group.plan = Some(plan);
         if group.is_empty() {
             self.groups.remove(key);
         } else if group.waiting.is_empty() {
-            group.plan = None;
+            (group.plan, group.described) = (None, None);
         }
         self.cut |= cut;
         cut
@@ -397,9 +408,11 @@ impl Group {
             waiting: BTreeSet::new(),
             fresh: BTreeSet::new(),
             plan: None,
-            reason: String::new(),
+            reason: Reason::default(),
+            described: None,
             untold: BTreeSet::new(),
             quiet_until: Timestamp(0),
+            details_until: Timestamp(0),
             idle: false,
         }
     }
@@ -441,19 +454,39 @@ impl Group {
         None
     }
 
-    /// Tells the tasks why they wait. Returns whether the batch was full before all knew.
-    fn tell(&mut self, draft: &mut Draft<'_>, reason: String) -> bool {
-        let now = draft.now();
-        self.idle = true;
-        if reason != self.reason && now < self.quiet_until {
-            // Tasks that know no reason yet are told the old one.
-            self.idle = false;
-        } else if reason != self.reason {
+    /// Brings the reason up to date, or returns when that may be done. Until then, tasks that know
+    /// no reason yet are told the old one.
+    fn update_reason(
+        &mut self,
+        nodes: &NodeSet,
+        exclusions: Vec<Exclusion>,
+        now: Timestamp,
+    ) -> Option<Timestamp> {
+        let is_same = self.described.is_some() && exclusions == self.reason.typed.exclusions;
+        if is_same && self.described == Some(nodes.position()) {
+            return None;
+        }
+        let due = if is_same { self.details_until } else { self.quiet_until };
+        if now < due {
+            return Some(due);
+        }
+        // Reading a node costs at most what telling a task does.
+        let read: u64 = exclusions.iter().map(|it| u64::from(it.nodes)).sum();
+        let reason = Reason::in_cluster(exclusions, &self.needs, nodes);
+        let tasks = u32::try_from(self.waiting.len()).unwrap_or(u32::MAX);
+        self.described = Some(nodes.position());
+        self.details_until = now + DETAILS_INTERVAL + DETAILS_INTERVAL_PER_TASK * tasks;
+        if reason != self.reason {
             self.reason = reason;
             self.untold.clone_from(&self.waiting);
-            let seconds = self.waiting.len() as u64 / TOLD_PER_SECOND;
+            let seconds = read.max(tasks.into()) / TOLD_PER_SECOND;
             self.quiet_until = now + Duration::from_secs(seconds);
         }
+        None
+    }
+
+    /// Tells the tasks why they wait. Returns whether the batch was full before all knew.
+    fn tell(&mut self, draft: &mut Draft<'_>) -> bool {
         while let Some(task) = self.untold.first().copied() {
             if !draft.has_room_for(&task.1) {
                 break;
@@ -467,7 +500,6 @@ impl Group {
                 tell(draft, &task.1, &self.reason);
             }
         }
-        self.idle &= self.untold.is_empty();
         !self.untold.is_empty()
     }
 }
@@ -505,6 +537,7 @@ fn assign(
     draft.edit_task(&id, |task| {
         task.node_id = node_id;
         task.status = Some(status);
+        task.unschedulable = None;
         task.generic = generic;
         if let Some(ports) = ports {
             task.ports = ports;
@@ -515,13 +548,19 @@ fn assign(
 }
 
 /// Tells a task why it waits, unless it knows.
-fn tell(draft: &mut Draft<'_>, id: &Id, reason: &str) {
-    let knows = |task: &Arc<Task>| task.status.as_ref().is_some_and(|it| it.err == reason);
-    if draft.task(id).is_some_and(|task| !knows(task)) {
-        let now = draft.now();
-        let status = status(now, TaskState::Pending, "pending task scheduling", reason.to_owned());
-        draft.edit_task(id, |task| task.status = Some(status));
+fn tell(draft: &mut Draft<'_>, id: &Id, reason: &Reason) {
+    let Some(task) = draft.task(id) else { return };
+    let known = task.status.as_ref().filter(|_| task.unschedulable() == Some(&reason.typed));
+    if known.is_some_and(|known| known.err == reason.err) {
+        return;
     }
+    // New details do not restart the time for which the task has been pending.
+    let since = known.map_or_else(|| draft.now(), |known| Timestamp(known.timestamp_ns));
+    let status = status(since, TaskState::Pending, "pending task scheduling", reason.err.clone());
+    draft.edit_task(id, |task| {
+        task.status = Some(status);
+        task.unschedulable = Some(reason.typed.clone());
+    });
 }
 
 fn status(now: Timestamp, state: TaskState, message: &str, err: String) -> TaskStatus {

@@ -19,12 +19,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_api::constraint;
+use shoal_api::{Exclusion, SchedulerFilter as Filter, constraint};
 
 use super::failures::{Failing, SpecKey};
-use super::filters::{FILTERS, Filter, Needs, explain};
+use super::filters::{FILTERS, Needs};
 use super::hash::Map;
 use super::node_set::{NodeInfo, NodeSet};
+use super::unschedulable::exclusions;
 use crate::id::Id;
 
 /// One group's view of all nodes.
@@ -120,9 +121,9 @@ impl Plan {
         self.set_outcome(row, FilterOutcome::Fails(filter));
     }
 
-    /// Why no node fits, in Docker's words.
-    pub(super) fn explain(&self) -> String {
-        explain(&self.counts)
+    /// The filters that exclude nodes, most nodes first.
+    pub(super) fn exclusions(&self) -> Vec<Exclusion> {
+        exclusions(&self.counts)
     }
 
     fn look_at(&mut self, view: &View<'_>, row: u32, it: &NodeInfo, settle: bool) {

@@ -3,7 +3,7 @@
 use shoal_api::id::IdSource;
 use shoal_api::{NodeAvailability, Service, Task, TaskState, UpdateState, UpdateStatus};
 
-use super::scheduler_model::{Rig, Wish, node, service};
+use super::scheduler_model::{CPU, Rig, Wish, node, service};
 use super::{Bed, spec};
 use crate::draft::{Draft, ROOM};
 use crate::enforcer::{CONSTRAINTS, Enforcer, RESOURCES};
@@ -157,7 +157,7 @@ fn a_node_that_shrank_keeps_its_oldest_tasks() {
     let shrink = |cpus: u64, gpus: usize| {
         move |node: &mut shoal_api::Node| {
             let description = node.description.as_mut().unwrap();
-            description.nano_cpus = cpus;
+            description.nano_cpus = cpus * CPU;
             description.generic.truncate(1 + gpus);
         }
     };

@@ -117,7 +117,9 @@ fn nothing_stops_for_a_new_task_that_fits_nowhere_in_any_case() {
     bed.pass(Duration::from_secs(120));
     assert_eq!(slots(&of(&bed, 1)), [1, 2]);
     let new = of(&bed, 2).remove(0);
-    assert_eq!(err(&new), "no suitable node (insufficient resources on 2 nodes)");
+    let expected = "no suitable node (insufficient resources on 2 nodes); \
+                    a task reserves 5GiB of memory, and no node has more than 4GiB";
+    assert_eq!(err(&new), expected);
 }
 
 #[test]
@@ -130,7 +132,10 @@ fn no_old_task_stops_while_another_is_about_to_leave_its_room() {
     bed.run_all("web");
     bed.pass(Duration::from_secs(6));
     let new = of(&bed, 2).into_iter().find(|task| task.slot == 2).unwrap();
-    assert_eq!(err(&new), "no suitable node (insufficient resources on 3 nodes)");
+    let expected = "no suitable node (insufficient resources on 3 nodes); \
+                    a task reserves 3GiB of memory, more than is free: \
+                    n1 has 1GiB of memory, n2 has 1GiB of memory, n3 has 1GiB of memory";
+    assert_eq!(err(&new), expected);
     assert_eq!(slots(&of(&bed, 1)), [2]);
     stop_all(&mut bed);
     assert_eq!(slots(&of(&bed, 1)), [2]);

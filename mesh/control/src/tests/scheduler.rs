@@ -10,6 +10,8 @@ use crate::Input;
 use crate::draft::ROOM;
 use crate::role::Role;
 
+const TOO_LARGE: &str = "a task reserves 5 CPUs, and no node has more than 4";
+
 fn on_nodes(bed: &Bed, name: &str) -> BTreeMap<String, usize> {
     let mut counts = BTreeMap::new();
     for task in bed.live(name) {
@@ -120,22 +122,32 @@ fn check_second(zones: &[&str], wish: &Wish, expected: (&str, &str)) {
     assert_eq!(rig.err("t00002"), expected.1, "{wish:?}");
 }
 
+/// The error of a task for which the only node has too little free.
+fn short(reserved: &str, free: &str) -> String {
+    format!(
+        "no suitable node (insufficient resources on 1 node); \
+         a task reserves {reserved}, more than is free: n1 has {free}"
+    )
+}
+
 #[test]
 fn a_task_that_fits_nowhere_says_which_filters_how_many_nodes_failed() {
-    let err = "no suitable node (insufficient resources on 1 node)";
-    check_second(&["a"], &Wish { cpus: 3, ..Wish::default() }, ("n1", err));
-    check_second(&["a"], &Wish { ssds: 2, ..Wish::default() }, ("n1", err));
-    check_second(&["a"], &Wish { gpus: 2, ..Wish::default() }, ("n1", err));
+    let err = short("3 CPUs", "1 CPUs");
+    check_second(&["a"], &Wish { cpus: 3, ..Wish::default() }, ("n1", &err));
+    check_second(&["a"], &Wish { ssds: 2, ..Wish::default() }, ("n1", &short("2 SSD", "0 SSD")));
+    check_second(&["a"], &Wish { gpus: 2, ..Wish::default() }, ("n1", &short("2 GPU", "0 GPU")));
     let err = "no suitable node (host-mode port already in use on 1 node)";
     check_second(&["a"], &Wish { host_ports: vec![8080], ..Wish::default() }, ("n1", err));
     let err = "no suitable node (max replicas per node limit exceed)";
     check_second(&["a"], &Wish { max_replicas: 1, ..Wish::default() }, ("n1", err));
     let in_a = Wish { constraints: vec!["node.labels.zone==a"], cpus: 3, ..Wish::default() };
     let err = "no suitable node (scheduling constraints not satisfied on 2 nodes; \
-               insufficient resources on 1 node)";
+               insufficient resources on 1 node); \
+               a task reserves 3 CPUs, more than is free: n2 has 1 CPUs";
     check_second(&["b", "a", ""], &in_a, ("n2", err));
     let arm = Wish { arch: "arm64", ..Wish::default() };
-    let err = "no suitable node (unsupported platform on 2 nodes)";
+    let err = "no suitable node (unsupported platform on 2 nodes); \
+               no node has a platform of the image (/arm64): they have linux/x86_64";
     check_second(&["a", "b"], &arm, ("", err));
 }
 
@@ -254,7 +266,7 @@ fn a_task_that_has_its_node_waits_for_that_one() {
     rig.put_service(service("web", &Wish { cpus: 3, ..Wish::default() }));
     rig.add_tasks("web", &["n1", "n1"]);
     assert_eq!(rig.store.task("t00001").unwrap().state(), TaskState::Assigned);
-    assert_eq!(rig.err("t00002"), "no suitable node (insufficient resources on 1 node)");
+    assert_eq!(rig.err("t00002"), short("3 CPUs", "1 CPUs"));
     rig.end_task("t00001", TaskState::Complete);
     assert_eq!(rig.store.task("t00002").unwrap().state(), TaskState::Assigned);
     rig.add_tasks("web", &["n3"]);
@@ -268,8 +280,11 @@ fn a_changed_placement_counts_for_what_waits() {
     let mut rig = rig(&["a", "b"]);
     rig.put_service(service("web", &Wish { constraints: vec!["node.id==n9"], ..Wish::default() }));
     rig.add_tasks("web", &[""]);
-    let err = "no suitable node (scheduling constraints not satisfied on 2 nodes)";
+    let err = "no suitable node (scheduling constraints not satisfied on 2 nodes); \
+               no node meets node.id==n9: they have n1, n2";
     assert_eq!(rig.err("t00001"), err);
+    rig.put_service(service("web", &Wish { constraints: vec!["node.id==n8"], ..Wish::default() }));
+    assert_eq!(rig.err("t00001"), err.replace("n9", "n8"));
     rig.put_service(service("web", &Wish { constraints: vec!["node.id==n2"], ..Wish::default() }));
     assert_eq!(nodes_of(&rig), ["n2"]);
 }
@@ -290,9 +305,87 @@ fn a_task_that_fits_nowhere_costs_nothing_until_a_node_changes() {
     assert_eq!(rig.step(|draft| draft.put(down)), 3);
     let err = "no suitable node (1 node not available for new tasks; \
                insufficient resources on 1 node)";
-    assert_eq!(rig.err("t00001"), err);
+    assert_eq!(rig.err("t00001"), format!("{err}; {TOO_LARGE}"));
     rig.step(|draft| draft.remove(Kind::Node, "n1"));
-    assert_eq!(rig.err("t00002"), "no suitable node (insufficient resources on 1 node)");
+    let err = "no suitable node (insufficient resources on 1 node)";
+    assert_eq!(rig.err("t00002"), format!("{err}; {TOO_LARGE}"));
+}
+
+#[test]
+fn a_shortage_is_told_with_what_the_suitable_nodes_have_free() {
+    let mut rig = rig(&["a", "a", "b"]);
+    for (node, cpus) in [("n1", 3), ("n2", 2), ("n3", 4)] {
+        rig.put_service(service(node, &Wish { cpus, gpus: 1, ..Wish::default() }));
+        rig.add_tasks(node, &[node]);
+    }
+    let mut check = |name, wish: Wish, expected: &str| {
+        rig.put_service(service(name, &Wish { constraints: vec!["node.labels.zone==a"], ..wish }));
+        rig.add_tasks(name, &[""]);
+        let task = rig.store.tasks_of_service(name).next().unwrap();
+        let err = "no suitable node (insufficient resources on 3 nodes); a task reserves";
+        assert_eq!(rig.err(&task.id), format!("{err} {expected}"));
+    };
+    let expected = "3 CPUs, more than is free: n2 has 2 CPUs, n1 has 1 CPUs";
+    check("cpus", Wish { cpus: 3, ..Wish::default() }, expected);
+    let expected = "1 CPUs and 2 GPU, more than is free: \
+                    n1 has 1 CPUs and 1 GPU, n2 has 2 CPUs and 1 GPU";
+    check("both", Wish { cpus: 1, gpus: 2, ..Wish::default() }, expected);
+}
+
+#[test]
+fn a_task_awaits_capacity_only_if_the_end_of_others_would_help() {
+    let check = |wish: Wish, node: &str, expected: bool| {
+        let mut rig = rig(&["a"]);
+        rig.put_service(service("web", &wish));
+        rig.add_tasks("web", &[node, node]);
+        let reason = rig.store.task("t00002").unwrap().unschedulable().unwrap();
+        assert_eq!(reason.awaits_capacity, expected, "{wish:?}");
+    };
+    for node in ["", "n1"] {
+        check(Wish { cpus: 3, ..Wish::default() }, node, true);
+        check(Wish { host_ports: vec![80], ..Wish::default() }, node, true);
+        check(Wish { max_replicas: 1, ..Wish::default() }, node, true);
+        check(Wish { cpus: 5, ..Wish::default() }, node, false);
+        check(Wish { arch: "arm64", ..Wish::default() }, node, false);
+    }
+    check(Wish { ssds: 3, constraints: vec!["node.id==n9"], ..Wish::default() }, "", false);
+}
+
+#[test]
+fn free_resources_in_a_reason_are_rewritten_at_an_interval() {
+    let mut rig = rig(&["a"]);
+    rig.put_service(service("small", &Wish { cpus: 1, ..Wish::default() }));
+    rig.add_tasks("small", &[""]);
+    rig.put_service(service("large", &Wish { cpus: 4, ..Wish::default() }));
+    rig.add_tasks("large", &[""]);
+    let told = rig.store.task("t00002").unwrap().clone();
+    rig.add_tasks("small", &[""]);
+    rig.add_tasks("small", &[""]);
+    assert_eq!(rig.store.task("t00002"), Some(&told));
+    assert_eq!(rig.err("t00002"), short("4 CPUs", "3 CPUs"));
+    rig.now = rig.scheduler.deadline().unwrap();
+    assert_eq!(rig.step(|_| {}), 1);
+    assert_eq!(rig.err("t00002"), short("4 CPUs", "1 CPUs"));
+    let since = |task: &shoal_api::Task| task.status.as_ref().unwrap().timestamp_ns;
+    assert_eq!(since(rig.store.task("t00002").unwrap()), since(&told));
+    assert_eq!((rig.step(|_| {}), rig.scheduler.deadline()), (0, None));
+}
+
+#[test]
+fn a_new_leader_writes_a_reason_only_where_an_earlier_release_stored_none() {
+    let mut rig = rig(&["a"]);
+    rig.put_service(service("web", &Wish { max_replicas: 1, ..Wish::default() }));
+    rig.add_tasks("web", &["", ""]);
+    rig.scheduler.reset(&rig.store);
+    assert_eq!(rig.step(|_| {}), 0);
+    rig.step(|draft| {
+        draft.edit_task("t00002", |task| task.unschedulable = None);
+    });
+    rig.scheduler.reset(&rig.store);
+    assert_eq!(rig.step(|_| {}), 1);
+    assert!(crate::scheduler::waits_for_its_service(rig.store.task("t00002").unwrap()));
+    rig.end_task("t00001", TaskState::Complete);
+    assert_eq!(rig.store.task("t00002").unwrap().unschedulable, None);
 }
 
 #[test]
@@ -315,9 +408,8 @@ fn a_large_group_that_fits_nowhere_is_told_why_at_a_pace() {
         }
     }
     assert_eq!(batches, [ROOM; 3]);
-    assert!(rig.store.tasks().all(|task| {
-        task.status.as_ref().unwrap().err == "no suitable node (1 node not available for new tasks)"
-    }));
+    let err = format!("no suitable node (1 node not available for new tasks); {TOO_LARGE}");
+    assert!(rig.store.tasks().all(|task| task.status.as_ref().unwrap().err == err));
 }
 
 #[test]

@@ -22,6 +22,8 @@ use crate::scheduler::Scheduler;
 
 mod naive;
 
+pub(super) const CPU: u64 = 1_000_000_000;
+
 /// A store with its scheduler, and no other role.
 pub(super) struct Rig {
     pub(super) store: Store,
@@ -140,9 +142,10 @@ pub(super) fn node(
         names.iter().map(|name| generic("GPU", generic_resource::Value::Named((*name).to_owned())));
     let discrete = (ssds > 0).then(|| generic("SSD", generic_resource::Value::Discrete(ssds)));
     let description = NodeDescription {
+        hostname: id.into(),
         os: "linux".into(),
         arch: "x86_64".into(),
-        nano_cpus: cpus,
+        nano_cpus: cpus * CPU,
         memory_bytes: 1 << 30,
         generic: discrete.into_iter().chain(named).collect(),
         ..NodeDescription::default()
@@ -177,7 +180,7 @@ pub(super) fn service(name: &str, wish: &Wish) -> ServiceSpec {
         (count > 0).then(|| GenericResource { kind: kind.into(), value })
     };
     let reservations = ResourceReservations {
-        nano_cpus: wish.cpus,
+        nano_cpus: wish.cpus * CPU,
         memory_bytes: 0,
         generic: count("SSD", wish.ssds).into_iter().chain(count("GPU", wish.gpus)).collect(),
     };
@@ -390,7 +393,7 @@ fn the_random_histories_reach_every_filter() {
         for event in &events {
             happen(&mut rig, event);
             for task in rig.store.tasks() {
-                let err = task.status.as_ref().map_or("", |status| &status.err);
+                let err = task.unschedulable().map(ToString::to_string).unwrap_or_default();
                 let words = err.trim_start_matches("no suitable node (").trim_end_matches(')');
                 // Without numbers: the first word or two of each reason.
                 reasons.extend(words.split("; ").map(|reason| {

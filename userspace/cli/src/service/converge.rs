@@ -18,7 +18,6 @@ use self::pace::Pace;
 use super::flags::Patience;
 use super::judge::{Judgement, Picture, judge};
 use super::progress::Progress;
-use super::unfit;
 use crate::client::Client;
 
 pub use together::{Awaited, wait_all};
@@ -94,8 +93,11 @@ impl Watch {
             return None;
         };
         let limit = if refusing.is_some() { REFUSED } else { STUCK };
-        let held = self.stuck.take().filter(|(known, _)| known == reason);
-        let (_, since) = self.stuck.insert(held.unwrap_or_else(|| (reason.clone(), now)));
+        // The details of the scheduler's reason, such as free memory, may change meanwhile.
+        let typed = judgement.unschedulable.as_ref().filter(|_| refusing.is_none());
+        let cause = typed.map_or_else(|| reason.clone(), ToString::to_string);
+        let same = self.stuck.take().filter(|(known, _)| *known == cause);
+        let (_, since) = self.stuck.insert(same.unwrap_or((cause, now)));
         let is_over = now.saturating_duration_since(*since) >= limit;
         is_over.then(|| Next::Stop(format!("it waits for tasks that do not come: {reason}")))
     }
@@ -156,7 +158,6 @@ pub async fn wait(
         over = patience.over() => {
             progress.stop();
             let why = obstacle.map(|why| format!(". It waits: {why}")).unwrap_or_default();
-            let why = unfit::last_word(client, &service, why).await;
             Err(anyhow::anyhow!("service {}: {over}{why}", service.name()))
         }
         signal = tokio::signal::ctrl_c() => {
@@ -206,8 +207,7 @@ async fn follow(
                 return Ok(());
             }
             Next::Stop(reason) => {
-                let (name, reason) =
-                    (service.name(), unfit::last_word(client, service, reason).await);
+                let name = service.name();
                 anyhow::bail!(
                     "service {name}: {reason}\n`shoal service ps {name}` and `shoal service logs {name}` \
                      show more; the service stays"
@@ -337,6 +337,11 @@ mod tests {
         case.look(10, &stuck("no node"), Next::Wait);
         case.look(20, &stuck("no node"), Next::Wait);
         case.look(25, &stuck("no node"), stop("it waits for tasks that do not come: no node"));
+
+        let short = |free| Judgement { unschedulable: Some(<_>::default()), ..stuck(free) };
+        let mut case = Case::new(Goal::Change);
+        case.look(0, &short("1GiB free"), Next::Wait);
+        case.look(15, &short("2GiB free"), stop("it waits for tasks that do not come: 2GiB free"));
 
         // The old tasks of an update serve meanwhile.
         let mut case = Case::new(Goal::Change);

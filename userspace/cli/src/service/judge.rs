@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use shoal_api::{
     Node, NodeState, Obstacle, RestartCondition, Service, ServiceMode, StatusResponse, Task,
-    TaskState, UpdateState,
+    TaskState, Unschedulable, UpdateState,
 };
 
 use super::unfit;
@@ -49,7 +49,7 @@ pub struct Picture<'a> {
 }
 
 /// How far a service is.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Judgement {
     /// How its tasks are counted.
     pub mode: ServiceMode,
@@ -73,6 +73,8 @@ pub struct Judgement {
     pub refusing: Option<String>,
     /// Why a place has no task that is on its way to run: no node fits, or none is to come.
     pub stuck: Option<String>,
+    /// The scheduler's typed form of that reason, if no node fits.
+    pub unschedulable: Option<Unschedulable>,
     /// Why a global service has no place at all.
     pub nowhere: Option<String>,
     /// What the orchestrator says of the update, and why.
@@ -170,6 +172,10 @@ pub fn judge(picture: &Picture<'_>) -> Judgement {
     let counted = count(service, &places, &down);
     let spec = service.spec.clone().unwrap_or_default();
     let status = service.update_status.clone().unwrap_or_default();
+    let stuck = places
+        .values()
+        .filter(|_| !is_updating(service) || !places.values().flatten().any(|it| stops(it)))
+        .find_map(|tasks| stuck(service, tasks).filter(|task| !err(task).is_empty()));
     let mut judgement = Judgement {
         mode,
         completed: places.values().filter(|tasks| has_completed(service, tasks)).count() as u64,
@@ -179,11 +185,8 @@ pub fn judge(picture: &Picture<'_>) -> Judgement {
             .find_map(|tasks| alike(service, tasks, false))
             .or_else(|| refused(picture, &places)),
         refusing: places.values().find_map(|tasks| alike(service, tasks, true)),
-        stuck: places
-            .values()
-            .filter(|_| !is_updating(service) || !places.values().flatten().any(|it| stops(it)))
-            .find_map(|tasks| stuck(service, tasks, nodes))
-            .map(|reason| unfit::explain(&reason, service, nodes)),
+        stuck: stuck.map(|task| err(task).to_owned()),
+        unschedulable: stuck.and_then(Task::unschedulable).cloned(),
         nowhere: counted.wanted.is_none().then(|| unfit::nowhere(service, nodes)).flatten(),
         places: shown(mode, &places),
         spec_version: service.spec_version,
@@ -344,22 +347,22 @@ fn refused(picture: &Picture<'_>, places: &ByPlace<'_>) -> Option<String> {
     tasks.iter().find(refused).map(|task| err(task).to_owned())
 }
 
-/// Why nothing is on its way to run in a place.
-fn stuck(service: &Service, tasks: &[&Task], nodes: &[Node]) -> Option<String> {
-    // Jobs may wait for each other's room.
-    let may_wait =
-        |task: &Task| service.mode().is_job() && unfit::lacks_only_room(err(task), service, nodes);
+/// The task that tells why nothing is on its way to run in a place.
+fn stuck<'t>(service: &Service, tasks: &[&'t Task]) -> Option<&'t Task> {
+    // A job may wait for other tasks to end. Older managers give no typed reason: it waits, too.
+    let may_wait = |task: &Task| {
+        service.mode().is_job() && task.unschedulable().is_none_or(|it| it.awaits_capacity)
+    };
     let waits = |task: &Task| task.state() <= TaskState::Pending && !may_wait(task);
-    let why = |task: &Task| Some(err(task).to_owned()).filter(|why| !why.is_empty());
     if is_updating(service) {
         // The old task may serve for as long as it takes. What becomes of tasks that fail, the
         // orchestrator says itself.
-        return newest(tasks).filter(|task| waits(task)).and_then(why);
+        return newest(tasks).filter(|task| waits(task));
     }
-    let newest = tasks.first()?;
+    let newest = *tasks.first()?;
     let is_over = matches!(newest.state(), TaskState::Failed | TaskState::Rejected);
     let serves = tasks.iter().any(|task| runs(task)) || has_completed(service, tasks);
-    ((waits(newest) || is_over) && !serves).then(|| why(newest)).flatten()
+    ((waits(newest) || is_over) && !serves).then_some(newest)
 }
 
 /// The newest task of a place that is to run.

@@ -1,8 +1,8 @@
 //! Cases of the judgement.
 
 use shoal_api::{
-    JobStatus, Meta, NodeProgress, NodeStatus, Placement, RestartPolicy, ServiceSpec, TaskSpec,
-    TaskStatus, UpdateConfig, UpdateStatus,
+    JobStatus, Meta, NodeProgress, NodeStatus, RestartPolicy, ServiceSpec, TaskSpec, TaskStatus,
+    UpdateConfig, UpdateStatus,
 };
 
 use super::*;
@@ -236,14 +236,16 @@ fn a_place_is_stuck_without_a_task_on_its_way() {
     let mut makes_room = updated.task(2, 11, TaskState::Running, "");
     makes_room.tasks[2].set_desired_state(TaskState::Shutdown);
     assert_eq!(makes_room.judge().stuck, None, "another task makes room");
-    let job = |err| World::of(ServiceMode::ReplicatedJob, 1).task(0, 11, TaskState::Pending, err);
-    assert!(job("no suitable node (unsupported platform on 2 nodes)").judge().stuck.is_some());
-    let mut job = job("no suitable node (insufficient resources on 2 nodes)");
-    assert_eq!(job.judge().stuck, None, "a job waits for room");
-    let placement = Placement { constraints: vec!["node.hostname==n9".into()], ..<_>::default() };
-    job.service.spec.as_mut().unwrap().task.get_or_insert_default().placement = Some(placement);
-    let stuck = job.judge().stuck.expect("but not for a node that is not there");
-    assert!(stuck.ends_with("no node meets node.hostname==n9"), "{stuck}");
+    let job = |awaits_capacity: Option<bool>| {
+        let mut job =
+            World::of(ServiceMode::ReplicatedJob, 1).task(0, 11, TaskState::Pending, none);
+        job.tasks[0].unschedulable = awaits_capacity
+            .map(|awaits_capacity| Unschedulable { awaits_capacity, ..<_>::default() });
+        job.judge().stuck
+    };
+    assert_eq!(job(Some(true)), None, "a job waits for room");
+    assert_eq!(job(Some(false)).as_deref(), Some(none), "but not for a node that is not there");
+    assert_eq!(job(None), None, "an older manager does not say which it is");
 }
 
 #[test]

@@ -18,10 +18,9 @@ mod progress;
 mod rebalance;
 mod registry;
 mod rm;
-mod room;
 mod scale;
 mod sharing;
-pub mod unfit;
+mod unfit;
 mod update;
 pub mod warnings;
 
@@ -105,8 +104,7 @@ pub async fn run(client: &Client, verb: Verb) -> anyhow::Result<()> {
             let found: Vec<_> = words.iter().map(|word| resolve(word, &services)).collect();
             let ids: Vec<&str> = found.iter().flatten().map(|s| s.id.as_str()).collect();
             if !ids.is_empty() {
-                let (mut tasks, nodes) = (client.tasks_of(&ids, &[]).await?, client.nodes().await?);
-                unfit::name_what_is_free(client, &mut tasks, &services, &nodes).await?;
+                let (tasks, nodes) = (client.tasks_of(&ids, &[]).await?, client.nodes().await?);
                 let placeless = |service: &shoal_api::Service| {
                     let why = unfit::nowhere(service, &nodes)?;
                     let mut own = tasks.iter().filter(|task| task.service_id == service.id);

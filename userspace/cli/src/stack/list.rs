@@ -61,8 +61,7 @@ pub async fn tasks(client: &Client, list: &task::List, stack: &str) -> Result<()
         services.iter().filter(|it| it.spec.as_ref().is_some_and(|it| is_of(stack, &it.labels)));
     let ids: Vec<&str> = own.map(|service| service.id.as_str()).collect();
     ensure!(!ids.is_empty(), "nothing found in stack: {stack}");
-    let (mut tasks, nodes) = (client.tasks_of(&ids, &[]).await?, client.nodes().await?);
-    service::unfit::name_what_is_free(client, &mut tasks, &services, &nodes).await?;
+    let (tasks, nodes) = (client.tasks_of(&ids, &[]).await?, client.nodes().await?);
     say(&task::show(tasks, &nodes, &services, list)?);
     Ok(())
 }

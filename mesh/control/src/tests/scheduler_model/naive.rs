@@ -78,7 +78,9 @@ pub(super) fn check(store: &Store, expected: BTreeMap<String, Result<Task, Strin
             }
             Err(reason) => {
                 assert_eq!(task.state(), TaskState::Pending, "{id}");
-                assert_eq!(task.status.as_ref().unwrap().err, reason, "{id}");
+                assert_eq!(task.unschedulable().unwrap().to_string(), reason, "{id}");
+                let details = task.status.as_ref().unwrap().err.strip_prefix(&reason);
+                assert!(details.is_some_and(|it| it.is_empty() || it.starts_with("; ")), "{id}");
             }
         }
     }

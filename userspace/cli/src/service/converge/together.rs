@@ -13,7 +13,6 @@ use crate::client::Client;
 use crate::service::flags::Patience;
 use crate::service::judge::{Judgement, Picture, judge};
 use crate::service::progress::{Progress, overall};
-use crate::service::unfit;
 
 /// A service to wait for.
 pub struct Awaited {
@@ -37,17 +36,9 @@ pub async fn wait_all(
 ) -> anyhow::Result<bool> {
     let mut progress = Progress::new(patience.quiet);
     let mut left = Left::new();
-    let all: Vec<Service> = services.iter().map(|awaited| awaited.service.clone()).collect();
     let outcome = tokio::select! {
         outcome = follow(client, services, &mut progress, &mut left) => outcome.map(|()| true),
-        over = patience.over() => {
-            for service in &all {
-                if let Some(line) = left.get_mut(service.name()) {
-                    *line = unfit::last_word(client, service, line.clone()).await;
-                }
-            }
-            Err(late(&over, &left))
-        }
+        over = patience.over() => Err(late(&over, &left)),
         signal = tokio::signal::ctrl_c() => signal.map(|()| false).map_err(Into::into),
     };
     progress.stop();
@@ -119,7 +110,7 @@ async fn follow(
                 false => progress.tell(&format!("{name}: {line}")),
             }
             if has_failed {
-                failed.push((awaited.service.clone(), format!("service {name}: {line}")));
+                failed.push(format!("service {name}: {line}"));
             }
             if stays || has_failed {
                 left.insert(name.to_owned(), line);
@@ -129,14 +120,10 @@ async fn follow(
             stays
         });
     }
-    let mut lines = Vec::new();
-    for (service, line) in failed {
-        lines.push(unfit::last_word(client, &service, line).await);
-    }
     anyhow::ensure!(
-        lines.is_empty(),
+        failed.is_empty(),
         "{}\n`shoal service ps SERVICE` and `shoal service logs SERVICE` show more",
-        lines.join("\n")
+        failed.join("\n")
     );
     Ok(())
 }
