@@ -1,6 +1,6 @@
-//! Docker's words for what a node and an update may be.
+//! Docker's names for the values of enums.
 
-use crate::{NodeAvailability, NodeRole, NodeState, UpdateState};
+use crate::{BindPropagation, NodeAvailability, NodeRole, NodeState, UpdateState};
 
 impl NodeRole {
     /// `worker` or `manager`.
@@ -50,5 +50,20 @@ impl UpdateState {
             Self::RollbackPaused => "rollback_paused",
             Self::RollbackCompleted => "rollback_completed",
         })
+    }
+}
+
+impl BindPropagation {
+    /// `rprivate`, `shared`, ….
+    #[must_use]
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Rprivate => "rprivate",
+            Self::Private => "private",
+            Self::Rshared => "rshared",
+            Self::Shared => "shared",
+            Self::Rslave => "rslave",
+            Self::Slave => "slave",
+        }
     }
 }

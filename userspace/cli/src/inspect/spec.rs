@@ -9,8 +9,6 @@ use shoal_api::{
     ServiceSpec, TaskSpec, UpdateConfig, UpdateOrder, generic_resource, single_ports,
 };
 
-use crate::service::{mount_word, propagation_word};
-
 /// Takes out what says nothing: null, false, 0, "", [] and {}, except under the names to keep.
 fn set(value: Value, keep: &[&str]) -> Value {
     let Value::Object(fields) = value else { return value };
@@ -150,7 +148,7 @@ fn file(reference: &FileReference) -> Value {
 
 fn mount(mount: &Mount) -> Value {
     let mut document = json!({
-        "Type": mount_word(mount.r#type()),
+        "Type": mount.r#type().word(),
         "Source": mount.source,
         "Target": mount.target,
         "ReadOnly": mount.read_only,
@@ -159,7 +157,7 @@ fn mount(mount: &Mount) -> Value {
         MountType::Bind => {
             let propagation = match mount.propagation() {
                 shoal_api::BindPropagation::Rprivate => "",
-                other => propagation_word(other),
+                other => other.word(),
             };
             let options =
                 json!({ "Propagation": propagation, "NonRecursive": mount.non_recursive });

@@ -38,8 +38,6 @@ pub use ls::{Args as List, run as list};
 pub use networks::identify as find_networks;
 pub use registry::pin;
 
-pub use mount::{propagation_word, word as mount_word};
-
 /// Verbs of `shoal service`.
 #[derive(Subcommand)]
 pub enum Verb {

@@ -23,7 +23,7 @@ pub fn mount(text: &str) -> Result<Mount, String> {
     for field in fields(text)? {
         set(&mut mount, &field, &mut given)?;
     }
-    let word = word(mount.r#type());
+    let word = mount.r#type().word();
     match given.iter().find(|&&options| options != word) {
         Some(options) => Err(format!("cannot mix '{options}-*' options with mount type '{word}'")),
         None if mount.target.is_empty() => Err("target is required".to_owned()),
@@ -121,32 +121,11 @@ fn kind(word: &str) -> Result<MountType, String> {
     }
 }
 
-/// `bind`, `volume` or `tmpfs`.
-pub fn word(kind: MountType) -> &'static str {
-    match kind {
-        MountType::Bind => "bind",
-        MountType::Volume => "volume",
-        MountType::Tmpfs => "tmpfs",
-    }
-}
-
 fn propagation(word: &str) -> Option<BindPropagation> {
     use BindPropagation::{Private, Rprivate, Rshared, Rslave, Shared, Slave};
     let all = [Rprivate, Private, Rshared, Shared, Rslave, Slave];
     let word = word.to_ascii_lowercase();
-    all.into_iter().find(|propagation| propagation_word(*propagation) == word)
-}
-
-/// `rprivate`, `shared`, ….
-pub fn propagation_word(propagation: BindPropagation) -> &'static str {
-    match propagation {
-        BindPropagation::Rprivate => "rprivate",
-        BindPropagation::Private => "private",
-        BindPropagation::Rshared => "rshared",
-        BindPropagation::Shared => "shared",
-        BindPropagation::Rslave => "rslave",
-        BindPropagation::Slave => "slave",
-    }
+    all.into_iter().find(|propagation| propagation.word() == word)
 }
 
 /// `./data` is a folder of where the command is typed.
