@@ -9,20 +9,25 @@
 //! Source: `SwarmKit`, template/{context,expand}.go.
 
 mod files;
+pub mod syntax;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::ops::Range;
 
-pub use files::{FileTemplateError, expand_file};
+use serde_json::Value;
 
+pub use self::files::{FileTemplateError, expand_file};
+use self::syntax::{Call, Dialect, Operand};
 use crate::{ContainerSpec, Mount, Task};
 
 /// Bytes that the placeholders of one spec may be replaced by. A spec of 64 KiB could name its
 /// service's labels some thousand times. More than this does not fit in a process's environment
 /// anyway.
 const FILLED_MAX: usize = 1 << 20;
+
+const DIALECT: Dialect = Dialect { functions: &["index", "secret", "config", "env"], unquote };
 
 /// A placeholder that cannot be filled in.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -203,13 +208,13 @@ impl Scope<'_> {
         let mut at = 0;
         while let Some(start) = text[at..].find("{{").map(|start| at + start) {
             filled.push_str(&text[at..start]);
-            let action = &text[start..];
-            let (words, length) = parse(action).map_err(|reason| {
-                let end = action.find("}}").map_or(action.len(), |end| end + 2);
-                (start..start + end, reason)
-            })?;
-            at = start + length;
-            let value = self.value(&words).map_err(|reason| (start..at, reason))?;
+            let inside = &text[start + 2..];
+            let Some(length) = syntax::action(inside) else {
+                let end = inside.find("}}").map_or(text.len(), |end| start + end + 4);
+                return Err((start..end, Reason::Unclosed));
+            };
+            at = start + length + 4;
+            let value = self.value(&inside[..length]).map_err(|reason| (start..at, reason))?;
             let left = self.left.get().checked_sub(value.len());
             self.left.set(left.ok_or((start..at, Reason::TooLong))?);
             filled.push_str(&value);
@@ -218,45 +223,43 @@ impl Scope<'_> {
         Ok(filled)
     }
 
-    fn value(&self, words: &[Word]) -> Result<String, Reason> {
-        match words {
-            [Word::Text(text)] => Ok(text.clone()),
-            [Word::Bare(path)] => self.field(path),
-            [Word::Bare(index), Word::Bare(labels), Word::Text(key)]
-                if index == "index" && labels == ".Service.Labels" =>
+    fn value(&self, action: &str) -> Result<String, Reason> {
+        let Call { function, operands } = syntax::call(action, &DIALECT).ok_or(Reason::Unknown)?;
+        match (function.as_deref(), &operands[..]) {
+            (None, [Operand::Literal(Value::String(text))]) => Ok(text.clone()),
+            (None, [Operand::Dot(path)]) => self.field(path),
+            (Some("index"), [Operand::Dot(path), Operand::Literal(Value::String(key))])
+                if *path == ["Service", "Labels"] =>
             {
                 Ok(self.task.service_labels.get(key).cloned().unwrap_or_default())
             }
-            [Word::Bare(function), Word::Text(text)] => {
+            (Some(function), [Operand::Literal(Value::String(text))]) => {
                 (self.function)(function, text).unwrap_or(Err(Reason::Unknown))
             }
             _ => Err(Reason::Unknown),
         }
     }
 
-    fn field(&self, path: &str) -> Result<String, Reason> {
+    fn field(&self, path: &[String]) -> Result<String, Reason> {
         let (task, node) = (self.task, self.node);
-        Ok(match path {
-            ".Service.ID" => task.service_id.clone(),
-            ".Service.Name" => task.service_name.clone(),
-            ".Service.Labels" => go_map(&task.service_labels),
-            ".Node.ID" => node.id.clone(),
-            ".Node.Hostname" => node.hostname.clone(),
-            ".Node.Platform.OS" => node.os.clone(),
-            ".Node.Platform.Architecture" => node.arch.clone(),
-            ".Task.ID" => task.id.clone(),
-            ".Task.Name" => task_name(task),
+        let path: Vec<_> = path.iter().map(String::as_str).collect();
+        Ok(match path[..] {
+            ["Service", "ID"] => task.service_id.clone(),
+            ["Service", "Name"] => task.service_name.clone(),
+            ["Service", "Labels"] => go_map(&task.service_labels),
+            ["Node", "ID"] => node.id.clone(),
+            ["Node", "Hostname"] => node.hostname.clone(),
+            ["Node", "Platform", "OS"] => node.os.clone(),
+            ["Node", "Platform", "Architecture"] => node.arch.clone(),
+            ["Task", "ID"] => task.id.clone(),
+            ["Task", "Name"] => task_name(task),
             // For global services the node, as in Docker.
-            ".Task.Slot" => task.place(),
-            _ => {
-                let plain = |c: char| c.is_alphanumeric() || c == '_';
-                let key = path.strip_prefix(".Service.Labels.").ok_or(Reason::Unknown)?;
-                if key.is_empty() || !key.chars().all(plain) {
-                    return Err(Reason::Unknown);
-                }
+            ["Task", "Slot"] => task.place(),
+            ["Service", "Labels", key] => {
                 let label = task.service_labels.get(key);
                 label.cloned().ok_or_else(|| Reason::NoLabel(key.to_owned()))?
             }
+            _ => return Err(Reason::Unknown),
         })
     }
 }
@@ -271,58 +274,11 @@ fn go_map(map: &BTreeMap<String, String>) -> String {
     text + "]"
 }
 
-/// A word between the braces.
-enum Word {
-    /// `.Task.ID`, `index`.
-    Bare(String),
-    /// In quotes or back quotes.
-    Text(String),
-}
-
-/// Reads the action at the beginning of `text`. Returns its words and its length.
-fn parse(text: &str) -> Result<(Vec<Word>, usize), Reason> {
-    let mut words = Vec::new();
-    let mut at = 2;
-    loop {
-        let rest = &text[at..];
-        let Some(first) = rest.chars().next() else { return Err(Reason::Unclosed) };
-        if rest.starts_with("}}") {
-            return Ok((words, at + 2));
-        }
-        if first.is_whitespace() {
-            at += first.len_utf8();
-        } else if first == '"' || first == '`' {
-            let (word, length) = quoted(rest, first)?;
-            words.push(Word::Text(word));
-            at += length;
-        } else {
-            let ends = |c: char| c.is_whitespace() || matches!(c, '"' | '`' | '}');
-            let length = rest.find(ends).ok_or(Reason::Unclosed)?;
-            if length == 0 {
-                return Err(Reason::Unknown);
-            }
-            words.push(Word::Bare(rest[..length].to_owned()));
-            at += length;
-        }
-    }
-}
-
-/// Reads a text in quotes. Returns it and its length with the quotes.
-fn quoted(text: &str, quote: char) -> Result<(String, usize), Reason> {
-    let mut word = String::new();
-    let mut chars = text.char_indices().skip(1);
-    while let Some((at, c)) = chars.next() {
-        match c {
-            _ if c == quote => return Ok((word, at + 1)),
-            '\\' if quote == '"' => match chars.next() {
-                Some((_, escaped @ ('"' | '\\'))) => word.push(escaped),
-                Some(_) => return Err(Reason::Unknown),
-                None => return Err(Reason::Unclosed),
-            },
-            _ => word.push(c),
-        }
-    }
-    Err(Reason::Unclosed)
+/// Reads a string whose only escape sequences are `\"` and `\\`, as in earlier releases.
+fn unquote(quoted: &str) -> Option<String> {
+    let inside = quoted.strip_prefix('"')?.strip_suffix('"')?;
+    let parts: Vec<_> = inside.split(r"\\").map(|part| part.replace(r#"\""#, "\"")).collect();
+    parts.iter().all(|part| !part.contains('\\')).then(|| parts.join(r"\"))
 }
 
 #[cfg(test)]
@@ -372,6 +328,8 @@ mod tests {
         check_text("A={x} }} $HOME", Ok("A={x} }} $HOME"));
         check_text("A={{\"{{\"}}.Task{{`}}`}}", Ok("A={{.Task}}"));
         check_text("{{\"a\\\"b\"}}", Ok("a\"b"));
+        check_text(r#"{{"\\\"\\n\\"}}"#, Ok(r#"\"\n\"#));
+        check_text("{{\"a\nb\"}}", Ok("a\nb"));
     }
 
     #[test]
@@ -397,6 +355,10 @@ mod tests {
             "{{index .Task \"x\"}}",
             "{{.Service.Labels.a.b}}",
             "{{-.Task.ID}}",
+            "{{- .Task.ID}}",
+            "{{(.Task.ID)}}",
+            "{{.Task.ID | index}}",
+            "{{1}}",
             "{{\"\\n\"}}",
         ] {
             check_text(bad, Err(&unknown(bad)));

@@ -6,15 +6,17 @@
 //! template's own text are the user's, and stay.
 
 mod functions;
-mod parse;
 
 use std::ops::ControlFlow;
 
 use serde_json::Value;
 use shoal_api::escape;
+use shoal_api::template::syntax::{self, Call, Condition, Dialect, Node, Operand, Pipe};
 
 use crate::output;
-use parse::{Call, Condition, Node, Operand, Pipe};
+
+const DIALECT: Dialect =
+    Dialect { functions: &functions::NAMES, unquote: |text| serde_json::from_str(text).ok() };
 
 /// A text with fields in it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,8 +33,8 @@ impl Template {
     /// # Errors
     /// Something between braces that is not understood.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let nodes =
-            parse::nodes(text).map_err(|error| format!("template parsing error: {error}"))?;
+        let nodes = syntax::nodes(text, &DIALECT)
+            .map_err(|error| format!("template parsing error: {error}"))?;
         Ok(Self { nodes })
     }
 

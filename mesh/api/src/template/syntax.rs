@@ -1,11 +1,21 @@
-//! From the text of a template to what it asks for.
+//! Go template syntax: the parser for the placeholders of specs and for the CLI's `--format`.
+//!
+//! The crate `gtmpl` is not used: its last release is of 2021.
+
+#![allow(missing_docs, reason = "the parts of the syntax tree are named as in Go")]
 
 use serde_json::Value;
 
-use super::functions::NAMES;
-
 /// Nobody needs as many brackets or blocks within each other, and each takes some of the stack.
 const DEEPEST: usize = 64;
+
+/// What differs between the users of the parser.
+pub struct Dialect {
+    /// The functions that may be called.
+    pub functions: &'static [&'static str],
+    /// Reads a string with its double quotes; `None` if it has an unknown escape sequence.
+    pub unquote: fn(&str) -> Option<String>,
+}
 
 /// A part of a template.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -97,6 +107,19 @@ struct Place {
     /// How many more brackets and blocks there may be within each other.
     deepest: usize,
     in_range: bool,
+    dialect: &'static Dialect,
+}
+
+impl Place {
+    fn top(dialect: &'static Dialect) -> Self {
+        Self { deepest: DEEPEST, in_range: false, dialect }
+    }
+
+    fn deeper(self) -> Result<Self, String> {
+        let deepest =
+            self.deepest.checked_sub(1).ok_or("brackets or blocks are nested too deep")?;
+        Ok(Self { deepest, ..self })
+    }
 }
 
 /// Text, or what stands between braces.
@@ -106,14 +129,23 @@ enum Piece<'t> {
 }
 
 /// Reads a whole template.
-pub fn nodes(text: &str) -> Result<Vec<Node>, String> {
+///
+/// # Errors
+/// What is not understood.
+pub fn nodes(text: &str, dialect: &'static Dialect) -> Result<Vec<Node>, String> {
     let pieces = pieces(text)?;
     let mut pieces = pieces.iter();
-    let (nodes, end) = block(&mut pieces, Place { deepest: DEEPEST, in_range: false })?;
+    let (nodes, end) = block(&mut pieces, Place::top(dialect))?;
     match end {
         None => Ok(nodes),
         Some(end) => Err(format!("{{{{{end}}}}} ends nothing")),
     }
+}
+
+/// Reads what stands between the braces of one action, if that is a single call or value.
+pub(super) fn call(inside: &str, dialect: &'static Dialect) -> Option<Call> {
+    let [call] = pipe(inside, Place::top(dialect)).ok()?.0.try_into().ok()?;
+    Some(call)
 }
 
 fn pieces(text: &str) -> Result<Vec<Piece<'_>>, String> {
@@ -135,7 +167,7 @@ fn pieces(text: &str) -> Result<Vec<Piece<'_>>, String> {
 }
 
 /// Bytes up to the closing braces, not counting those in a quoted text.
-fn action(text: &str) -> Option<usize> {
+pub(super) fn action(text: &str) -> Option<usize> {
     let mut at = 0;
     while !text[at..].starts_with("}}") {
         let next = text[at..].chars().next()?;
@@ -161,7 +193,7 @@ fn block<'t>(
     pieces: &mut std::slice::Iter<'_, Piece<'t>>,
     place: Place,
 ) -> Result<(Vec<Node>, Option<&'t str>), String> {
-    let place = Place { deepest: deeper(place.deepest)?, ..place };
+    let place = place.deeper()?;
     let mut nodes = Vec::new();
     while let Some(piece) = pieces.next() {
         let inside = match piece {
@@ -184,28 +216,28 @@ fn block<'t>(
             }
             "break" => nodes.push(Node::Break),
             "continue" => nodes.push(Node::Continue),
-            _ => nodes.push(statement(inside, place.deepest)?),
+            _ => nodes.push(statement(inside, place)?),
         }
     }
     Ok((nodes, None))
 }
 
 /// A variable that gets a value, or a value to show.
-fn statement(inside: &str, deepest: usize) -> Result<Node, String> {
+fn statement(inside: &str, place: Place) -> Result<Node, String> {
     if inside.starts_with('$')
         && let Some((name, value)) = inside.split_once('=')
     {
         let declared = name.strip_suffix(':');
         let name = declared.unwrap_or(name).trim_end();
         if name[1..].chars().all(|letter| letter.is_alphanumeric() || letter == '_') {
-            let (name, value) = (name.to_owned(), pipe(value, deepest)?);
+            let (name, value) = (name.to_owned(), pipe(value, place)?);
             return Ok(match declared {
                 Some(_) => Node::Declare(name, value),
                 None => Node::Assign(name, value),
             });
         }
     }
-    Ok(Node::Show(pipe(inside, deepest)?))
+    Ok(Node::Show(pipe(inside, place)?))
 }
 
 /// Reads a block with its condition, up to its own end.
@@ -221,7 +253,7 @@ fn branch<'t>(
         }
         _ => (Vec::new(), condition),
     };
-    let value = pipe(condition, place.deepest)?;
+    let value = pipe(condition, place)?;
     let unended = || format!("no {{{{end}}}} for {{{{{whole}}}}}");
     let inner = Place { in_range: place.in_range || word == "range", ..place };
     let (then, end) = block(pieces, inner)?;
@@ -238,7 +270,7 @@ fn branch<'t>(
             if !matches!(word, "if" | "with") {
                 return Err(format!("{{{{else {inner}}}}} is not understood"));
             }
-            let place = Place { deepest: deeper(place.deepest)?, ..place };
+            let place = place.deeper()?;
             vec![branch(pieces, (word, rest), whole, place)?]
         }
     };
@@ -252,19 +284,15 @@ fn branch<'t>(
     })
 }
 
-fn deeper(deepest: usize) -> Result<usize, String> {
-    deepest.checked_sub(1).ok_or_else(|| "brackets or blocks are nested too deep".to_owned())
-}
-
-fn pipe(text: &str, deepest: usize) -> Result<Pipe, String> {
+fn pipe(text: &str, place: Place) -> Result<Pipe, String> {
     let mut rest = text;
-    let pipe = calls(&mut rest, deepest)?;
+    let pipe = calls(&mut rest, place)?;
     if rest.is_empty() { Ok(pipe) } else { Err(format!("{rest:?} is not understood")) }
 }
 
 /// Reads calls up to a closing bracket or the end.
-fn calls(rest: &mut &str, deepest: usize) -> Result<Pipe, String> {
-    let (whole, deepest) = (*rest, deeper(deepest)?);
+fn calls(rest: &mut &str, place: Place) -> Result<Pipe, String> {
+    let (whole, place) = (*rest, place.deeper()?);
     let mut calls = Vec::new();
     loop {
         let mut call = Call { function: None, operands: Vec::new() };
@@ -274,7 +302,7 @@ fn calls(rest: &mut &str, deepest: usize) -> Result<Pipe, String> {
                 None | Some('|' | ')') => break,
                 Some('(') => {
                     *rest = &rest[1..];
-                    let inner = self::calls(rest, deepest)?;
+                    let inner = self::calls(rest, place)?;
                     let unclosed = || format!("a bracket is not closed in {{{{{whole}}}}}");
                     *rest = rest.strip_prefix(')').ok_or_else(unclosed)?;
                     let path = if rest.starts_with('.') { path(word(rest))? } else { Vec::new() };
@@ -284,20 +312,19 @@ fn calls(rest: &mut &str, deepest: usize) -> Result<Pipe, String> {
                     let length = quoted(rest).ok_or_else(|| format!("{rest} has no end"))?;
                     let (text, after) = rest.split_at(length);
                     let value = match text.strip_prefix('`') {
-                        Some(raw) => raw.trim_end_matches('`').into(),
-                        None => {
-                            serde_json::from_str(text).map_err(|_| format!("{text} is no text"))?
-                        }
+                        Some(raw) => Some(raw.trim_end_matches('`').to_owned()),
+                        None => (place.dialect.unquote)(text),
                     };
+                    let value = value.ok_or_else(|| format!("{text} is no text"))?;
                     *rest = after;
-                    call.operands.push(Operand::Literal(value));
+                    call.operands.push(Operand::Literal(value.into()));
                 }
                 Some(_) => {
                     let word = word(rest);
                     let is_first = call.function.is_none() && call.operands.is_empty();
                     match operand(word)? {
                         Some(operand) => call.operands.push(operand),
-                        None if is_first && NAMES.contains(&word) => {
+                        None if is_first && place.dialect.functions.contains(&word) => {
                             call.function = Some(word.to_owned());
                         }
                         // A function without operands among operands.
