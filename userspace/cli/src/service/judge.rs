@@ -13,7 +13,7 @@ use shoal_api::{
     TaskState, Unschedulable, UpdateState,
 };
 
-use super::unfit;
+use super::unschedulable;
 use crate::task::runs;
 
 /// What a task and its replacement have in common.
@@ -187,7 +187,7 @@ pub fn judge(picture: &Picture<'_>) -> Judgement {
         refusing: places.values().find_map(|tasks| alike(service, tasks, true)),
         stuck: stuck.map(|task| err(task).to_owned()),
         unschedulable: stuck.and_then(Task::unschedulable).cloned(),
-        nowhere: counted.wanted.is_none().then(|| unfit::nowhere(service, nodes)).flatten(),
+        nowhere: counted.wanted.is_none().then(|| unschedulable::nowhere(service, nodes)).flatten(),
         places: shown(mode, &places),
         spec_version: service.spec_version,
         update: (status.state(), status.message),

@@ -20,7 +20,7 @@ mod registry;
 mod rm;
 mod scale;
 mod sharing;
-mod unfit;
+mod unschedulable;
 mod update;
 pub mod warnings;
 
@@ -104,7 +104,7 @@ pub async fn run(client: &Client, verb: Verb) -> anyhow::Result<()> {
             if !ids.is_empty() {
                 let (tasks, nodes) = (client.tasks_of(&ids, &[]).await?, client.nodes().await?);
                 let placeless = |service: &shoal_api::Service| {
-                    let why = unfit::nowhere(service, &nodes)?;
+                    let why = unschedulable::nowhere(service, &nodes)?;
                     let mut own = tasks.iter().filter(|task| task.service_id == service.id);
                     own.all(|task| task.state().is_terminal())
                         .then(|| format!("No node fits service {}: {why}", service.name()))
