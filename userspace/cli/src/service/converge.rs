@@ -1,7 +1,7 @@
 //! The wait until a service has converged, as `docker service` waits.
 //!
-//! Asks the managers again and again and shows how far they are ([`judge`] says that). What runs is
-//! watched for as long as the update's config says, since a task may fail after its start. An
+//! Asks the managers again and again and shows how far they are ([`evaluate`] says that). What runs
+//! is watched for as long as the update's config says, since a task may fail after its start. An
 //! update that the orchestrator pauses, or takes back by itself, is an error: the exit code says
 //! whether the change is there. So are tasks that end alike again and again, and places that no
 //! task can come to; the service stays. Ctrl-C ends the waiting and not the change.
@@ -15,8 +15,8 @@ use shoal_api::{Service, UpdateState};
 use tonic::Code;
 
 use self::pace::Pace;
+use super::convergence::{Convergence, Picture, evaluate};
 use super::flags::Patience;
-use super::judge::{Judgement, Picture, judge};
 use super::progress::Progress;
 use crate::client::Client;
 
@@ -76,25 +76,25 @@ impl Watch {
     }
 
     /// Why there is nothing to wait for, if that is so.
-    fn hopeless(&mut self, judgement: &Judgement, now: Instant) -> Option<Next> {
+    fn hopeless(&mut self, convergence: &Convergence, now: Instant) -> Option<Next> {
         // When tasks of an update fail, the orchestrator goes on, pauses or goes back by itself.
-        let updating = judgement.updating();
-        if let Some(reason) = judgement.failing.as_ref().filter(|_| !updating) {
+        let updating = convergence.updating();
+        if let Some(reason) = convergence.failing.as_ref().filter(|_| !updating) {
             return Some(Next::Stop(format!("its tasks keep failing: {reason}")));
         }
-        if judgement.wanted.is_some() || updating {
+        if convergence.wanted.is_some() || updating {
             self.nowhere = None;
         } else if now.saturating_duration_since(*self.nowhere.get_or_insert(now)) >= NOWHERE {
             return Some(Next::Nowhere);
         }
-        let refusing = judgement.refusing.as_ref().filter(|_| !updating);
-        let Some(reason) = refusing.or(judgement.stuck.as_ref()) else {
+        let refusing = convergence.refusing.as_ref().filter(|_| !updating);
+        let Some(reason) = refusing.or(convergence.stuck.as_ref()) else {
             self.stuck = None;
             return None;
         };
         let limit = if refusing.is_some() { REFUSED } else { STUCK };
         // The details of the scheduler's reason, such as free memory, may change meanwhile.
-        let typed = judgement.unschedulable.as_ref().filter(|_| refusing.is_none());
+        let typed = convergence.unschedulable.as_ref().filter(|_| refusing.is_none());
         let cause = typed.map_or_else(|| reason.clone(), ToString::to_string);
         let same = self.stuck.take().filter(|(known, _)| *known == cause);
         let (_, since) = self.stuck.insert(same.unwrap_or((cause, now)));
@@ -102,8 +102,8 @@ impl Watch {
         is_over.then(|| Next::Stop(format!("it waits for tasks that do not come: {reason}")))
     }
 
-    fn next(&mut self, judgement: &Judgement, now: Instant) -> Next {
-        let (state, message) = &judgement.update;
+    fn next(&mut self, convergence: &Convergence, now: Instant) -> Next {
+        let (state, message) = &convergence.update;
         match state {
             UpdateState::Paused => return Next::Stop(format!("service update paused: {message}")),
             UpdateState::RollbackPaused => {
@@ -111,27 +111,27 @@ impl Watch {
             }
             _ => {}
         }
-        if !judgement.converged() {
+        if !convergence.converged() {
             // Nodes that have yet to hear of another service's change say nothing of the tasks.
-            if judgement.wanted == Some(judgement.done) && self.since.is_some() {
+            if convergence.wanted == Some(convergence.done) && self.since.is_some() {
                 return Next::Wait;
             }
             if self.since.take().is_some() {
                 return Next::Failed;
             }
-            return self.hopeless(judgement, now).unwrap_or(Next::Wait);
+            return self.hopeless(convergence, now).unwrap_or(Next::Wait);
         }
         // The system went back by itself: what the user asked for is not there.
         let went_back = *state == UpdateState::RollbackCompleted
             && self.goal != Goal::Rollback
-            && judgement.spec_version != self.spec_version;
+            && convergence.spec_version != self.spec_version;
         let since = *self.since.get_or_insert(now);
-        let left = judgement.monitor.saturating_sub(now.saturating_duration_since(since));
+        let left = convergence.monitor.saturating_sub(now.saturating_duration_since(since));
         match () {
             () if went_back => Next::Stop(format!("service rolled back: {message}")),
             // The orchestrator has watched them already.
-            () if judgement.updated() || judgement.mode.is_job() => Next::Done,
-            () if !left.is_zero() || judgement.updating() => Next::Watch(left),
+            () if convergence.updated() || convergence.mode.is_job() => Next::Done,
+            () if !left.is_zero() || convergence.updating() => Next::Watch(left),
             () => Next::Done,
         }
     }
@@ -185,25 +185,25 @@ async fn follow(
     let mut watch = Watch::new(goal, service.spec_version);
     loop {
         pace.rest().await;
-        let judgement = match ask(client, &service.id).await {
-            Ok(Some(judgement)) => judgement,
+        let convergence = match ask(client, &service.id).await {
+            Ok(Some(convergence)) => convergence,
             Ok(None) => anyhow::bail!("service {} was removed", service.name()),
             Err(error) if passes(&error) && answered.elapsed() < PATIENCE => continue,
             Err(error) => return Err(error),
         };
         answered = Instant::now();
-        progress.show(&judgement);
-        *obstacle = judgement.obstacle().map(str::to_owned);
-        match watch.next(&judgement, answered) {
+        progress.show(&convergence);
+        *obstacle = convergence.obstacle().map(str::to_owned);
+        match watch.next(&convergence, answered) {
             Next::Wait => {}
             Next::Watch(left) => progress.watch(left),
             Next::Failed => progress.failed(),
             Next::Done => {
-                progress.done(&service.id, &judgement);
+                progress.done(&service.id, &convergence);
                 return Ok(());
             }
             Next::Nowhere => {
-                progress.nowhere(&judgement);
+                progress.nowhere(&convergence);
                 return Ok(());
             }
             Next::Stop(reason) => {
@@ -227,7 +227,7 @@ fn passes(error: &anyhow::Error) -> bool {
     })
 }
 
-async fn ask(client: &Client, service_id: &str) -> anyhow::Result<Option<Judgement>> {
+async fn ask(client: &Client, service_id: &str) -> anyhow::Result<Option<Convergence>> {
     let services = client.services().await?;
     let Some(service) = services.iter().find(|service| service.id == service_id) else {
         return Ok(None);
@@ -236,7 +236,7 @@ async fn ask(client: &Client, service_id: &str) -> anyhow::Result<Option<Judgeme
     let nodes = client.nodes().await?;
     // Last, so that it is not older than the tasks that it is compared with.
     let status = client.status().await?;
-    Ok(Some(judge(&Picture { service, tasks: &tasks, nodes: &nodes, status: &status })))
+    Ok(Some(evaluate(&Picture { service, tasks: &tasks, nodes: &nodes, status: &status })))
 }
 
 #[cfg(test)]
@@ -245,14 +245,14 @@ mod tests {
 
     use super::*;
 
-    fn judgement(done: u64, state: UpdateState, spec_version: u64) -> Judgement {
-        Judgement {
+    fn convergence(done: u64, state: UpdateState, spec_version: u64) -> Convergence {
+        Convergence {
             done,
             wanted: Some(2),
             update: (state, "why".into()),
             spec_version,
             monitor: Duration::from_secs(5),
-            ..Judgement::default()
+            ..Convergence::default()
         }
     }
 
@@ -268,9 +268,9 @@ mod tests {
         }
 
         /// One look, so many seconds after the beginning.
-        fn look(&mut self, seconds: u64, judgement: &Judgement, expected: Next) {
+        fn look(&mut self, seconds: u64, convergence: &Convergence, expected: Next) {
             let now = self.start + Duration::from_secs(seconds);
-            assert_eq!(self.watch.next(judgement, now), expected, "after {seconds} s");
+            assert_eq!(self.watch.next(convergence, now), expected, "after {seconds} s");
         }
     }
 
@@ -280,82 +280,83 @@ mod tests {
     #[test]
     fn tasks_are_watched_before_the_last_word() {
         let mut case = Case::new(Goal::Change);
-        case.look(0, &judgement(1, Never, 7), Next::Wait);
-        case.look(1, &judgement(2, Never, 7), Next::Watch(Duration::from_secs(5)));
-        case.look(4, &judgement(2, Never, 7), Next::Watch(Duration::from_secs(2)));
-        case.look(5, &judgement(1, Never, 7), Next::Failed);
-        case.look(6, &judgement(1, Never, 7), Next::Wait);
-        case.look(7, &judgement(2, Never, 7), Next::Watch(Duration::from_secs(5)));
-        case.look(12, &judgement(2, Never, 7), Next::Done);
+        case.look(0, &convergence(1, Never, 7), Next::Wait);
+        case.look(1, &convergence(2, Never, 7), Next::Watch(Duration::from_secs(5)));
+        case.look(4, &convergence(2, Never, 7), Next::Watch(Duration::from_secs(2)));
+        case.look(5, &convergence(1, Never, 7), Next::Failed);
+        case.look(6, &convergence(1, Never, 7), Next::Wait);
+        case.look(7, &convergence(2, Never, 7), Next::Watch(Duration::from_secs(5)));
+        case.look(12, &convergence(2, Never, 7), Next::Done);
     }
 
     #[test]
     fn an_update_has_ended_when_the_orchestrator_says_so() {
         let mut case = Case::new(Goal::Change);
-        case.look(0, &judgement(2, Updating, 7), Next::Watch(Duration::from_secs(5)));
-        case.look(9, &judgement(2, Updating, 7), Next::Watch(Duration::ZERO));
-        case.look(10, &judgement(2, Completed, 7), Next::Done);
-        Case::new(Goal::Change).look(0, &judgement(2, Completed, 7), Next::Done);
+        case.look(0, &convergence(2, Updating, 7), Next::Watch(Duration::from_secs(5)));
+        case.look(9, &convergence(2, Updating, 7), Next::Watch(Duration::ZERO));
+        case.look(10, &convergence(2, Completed, 7), Next::Done);
+        Case::new(Goal::Change).look(0, &convergence(2, Completed, 7), Next::Done);
     }
 
     #[test]
     fn an_update_that_stops_is_an_error_with_its_reason() {
         let stop = |text: &str| Next::Stop(text.to_owned());
         let mut case = Case::new(Goal::Change);
-        case.look(0, &judgement(1, Paused, 7), stop("service update paused: why"));
-        case.look(0, &judgement(1, RollbackPaused, 8), stop("service rollback paused: why"));
-        case.look(0, &judgement(1, RollbackStarted, 8), Next::Wait);
-        case.look(0, &judgement(2, RollbackCompleted, 8), stop("service rolled back: why"));
+        case.look(0, &convergence(1, Paused, 7), stop("service update paused: why"));
+        case.look(0, &convergence(1, RollbackPaused, 8), stop("service rollback paused: why"));
+        case.look(0, &convergence(1, RollbackStarted, 8), Next::Wait);
+        case.look(0, &convergence(2, RollbackCompleted, 8), stop("service rolled back: why"));
         let mut case = Case::new(Goal::Change);
-        case.look(0, &judgement(2, RollbackCompleted, 7), Next::Done);
+        case.look(0, &convergence(2, RollbackCompleted, 7), Next::Done);
         let mut case = Case::new(Goal::Rollback);
-        case.look(0, &judgement(2, RollbackCompleted, 8), Next::Done);
+        case.look(0, &convergence(2, RollbackCompleted, 8), Next::Done);
     }
 
     #[test]
     fn nodes_that_hear_of_other_changes_are_no_failure_of_tasks() {
         let mut case = Case::new(Goal::Change);
-        let behind = Judgement { behind: 1, ..judgement(2, Never, 7) };
+        let behind = Convergence { behind: 1, ..convergence(2, Never, 7) };
         case.look(0, &behind, Next::Wait);
-        case.look(1, &judgement(2, Never, 7), Next::Watch(Duration::from_secs(5)));
+        case.look(1, &convergence(2, Never, 7), Next::Watch(Duration::from_secs(5)));
         case.look(3, &behind, Next::Wait);
-        case.look(6, &judgement(2, Never, 7), Next::Done);
+        case.look(6, &convergence(2, Never, 7), Next::Done);
     }
 
     #[test]
     fn nobody_waits_for_what_does_not_come() {
         let stop = |text: &str| Next::Stop(text.to_owned());
-        let failing = Judgement { failing: Some("exit 1".into()), ..judgement(0, Never, 7) };
+        let failing = Convergence { failing: Some("exit 1".into()), ..convergence(0, Never, 7) };
         let said = "its tasks keep failing: exit 1";
         Case::new(Goal::Change).look(0, &failing, stop(said));
-        let updating = Judgement { update: (Updating, String::new()), ..failing };
+        let updating = Convergence { update: (Updating, String::new()), ..failing };
         Case::new(Goal::Change).look(0, &updating, Next::Wait);
 
-        let stuck = |why: &str| Judgement { stuck: Some(why.into()), ..judgement(0, Never, 7) };
+        let stuck = |why: &str| Convergence { stuck: Some(why.into()), ..convergence(0, Never, 7) };
         let mut case = Case::new(Goal::Change);
         case.look(0, &stuck("no room"), Next::Wait);
         case.look(10, &stuck("no node"), Next::Wait);
         case.look(20, &stuck("no node"), Next::Wait);
         case.look(25, &stuck("no node"), stop("it waits for tasks that do not come: no node"));
 
-        let short = |free| Judgement { unschedulable: Some(<_>::default()), ..stuck(free) };
+        let short = |free| Convergence { unschedulable: Some(<_>::default()), ..stuck(free) };
         let mut case = Case::new(Goal::Change);
         case.look(0, &short("1GiB free"), Next::Wait);
         case.look(15, &short("2GiB free"), stop("it waits for tasks that do not come: 2GiB free"));
 
         // The old tasks of an update serve meanwhile.
         let mut case = Case::new(Goal::Change);
-        let updating = Judgement { update: (Updating, String::new()), ..stuck("no node") };
+        let updating = Convergence { update: (Updating, String::new()), ..stuck("no node") };
         case.look(0, &updating, Next::Wait);
         case.look(15, &updating, stop("it waits for tasks that do not come: no node"));
 
-        let refusing = Judgement { refusing: Some("no image".into()), ..judgement(0, Never, 7) };
+        let refusing =
+            Convergence { refusing: Some("no image".into()), ..convergence(0, Never, 7) };
         let mut case = Case::new(Goal::Change);
         case.look(0, &refusing, Next::Wait);
         case.look(44, &refusing, Next::Wait);
         case.look(45, &refusing, stop("it waits for tasks that do not come: no image"));
 
-        let nowhere = Judgement { wanted: None, ..judgement(0, Never, 7) };
+        let nowhere = Convergence { wanted: None, ..convergence(0, Never, 7) };
         let mut case = Case::new(Goal::Change);
         case.look(0, &nowhere, Next::Wait);
         case.look(2, &nowhere, Next::Nowhere);
@@ -363,7 +364,7 @@ mod tests {
 
     #[test]
     fn a_job_is_not_watched() {
-        let job = Judgement { mode: ServiceMode::ReplicatedJob, ..judgement(2, Never, 7) };
+        let job = Convergence { mode: ServiceMode::ReplicatedJob, ..convergence(2, Never, 7) };
         Case::new(Goal::Change).look(0, &job, Next::Done);
     }
 }

@@ -1,14 +1,14 @@
 //! `shoal service create|update|rollback|ls|ps|logs|scale|rm|inspect`. One file per verb; the
-//! waiting is in `converge`, what is waited for in `judge`.
+//! waiting is in `converge`, what is waited for in `convergence`.
 
 mod change;
 mod converge;
+mod convergence;
 mod create;
 mod envfile;
 mod files;
 mod flags;
 mod inspect;
-mod judge;
 mod ls;
 mod mount;
 mod names;

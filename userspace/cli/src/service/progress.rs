@@ -10,7 +10,7 @@ use std::time::Duration;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use shoal_api::{ServiceMode, TaskState, escape};
 
-use super::judge::{Judgement, Place, PlaceState};
+use super::convergence::{Convergence, Place, PlaceState};
 use crate::listing::short;
 
 /// Docker shows no single tasks above this many.
@@ -70,27 +70,27 @@ impl Progress {
     }
 
     /// Shows how far the service is.
-    pub fn show(&mut self, judgement: &Judgement) {
-        for line in overall(judgement) {
+    pub fn show(&mut self, convergence: &Convergence) {
+        for line in overall(convergence) {
             self.tell(&line);
         }
-        let rolls_back = judgement.updating() && judgement.rolls_back();
-        if rolls_back && !judgement.update.1.is_empty() {
-            self.tell(&format!("rollback: {}", judgement.update.1));
+        let rolls_back = convergence.updating() && convergence.rolls_back();
+        if rolls_back && !convergence.update.1.is_empty() {
+            self.tell(&format!("rollback: {}", convergence.update.1));
         }
         match self {
             Self::Quiet => {}
             Self::Lines { errs, .. } => {
-                for state in judgement.places.iter().filter(|state| !state.err.is_empty()) {
+                for state in convergence.places.iter().filter(|state| !state.err.is_empty()) {
                     if errs.get(&state.place) != Some(&state.err) {
-                        eprintln!("{}", place_line(state, judgement));
+                        eprintln!("{}", place_line(state, convergence));
                         errs.insert(state.place.clone(), state.err.clone());
                     }
                 }
             }
             Self::Bars { bars, places, .. } => {
-                let many = judgement.wanted.is_some_and(|wanted| wanted > PLACES_MAX);
-                let shown = if many { &[][..] } else { &judgement.places };
+                let many = convergence.wanted.is_some_and(|wanted| wanted > PLACES_MAX);
+                let shown = if many { &[][..] } else { &convergence.places };
                 places.retain(|place, bar| {
                     let keep = shown.iter().any(|state| state.place == *place);
                     if !keep {
@@ -102,7 +102,7 @@ impl Progress {
                     let bar = places.entry(state.place.clone());
                     draw(
                         bar.or_insert_with(|| bars.add(text_line())),
-                        &place_bar(state, judgement),
+                        &place_bar(state, convergence),
                     );
                 }
             }
@@ -116,8 +116,8 @@ impl Progress {
     }
 
     /// A service with a task on each node that fits has none.
-    pub fn nowhere(&mut self, judgement: &Judgement) {
-        let why = judgement.nowhere.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
+    pub fn nowhere(&mut self, convergence: &Convergence) {
+        let why = convergence.nowhere.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
         self.warn(&format!(
             "verify: No node fits the service{why}. Its tasks start as soon as one does"
         ));
@@ -130,18 +130,18 @@ impl Progress {
     }
 
     /// The last words.
-    pub fn done(&mut self, service_id: &str, judgement: &Judgement) {
-        if judgement.mode.is_job() {
+    pub fn done(&mut self, service_id: &str, convergence: &Convergence) {
+        if convergence.mode.is_job() {
             self.tell("job complete");
             return;
         }
-        let line = format!("verify: Service {service_id} {}", judgement.verdict());
-        match judgement.lack() {
+        let line = format!("verify: Service {service_id} {}", convergence.verdict());
+        match convergence.lack() {
             Some(_) => self.warn(&line),
             None => self.tell(&line),
         }
-        if judgement.rolls_back() && !judgement.update.1.is_empty() {
-            self.tell(&format!("rollback: {}", judgement.update.1));
+        if convergence.rolls_back() && !convergence.update.1.is_empty() {
+            self.tell(&format!("rollback: {}", convergence.update.1));
         }
     }
 
@@ -193,8 +193,8 @@ fn draw(bar: &ProgressBar, line: &str) {
     }
 }
 
-pub(super) fn overall(judgement: &Judgement) -> Vec<String> {
-    let Judgement { mode, done, wanted, active, at_once, behind, .. } = judgement;
+pub(super) fn overall(convergence: &Convergence) -> Vec<String> {
+    let Convergence { mode, done, wanted, active, at_once, behind, .. } = convergence;
     let Some(wanted) = *wanted else {
         return vec![match mode.is_job() {
             true => "job progress: waiting for tasks".to_owned(),
@@ -209,7 +209,7 @@ pub(super) fn overall(judgement: &Judgement) -> Vec<String> {
         }
         return lines;
     }
-    let back = match judgement.updating() && judgement.rolls_back() {
+    let back = match convergence.updating() && convergence.rolls_back() {
         true => "rolling back update: ",
         false => "",
     };
@@ -223,33 +223,33 @@ pub(super) fn overall(judgement: &Judgement) -> Vec<String> {
 }
 
 /// `1/3`, or the short id of a node.
-fn label(place: &Place, judgement: &Judgement) -> String {
+fn label(place: &Place, convergence: &Convergence) -> String {
     match place {
         Place::Node(id) => short(id),
         Place::Slot(slot) => {
             // Slots of jobs are counted from 0.
-            let number = if judgement.mode.is_job() { slot + 1 } else { *slot };
-            format!("{number}/{}", judgement.wanted.unwrap_or(0))
+            let number = if convergence.mode.is_job() { slot + 1 } else { *slot };
+            format!("{number}/{}", convergence.wanted.unwrap_or(0))
         }
     }
 }
 
-fn place_line(state: &PlaceState, judgement: &Judgement) -> String {
+fn place_line(state: &PlaceState, convergence: &Convergence) -> String {
     let err = match state.err.replace('\n', " ") {
         err if err.is_empty() => String::new(),
         err if err.chars().count() <= ERROR_LENGTH_MAX => format!(" {err}"),
         err => format!(" {}…", err.chars().take(ERROR_LENGTH_MAX - 1).collect::<String>()),
     };
-    format!("{}: {}{err}", label(&state.place, judgement), state.state.word())
+    format!("{}: {}{err}", label(&state.place, convergence), state.state.word())
 }
 
 /// The line with a bar, where there is no error to show.
-fn place_bar(state: &PlaceState, judgement: &Judgement) -> String {
-    let line = place_line(state, judgement);
+fn place_bar(state: &PlaceState, convergence: &Convergence) -> String {
+    let line = place_line(state, convergence);
     if !state.err.is_empty() {
         return line;
     }
-    let last = if judgement.mode.is_job() { STEPS.len() - 1 } else { STEPS.len() - 2 };
+    let last = if convergence.mode.is_job() { STEPS.len() - 1 } else { STEPS.len() - 2 };
     let step = STEPS.iter().position(|&step| step >= state.state).unwrap_or(0);
     let filled = (BAR * step / last).min(BAR);
     format!("{line:<18} [{:<BAR$}]", "=".repeat(filled.saturating_sub(1)) + ">")
@@ -261,8 +261,8 @@ mod tests {
 
     use super::*;
 
-    fn of(mode: ServiceMode, done: u64, wanted: Option<u64>) -> Judgement {
-        Judgement { mode, done, wanted, ..Judgement::default() }
+    fn of(mode: ServiceMode, done: u64, wanted: Option<u64>) -> Convergence {
+        Convergence { mode, done, wanted, ..Convergence::default() }
     }
 
     fn at(place: Place, state: TaskState, err: &str) -> PlaceState {
@@ -272,13 +272,13 @@ mod tests {
     #[test]
     fn the_lines_say_what_is_waited_for() {
         let check = |done, behind, expected: &str| {
-            let judgement = Judgement { behind, ..of(ServiceMode::Replicated, done, Some(3)) };
-            assert_eq!(overall(&judgement), [expected]);
+            let convergence = Convergence { behind, ..of(ServiceMode::Replicated, done, Some(3)) };
+            assert_eq!(overall(&convergence), [expected]);
         };
         check(2, 3, "overall progress: 2 out of 3 tasks");
         check(3, 2, "overall progress: 3 out of 3 tasks, waiting for 2 nodes to hold them");
         check(3, 0, "overall progress: 3 out of 3 tasks");
-        let back = Judgement {
+        let back = Convergence {
             update: (UpdateState::RollbackStarted, String::new()),
             ..of(ServiceMode::Replicated, 1, Some(3))
         };
@@ -289,7 +289,8 @@ mod tests {
 
     #[test]
     fn a_job_tells_what_is_done_and_what_is_under_way() {
-        let job = Judgement { active: 1, at_once: 2, ..of(ServiceMode::ReplicatedJob, 4, Some(5)) };
+        let job =
+            Convergence { active: 1, at_once: 2, ..of(ServiceMode::ReplicatedJob, 4, Some(5)) };
         let expected = ["job progress: 4 out of 5 complete", "active tasks: 1 out of 1 tasks"];
         assert_eq!(overall(&job), expected);
         let first = at(Place::Slot(0), TaskState::Running, "");

@@ -10,8 +10,8 @@ use shoal_api::Service;
 
 use super::{Goal, Next, PATIENCE, Pace, Watch, passes};
 use crate::client::Client;
+use crate::service::convergence::{Convergence, Picture, evaluate};
 use crate::service::flags::Patience;
-use crate::service::judge::{Judgement, Picture, judge};
 use crate::service::progress::{Progress, overall};
 
 /// A service to wait for.
@@ -85,22 +85,22 @@ async fn follow(
         waiting.retain_mut(|(awaited, watch)| {
             let name = awaited.service.name();
             let found = services.iter().find(|service| service.id == awaited.service.id);
-            let judgement = found.map(|service| {
-                let judgement =
-                    judge(&Picture { service, tasks: &tasks, nodes: &nodes, status: &status });
-                if awaited.until_complete { judgement.until_complete() } else { judgement }
+            let convergence = found.map(|service| {
+                let convergence =
+                    evaluate(&Picture { service, tasks: &tasks, nodes: &nodes, status: &status });
+                if awaited.until_complete { convergence.until_complete() } else { convergence }
             });
             let has_flaw =
-                judgement.as_ref().is_some_and(|it| it.lack().is_some() || it.wanted.is_none());
-            let (line, stays) = match judgement {
+                convergence.as_ref().is_some_and(|it| it.lack().is_some() || it.wanted.is_none());
+            let (line, stays) = match convergence {
                 None => (Err("it was removed".to_owned()), false),
-                Some(judgement) if !awaited.changed && judgement.converged() => {
+                Some(convergence) if !awaited.changed && convergence.converged() => {
                     left.remove(name);
                     return false;
                 }
-                Some(judgement) => match watch.next(&judgement, answered) {
+                Some(convergence) => match watch.next(&convergence, answered) {
                     Next::Stop(reason) => (Err(reason), false),
-                    next => tell(&judgement, &next),
+                    next => tell(&convergence, &next),
                 },
             };
             let has_failed = line.is_err();
@@ -129,18 +129,19 @@ async fn follow(
 }
 
 /// How far a service is, and whether it is waited for.
-fn tell(judgement: &Judgement, next: &Next) -> (Result<String, String>, bool) {
-    let lines = overall(judgement);
+fn tell(convergence: &Convergence, next: &Next) -> (Result<String, String>, bool) {
+    let lines = overall(convergence);
     let count = lines.first().and_then(|line| line.split_once(": ")).map_or("", |(_, count)| count);
     let line = match next {
-        Next::Done => return (Ok(judgement.verdict()), false),
+        Next::Done => return (Ok(convergence.verdict()), false),
         Next::Nowhere => {
             let line = "no node fits it, and its tasks start as soon as one does";
-            let why = judgement.nowhere.as_ref().map(|why| format!(" ({why})")).unwrap_or_default();
+            let why =
+                convergence.nowhere.as_ref().map(|why| format!(" ({why})")).unwrap_or_default();
             return (Ok(format!("{line}{why}")), false);
         }
         Next::Watch(_) => format!("{count}, which are watched"),
-        _ => match judgement.refusing.as_ref().or(judgement.stuck.as_ref()) {
+        _ => match convergence.refusing.as_ref().or(convergence.stuck.as_ref()) {
             Some(reason) => format!("{count} ({})", reason.replace('\n', " ")),
             None => count.to_owned(),
         },
@@ -155,7 +156,7 @@ mod tests {
     use shoal_api::TaskState;
 
     use super::*;
-    use crate::service::judge::{Place, PlaceState};
+    use crate::service::convergence::{Place, PlaceState};
 
     #[test]
     fn who_waited_too_long_hears_for_what() {
@@ -169,21 +170,21 @@ mod tests {
 
     #[test]
     fn a_line_says_how_far_a_service_is_and_why_it_waits() {
-        let check = |judgement: &Judgement, next: Next, expected: &str, stays| {
-            assert_eq!(tell(judgement, &next), (Ok(expected.to_owned()), stays));
+        let check = |convergence: &Convergence, next: Next, expected: &str, stays| {
+            assert_eq!(tell(convergence, &next), (Ok(expected.to_owned()), stays));
         };
-        let some = Judgement { done: 1, wanted: Some(3), ..Judgement::default() };
+        let some = Convergence { done: 1, wanted: Some(3), ..Convergence::default() };
         check(&some, Next::Wait, "1 out of 3 tasks", true);
         check(&some, Next::Watch(Duration::ZERO), "1 out of 3 tasks, which are watched", true);
         check(&some, Next::Done, "converged", false);
         let err = "nothing listens on port 80".to_owned();
         let places = vec![PlaceState { place: Place::Slot(1), state: TaskState::Running, err }];
-        let deaf = Judgement { places, ..some.clone() };
+        let deaf = Convergence { places, ..some.clone() };
         check(&deaf, Next::Done, "converged, but nothing listens on port 80", false);
-        let nowhere = Judgement { nowhere: Some("n1 is down".into()), ..Judgement::default() };
+        let nowhere = Convergence { nowhere: Some("n1 is down".into()), ..Convergence::default() };
         let told = "no node fits it, and its tasks start as soon as one does (n1 is down)";
         check(&nowhere, Next::Nowhere, told, false);
-        let stuck = Judgement { stuck: Some("no suitable\nnode".into()), ..some };
+        let stuck = Convergence { stuck: Some("no suitable\nnode".into()), ..some };
         check(&stuck, Next::Wait, "1 out of 3 tasks (no suitable node)", true);
     }
 }

@@ -1,4 +1,4 @@
-//! Cases of the judgement.
+//! Convergence: test cases.
 
 use shoal_api::{
     JobStatus, Meta, NodeProgress, NodeStatus, RestartPolicy, ServiceSpec, TaskSpec, TaskStatus,
@@ -93,8 +93,8 @@ impl World {
         self
     }
 
-    fn judge(&self) -> Judgement {
-        judge(&Picture {
+    fn evaluate(&self) -> Convergence {
+        evaluate(&Picture {
             service: &self.service,
             tasks: &self.tasks,
             nodes: &self.nodes,
@@ -110,20 +110,20 @@ fn running(replicas: u64) -> World {
 
 #[test]
 fn a_service_has_converged_when_its_tasks_run_and_every_node_knows() {
-    assert!(running(3).judge().converged());
-    assert!(World::new(0).judge().converged());
+    assert!(running(3).evaluate().converged());
+    assert!(World::new(0).evaluate().converged());
 }
 
 #[test]
 fn a_task_that_is_not_to_be_restarted_has_come_when_it_has_done_its_work() {
     let mut world = World::new(1).task(1, 20, TaskState::Complete, "");
-    assert!(!world.judge().converged(), "another one comes");
+    assert!(!world.evaluate().converged(), "another one comes");
     let restart = RestartPolicy { condition: RestartCondition::None.into(), ..<_>::default() };
     let spec = TaskSpec { restart: Some(restart), ..TaskSpec::default() };
     world.service.spec.as_mut().unwrap().task = Some(spec.into());
-    assert!(world.judge().converged());
+    assert!(world.evaluate().converged());
     world.tasks[0].status.as_mut().unwrap().state = TaskState::Failed.into();
-    assert!(!world.judge().converged());
+    assert!(!world.evaluate().converged());
 }
 
 #[test]
@@ -135,9 +135,9 @@ fn a_ready_node_that_is_behind_holds_it_back_and_a_lost_one_does_not() {
         wanted_index: 20,
         ..NodeProgress::default()
     };
-    assert_eq!(world.judge().behind, 1);
-    assert!(!world.judge().converged());
-    assert!(world.down(1).judge().converged());
+    assert_eq!(world.evaluate().behind, 1);
+    assert!(!world.evaluate().converged());
+    assert!(world.down(1).evaluate().converged());
 }
 
 #[test]
@@ -149,11 +149,11 @@ fn a_node_that_the_change_does_not_concern_is_not_waited_for() {
         wanted_index: 12,
         ..NodeProgress::default()
     };
-    assert!(world.judge().converged());
+    assert!(world.evaluate().converged());
     world.status.applied_index = 19;
-    assert_eq!(world.judge().behind, 1, "the answer is older than the tasks");
+    assert_eq!(world.evaluate().behind, 1, "the answer is older than the tasks");
     world.status.nodes.pop();
-    assert_eq!(world.judge().behind, 1, "a node without a session is behind");
+    assert_eq!(world.evaluate().behind, 1, "a node without a session is behind");
 }
 
 #[test]
@@ -163,31 +163,35 @@ fn tasks_of_an_older_spec_or_on_a_lost_node_do_not_count() {
     let update =
         |state: UpdateState| Some(UpdateStatus { state: state.into(), ..UpdateStatus::default() });
     world.service.update_status = update(UpdateState::Updating);
-    assert_eq!(world.judge().done, 1);
+    assert_eq!(world.evaluate().done, 1);
     // A rollback found it as it is to be.
     world.service.update_status = update(UpdateState::RollbackCompleted);
-    assert_eq!(world.judge().done, 2);
-    assert_eq!(running(2).down(0).judge().done, 0);
+    assert_eq!(world.evaluate().done, 2);
+    assert_eq!(running(2).down(0).evaluate().done, 0);
 }
 
 #[test]
 fn more_tasks_than_wanted_is_not_converged() {
     let mut world = running(3);
     world.service.spec.as_mut().unwrap().replicas = 2;
-    assert!(!world.judge().converged());
+    assert!(!world.evaluate().converged());
     world.tasks[2].desired_state = TaskState::Shutdown.into();
-    assert!(world.judge().converged(), "a task that is told to stop is not waited for");
+    assert!(world.evaluate().converged(), "a task that is told to stop is not waited for");
 }
 
 #[test]
 fn the_error_of_the_task_before_shows_while_its_successor_waits() {
     let err = "task: non-zero exit (1)";
     let world = World::new(1).task(1, 11, TaskState::Failed, err).task(1, 12, TaskState::Ready, "");
-    let judgement = world.judge();
+    let convergence = world.evaluate();
     let expected =
         PlaceState { place: Place::Slot(1), state: TaskState::Ready, err: err.to_owned() };
-    assert_eq!(judgement.places, [expected]);
-    assert_eq!((judgement.failing, judgement.stuck), (None, None), "its successor may do better");
+    assert_eq!(convergence.places, [expected]);
+    assert_eq!(
+        (convergence.failing, convergence.stuck),
+        (None, None),
+        "its successor may do better"
+    );
 }
 
 #[test]
@@ -197,51 +201,51 @@ fn tasks_keep_failing_when_the_last_three_of_a_place_ended_alike() {
         |world: World, slot, version, err| world.task(slot, version, TaskState::Failed, err);
     let twice = failed(failed(World::new(1), 1, 11, other), 1, 12, err);
     let twice = failed(twice, 1, 13, err);
-    assert_eq!(twice.judge().failing, None);
+    assert_eq!(twice.evaluate().failing, None);
     let often = failed(twice, 1, 14, err).task(1, 15, TaskState::Ready, "");
-    assert_eq!(often.judge().failing.as_deref(), Some(err));
-    assert_eq!(often.task(1, 16, TaskState::Running, "").judge().failing, None, "one runs");
+    assert_eq!(often.evaluate().failing.as_deref(), Some(err));
+    assert_eq!(often.task(1, 16, TaskState::Running, "").evaluate().failing, None, "one runs");
 
     let ended = |world: World, version| world.task(1, version, TaskState::Complete, "");
     let ended = ended(ended(ended(World::new(1), 11), 12), 13);
     let reason = "the task ended by itself, with exit code 0";
-    assert_eq!(ended.judge().failing.as_deref(), Some(reason));
+    assert_eq!(ended.evaluate().failing.as_deref(), Some(reason));
 }
 
 #[test]
 fn a_task_that_every_node_refuses_can_never_run() {
     let gone = "No such image: rootfs:/x";
     let world = World::new(1).task(1, 11, TaskState::Rejected, gone).on("n1");
-    assert_eq!(world.judge().failing, None, "the other node may have it");
+    assert_eq!(world.evaluate().failing, None, "the other node may have it");
     let world = world.task(1, 12, TaskState::Rejected, gone).on("n2");
-    assert_eq!(world.judge().failing.as_deref(), Some(gone));
+    assert_eq!(world.evaluate().failing.as_deref(), Some(gone));
     let world = world.task(1, 13, TaskState::Running, "");
-    assert_eq!(world.judge().failing, None);
+    assert_eq!(world.evaluate().failing, None);
 }
 
 #[test]
 fn a_place_is_stuck_without_a_task_on_its_way() {
     let none = "no suitable node (insufficient memory on 2 nodes)";
     let waits = World::new(1).task(1, 11, TaskState::Pending, none);
-    assert_eq!(waits.judge().stuck.as_deref(), Some(none));
+    assert_eq!(waits.evaluate().stuck.as_deref(), Some(none));
     let replaced = World::new(1).task(1, 11, TaskState::Running, "");
-    assert_eq!(replaced.task(1, 12, TaskState::Pending, none).judge().stuck, None, "one serves");
+    assert_eq!(replaced.task(1, 12, TaskState::Pending, none).evaluate().stuck, None, "one serves");
     // Also where only the constraints changed, so that both have one spec.
     let updated = World::new(1)
         .task(1, 11, TaskState::Running, "")
         .task(1, 12, TaskState::Pending, none)
         .update(UpdateState::Updating);
-    let judgement = updated.judge();
-    assert_eq!((judgement.done, judgement.stuck.as_deref()), (0, Some(none)));
+    let convergence = updated.evaluate();
+    assert_eq!((convergence.done, convergence.stuck.as_deref()), (0, Some(none)));
     let mut makes_room = updated.task(2, 11, TaskState::Running, "");
     makes_room.tasks[2].set_desired_state(TaskState::Shutdown);
-    assert_eq!(makes_room.judge().stuck, None, "another task makes room");
+    assert_eq!(makes_room.evaluate().stuck, None, "another task makes room");
     let job = |awaits_capacity: Option<bool>| {
         let mut job =
             World::of(ServiceMode::ReplicatedJob, 1).task(0, 11, TaskState::Pending, none);
         job.tasks[0].unschedulable = awaits_capacity
             .map(|awaits_capacity| Unschedulable { awaits_capacity, ..<_>::default() });
-        job.judge().stuck
+        job.evaluate().stuck
     };
     assert_eq!(job(Some(true)), None, "a job waits for room");
     assert_eq!(job(Some(false)).as_deref(), Some(none), "but not for a node that is not there");
@@ -250,7 +254,7 @@ fn a_place_is_stuck_without_a_task_on_its_way() {
 
 #[test]
 fn who_waits_for_an_end_takes_neither_a_running_task_nor_a_former_specs_end() {
-    let has_ended = |world: &World| world.judge().until_complete().converged();
+    let has_ended = |world: &World| world.evaluate().until_complete().converged();
     assert!(!has_ended(&World::new(1).task(1, 11, TaskState::Running, "")));
     let ended = World::new(1).task(1, 11, TaskState::Complete, "");
     assert!(has_ended(&ended));
@@ -262,7 +266,7 @@ fn who_waits_for_an_end_takes_neither_a_running_task_nor_a_former_specs_end() {
     let mut failed =
         World::new(1).task(1, 11, TaskState::Complete, "").task(1, 12, TaskState::Failed, "exit 1");
     failed.tasks[0].spec_version = 9;
-    assert_eq!(failed.judge().stuck.as_deref(), Some("exit 1"));
+    assert_eq!(failed.evaluate().stuck.as_deref(), Some("exit 1"));
 
     for second in [TaskState::Running, TaskState::Failed, TaskState::Complete] {
         let first = World::of(ServiceMode::Global, 0).task(0, 11, TaskState::Complete, "");
@@ -276,13 +280,13 @@ fn who_waits_for_an_end_takes_neither_a_running_task_nor_a_former_specs_end() {
 #[test]
 fn a_global_service_wants_a_task_on_each_node_that_has_one() {
     let world = World::of(ServiceMode::Global, 0);
-    assert_eq!((world.judge().wanted, world.judge().converged()), (None, false));
+    assert_eq!((world.evaluate().wanted, world.evaluate().converged()), (None, false));
     let world = world.task(0, 20, TaskState::Running, "").on("n1");
-    assert!(world.judge().converged());
+    assert!(world.evaluate().converged());
     let world = world.task(0, 20, TaskState::Starting, "").on("n2");
-    assert_eq!((world.judge().done, world.judge().wanted), (1, Some(2)));
-    assert_eq!(world.judge().places[1].place, Place::Node("n2".into()));
-    assert!(world.down(1).judge().converged(), "a lost node is no place");
+    assert_eq!((world.evaluate().done, world.evaluate().wanted), (1, Some(2)));
+    assert_eq!(world.evaluate().places[1].place, Place::Node("n2".into()));
+    assert!(world.down(1).evaluate().converged(), "a lost node is no place");
     let mut old = World::of(ServiceMode::Global, 0)
         .task(0, 20, TaskState::Running, "")
         .on("n1")
@@ -291,7 +295,7 @@ fn a_global_service_wants_a_task_on_each_node_that_has_one() {
     old.tasks[1].spec_version = 9;
     let state = UpdateState::Updating.into();
     old.service.update_status = Some(UpdateStatus { state, ..UpdateStatus::default() });
-    assert_eq!((old.judge().done, old.judge().wanted), (1, Some(2)), "the other one is old");
+    assert_eq!((old.evaluate().done, old.evaluate().wanted), (1, Some(2)), "the other one is old");
 }
 
 #[test]
@@ -300,39 +304,39 @@ fn a_job_has_converged_when_each_slot_ran_to_its_end() {
         .task(0, 11, TaskState::Failed, "x")
         .task(0, 12, TaskState::Complete, "")
         .task(1, 13, TaskState::Running, "");
-    let judgement = world.judge();
-    assert_eq!((judgement.done, judgement.active, judgement.wanted), (1, 1, Some(2)));
-    assert_eq!(judgement.places[0].err, "", "it did end well");
-    assert_eq!(judgement.monitor, Duration::ZERO);
-    assert!(!judgement.converged());
+    let convergence = world.evaluate();
+    assert_eq!((convergence.done, convergence.active, convergence.wanted), (1, 1, Some(2)));
+    assert_eq!(convergence.places[0].err, "", "it did end well");
+    assert_eq!(convergence.monitor, Duration::ZERO);
+    assert!(!convergence.converged());
     world.status.nodes.clear();
     let world = world.task(1, 14, TaskState::Complete, "");
-    assert!(world.judge().converged(), "nobody sends requests to a job");
+    assert!(world.evaluate().converged(), "nobody sends requests to a job");
 }
 
 #[test]
 fn an_earlier_run_of_a_job_does_not_count() {
     let mut world = World::of(ServiceMode::ReplicatedJob, 1).task(0, 11, TaskState::Complete, "");
-    assert!(world.judge().converged());
+    assert!(world.evaluate().converged());
     world.tasks[0].job_iteration = 1;
-    assert_eq!((world.judge().done, world.judge().converged()), (0, false));
+    assert_eq!((world.evaluate().done, world.evaluate().converged()), (0, false));
     let global = World::of(ServiceMode::GlobalJob, 0);
-    assert_eq!(global.judge().wanted, None);
+    assert_eq!(global.evaluate().wanted, None);
     let global = global.task(0, 11, TaskState::Complete, "").on("n2");
-    assert!(global.judge().converged());
+    assert!(global.evaluate().converged());
 }
 
 #[test]
 fn an_update_is_watched_as_long_as_its_config_says() {
     let mut world = running(1);
     let config = |ns| Some(UpdateConfig { monitor_ns: Some(ns), ..UpdateConfig::default() });
-    assert_eq!(world.judge().monitor, Duration::from_secs(5), "Docker's default");
+    assert_eq!(world.evaluate().monitor, Duration::from_secs(5), "Docker's default");
     let spec = world.service.spec.as_mut().unwrap();
     (spec.update, spec.rollback) = (config(1), config(2));
-    assert_eq!(world.judge().monitor, Duration::from_nanos(1));
+    assert_eq!(world.evaluate().monitor, Duration::from_nanos(1));
     let world = world.update(UpdateState::RollbackStarted);
-    let judgement = world.judge();
-    assert_eq!(judgement.monitor, Duration::from_nanos(2));
-    assert!(judgement.updating() && judgement.rolls_back() && !judgement.updated());
-    assert!(world.update(UpdateState::RollbackCompleted).judge().updated());
+    let convergence = world.evaluate();
+    assert_eq!(convergence.monitor, Duration::from_nanos(2));
+    assert!(convergence.updating() && convergence.rolls_back() && !convergence.updated());
+    assert!(world.update(UpdateState::RollbackCompleted).evaluate().updated());
 }

@@ -1,5 +1,5 @@
-//! Whether a service is as its spec wants it, on every node: a plain function of what the managers
-//! answered.
+//! Convergence of a service: whether it matches its spec on every node. A pure function of the
+//! managers' responses.
 //!
 //! Converged is more than "all tasks run": every ready node's kernel must hold the endpoints of
 //! those tasks, so that a client may ask any node from then on. A job has converged when each of
@@ -50,7 +50,7 @@ pub struct Picture<'a> {
 
 /// How far a service is.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Judgement {
+pub struct Convergence {
     /// How its tasks are counted.
     pub mode: ServiceMode,
     /// Tasks that run; of a job, places that are done.
@@ -85,7 +85,7 @@ pub struct Judgement {
     pub monitor: Duration,
 }
 
-impl Judgement {
+impl Convergence {
     /// Tasks run and every ready node knows; a job has ended.
     pub fn converged(&self) -> bool {
         self.wanted == Some(self.done) && (self.mode.is_job() || self.behind == 0)
@@ -146,8 +146,8 @@ const ALIKE: usize = 3;
 /// Tasks of each place, the newest first.
 type ByPlace<'a> = BTreeMap<Place, Vec<&'a Task>>;
 
-/// Judges one picture.
-pub fn judge(picture: &Picture<'_>) -> Judgement {
+/// Evaluates one picture.
+pub fn evaluate(picture: &Picture<'_>) -> Convergence {
     let Picture { service, tasks, nodes, .. } = picture;
     let (mode, iteration) = (service.mode(), service.job_iteration());
     let down: BTreeSet<&str> = nodes
@@ -176,7 +176,7 @@ pub fn judge(picture: &Picture<'_>) -> Judgement {
         .values()
         .filter(|_| !is_updating(service) || !places.values().flatten().any(|it| stops(it)))
         .find_map(|tasks| stuck(service, tasks).filter(|task| !err(task).is_empty()));
-    let mut judgement = Judgement {
+    let mut convergence = Convergence {
         mode,
         completed: places.values().filter(|tasks| has_completed(service, tasks)).count() as u64,
         behind: behind(picture),
@@ -193,9 +193,10 @@ pub fn judge(picture: &Picture<'_>) -> Judgement {
         update: (status.state(), status.message),
         ..counted
     };
-    let config = if judgement.rolls_back() { spec.rollback_config() } else { spec.update_config() };
-    judgement.monitor = if mode.is_job() { Duration::ZERO } else { config.monitor() };
-    judgement
+    let config =
+        if convergence.rolls_back() { spec.rollback_config() } else { spec.update_config() };
+    convergence.monitor = if mode.is_job() { Duration::ZERO } else { config.monitor() };
+    convergence
 }
 
 fn place(mode: ServiceMode, task: &Task) -> Place {
@@ -223,7 +224,7 @@ fn has_completed(service: &Service, tasks: &[&Task]) -> bool {
 }
 
 /// How many tasks there are of those that there should be.
-fn count(service: &Service, places: &ByPlace<'_>, down: &BTreeSet<&str>) -> Judgement {
+fn count(service: &Service, places: &ByPlace<'_>, down: &BTreeSet<&str>) -> Convergence {
     let spec = service.spec.clone().unwrap_or_default();
     let mode = service.mode();
     let number = |test: &dyn Fn(&[&Task]) -> bool| {
@@ -240,7 +241,7 @@ fn count(service: &Service, places: &ByPlace<'_>, down: &BTreeSet<&str>) -> Judg
             ServiceMode::GlobalJob => ((all != 0).then_some(all), all),
             _ => (Some(spec.replicas), spec.tasks_at_once()),
         };
-        return Judgement { done, wanted, active, at_once, ..Judgement::default() };
+        return Convergence { done, wanted, active, at_once, ..Convergence::default() };
     }
     // Tasks of an older version that stand for the spec as it is, as after a rollback to theirs,
     // stay as they are: when the orchestrator has ended its update, no other is to come.
@@ -263,12 +264,12 @@ fn count(service: &Service, places: &ByPlace<'_>, down: &BTreeSet<&str>) -> Judg
             |tasks: &[&Task]| is_final(tasks[0]) && tasks[0].state() == TaskState::Failed;
         let all = number(&|tasks| is_live(tasks) || is_over(tasks) || has_failed(tasks));
         let wanted = (all != 0).then_some(all);
-        return Judgement { done: running, wanted, at_once: u64::MAX, ..Judgement::default() };
+        return Convergence { done: running, wanted, at_once: u64::MAX, ..Convergence::default() };
     }
     let wanted = spec.replicas;
     // More than wanted is not there yet either.
     let done = if live > wanted { running.min(wanted.saturating_sub(1)) } else { running };
-    Judgement { done, wanted: Some(wanted), at_once: u64::MAX, ..Judgement::default() }
+    Convergence { done, wanted: Some(wanted), at_once: u64::MAX, ..Convergence::default() }
 }
 
 fn shown(mode: ServiceMode, places: &ByPlace<'_>) -> Vec<PlaceState> {
@@ -386,5 +387,5 @@ fn created_at(task: &Task) -> u64 {
 }
 
 #[cfg(test)]
-#[path = "judge_tests.rs"]
+#[path = "convergence_tests.rs"]
 mod tests;
