@@ -15,7 +15,7 @@ use shoal_api::{Service, UpdateState};
 use tonic::Code;
 
 use self::pace::Pace;
-use super::convergence::{Convergence, Picture, evaluate};
+use super::convergence::{Convergence, Snapshot, evaluate};
 use super::flags::Patience;
 use super::progress::Progress;
 use crate::client::Client;
@@ -236,7 +236,7 @@ async fn ask(client: &Client, service_id: &str) -> anyhow::Result<Option<Converg
     let nodes = client.nodes().await?;
     // Last, so that it is not older than the tasks that it is compared with.
     let status = client.status().await?;
-    Ok(Some(evaluate(&Picture { service, tasks: &tasks, nodes: &nodes, status: &status })))
+    Ok(Some(evaluate(&Snapshot { service, tasks: &tasks, nodes: &nodes, status: &status })))
 }
 
 #[cfg(test)]

@@ -37,7 +37,7 @@ pub struct PlaceState {
 }
 
 /// What the managers answered, together.
-pub struct Picture<'a> {
+pub struct Snapshot<'a> {
     /// The service as it is now.
     pub service: &'a Service,
     /// All tasks of it.
@@ -146,9 +146,9 @@ const ALIKE: usize = 3;
 /// Tasks of each place, the newest first.
 type ByPlace<'a> = BTreeMap<Place, Vec<&'a Task>>;
 
-/// Evaluates one picture.
-pub fn evaluate(picture: &Picture<'_>) -> Convergence {
-    let Picture { service, tasks, nodes, .. } = picture;
+/// Evaluates one snapshot.
+pub fn evaluate(snapshot: &Snapshot<'_>) -> Convergence {
+    let Snapshot { service, tasks, nodes, .. } = snapshot;
     let (mode, iteration) = (service.mode(), service.job_iteration());
     let down: BTreeSet<&str> = nodes
         .iter()
@@ -179,11 +179,11 @@ pub fn evaluate(picture: &Picture<'_>) -> Convergence {
     let mut convergence = Convergence {
         mode,
         completed: places.values().filter(|tasks| has_completed(service, tasks)).count() as u64,
-        behind: behind(picture),
+        behind: behind(snapshot),
         failing: places
             .values()
             .find_map(|tasks| alike(service, tasks, false))
-            .or_else(|| refused(picture, &places)),
+            .or_else(|| refused(snapshot, &places)),
         refusing: places.values().find_map(|tasks| alike(service, tasks, true)),
         stuck: stuck.map(|task| err(task).to_owned()),
         unschedulable: stuck.and_then(Task::unschedulable).cloned(),
@@ -293,8 +293,8 @@ fn shown(mode: ServiceMode, places: &ByPlace<'_>) -> Vec<PlaceState> {
 ///
 /// A node is done when it holds that index, or, where nothing of the change concerned it, all that
 /// does concern it.
-fn behind(picture: &Picture<'_>) -> usize {
-    let Picture { service, tasks, nodes, status } = picture;
+fn behind(snapshot: &Snapshot<'_>) -> usize {
+    let Snapshot { service, tasks, nodes, status } = snapshot;
     let versions = tasks.iter().filter(|task| task.service_id == service.id).map(Task::version);
     let index = versions.chain([service.version()]).max().unwrap_or(0);
     let ready = nodes.iter().filter(|node| node.state() == NodeState::Ready);
@@ -329,15 +329,15 @@ fn alike(service: &Service, tasks: &[&Task], refused: bool) -> Option<String> {
 }
 
 /// Why no node can even prepare a task, where all have tried.
-fn refused(picture: &Picture<'_>, places: &ByPlace<'_>) -> Option<String> {
-    let current = |task: &&&Task| task.spec_version == picture.service.spec_version;
+fn refused(snapshot: &Snapshot<'_>, places: &ByPlace<'_>) -> Option<String> {
+    let current = |task: &&&Task| task.spec_version == snapshot.service.spec_version;
     let tasks: Vec<&Task> = places.values().flatten().filter(current).copied().collect();
     let refused = |task: &&&Task| task.state() == TaskState::Rejected;
     let by: BTreeSet<&str> =
         tasks.iter().filter(refused).map(|task| task.node_id.as_str()).collect();
     let tries =
         |node: &&Node| node.state() == NodeState::Ready && node.obstacle() == Obstacle::None;
-    let mut ready = picture.nodes.iter().filter(tries);
+    let mut ready = snapshot.nodes.iter().filter(tries);
     let started = |task: &&Task| task.state() >= TaskState::Starting && !refused(&task);
     if by.is_empty()
         || !ready.all(|node| by.contains(node.id.as_str()))

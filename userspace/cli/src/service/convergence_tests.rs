@@ -94,7 +94,7 @@ impl World {
     }
 
     fn evaluate(&self) -> Convergence {
-        evaluate(&Picture {
+        evaluate(&Snapshot {
             service: &self.service,
             tasks: &self.tasks,
             nodes: &self.nodes,

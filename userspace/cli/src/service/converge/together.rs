@@ -1,7 +1,7 @@
 //! The wait until several services have converged, with a line for each.
 //!
-//! All are looked at in one picture, so that fifty services are asked for as often as one, and each
-//! is watched for failure at the same time as the others.
+//! All are looked at in one snapshot, so that fifty services are asked for as often as one, and
+//! each is watched for failure at the same time as the others.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -10,7 +10,7 @@ use shoal_api::Service;
 
 use super::{Goal, Next, PATIENCE, Pace, Watch, passes};
 use crate::client::Client;
-use crate::service::convergence::{Convergence, Picture, evaluate};
+use crate::service::convergence::{Convergence, Snapshot, evaluate};
 use crate::service::flags::Patience;
 use crate::service::progress::{Progress, overall};
 
@@ -87,7 +87,7 @@ async fn follow(
             let found = services.iter().find(|service| service.id == awaited.service.id);
             let convergence = found.map(|service| {
                 let convergence =
-                    evaluate(&Picture { service, tasks: &tasks, nodes: &nodes, status: &status });
+                    evaluate(&Snapshot { service, tasks: &tasks, nodes: &nodes, status: &status });
                 if awaited.until_complete { convergence.until_complete() } else { convergence }
             });
             let has_flaw =
