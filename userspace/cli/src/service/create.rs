@@ -4,8 +4,8 @@ use clap::ValueEnum;
 use shoal_api::{CreateServiceRequest, Service, ServiceMode, ServiceSpec, validate};
 use tonic::Code;
 
-use super::converge::{self, Goal};
 use super::flags::{Flags, Wait, container, lists, place, task};
+use super::rollout::{self, Goal};
 use super::{envfile, files, names, networks, registry, warnings};
 use crate::client::Client;
 use crate::{login, say};
@@ -85,7 +85,7 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     say(&format!("{}\n", service.id));
     match wait.detach {
         true => Ok(()),
-        false => converge::wait(client, service, Goal::Change, wait.begin()).await,
+        false => rollout::wait(client, service, Goal::Change, wait.begin()).await,
     }
 }
 

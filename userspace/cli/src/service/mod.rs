@@ -1,8 +1,7 @@
 //! `shoal service create|update|rollback|ls|ps|logs|scale|rm|inspect`. One file per verb; the
-//! waiting is in `converge`, what is waited for in `convergence`.
+//! waiting is in `rollout`, what is waited for in `convergence`.
 
 mod change;
-mod converge;
 mod convergence;
 mod create;
 mod envfile;
@@ -18,6 +17,7 @@ mod progress;
 mod rebalance;
 mod registry;
 mod rm;
+mod rollout;
 mod scale;
 mod sharing;
 mod unschedulable;
@@ -31,12 +31,12 @@ use crate::resolve::resolve;
 use crate::{logs, say, task};
 
 pub use change::{Change, change};
-pub use converge::{Awaited, wait_all};
 pub use files::identify as find_files;
 pub use flags::{Wait, later::Later, place};
 pub use ls::{Args as List, run as list};
 pub use networks::identify as find_networks;
 pub use registry::pin;
+pub use rollout::{Awaited, wait_all};
 
 /// Verbs of `shoal service`.
 #[derive(Subcommand)]

@@ -3,8 +3,8 @@
 use shoal_api::{Platform, Service, ServiceSpec};
 
 use super::change::{self, Change};
-use super::converge::{self, Goal};
 use super::flags::{Flags, Wait, container, lists, place, task};
+use super::rollout::{self, Goal};
 use super::{files, networks, registry, warnings};
 use crate::client::Client;
 use crate::parse::{self, Words};
@@ -114,7 +114,7 @@ async fn finish(
     if wait.detach {
         return Ok(());
     }
-    converge::wait(client, changed, goal, wait.begin()).await
+    rollout::wait(client, changed, goal, wait.begin()).await
 }
 
 impl Edit {

@@ -1,4 +1,4 @@
-//! The wait until a service has converged, as `docker service` waits.
+//! Rollout status: waits until a service has converged, as `docker service` does.
 //!
 //! Asks the managers again and again and shows how far they are ([`evaluate`] says that). What runs
 //! is watched for as long as the update's config says, since a task may fail after its start. An
