@@ -6,8 +6,8 @@
 //! whether the change is there. So are tasks that end alike again and again, and places that no
 //! task can come to; the service stays. Ctrl-C ends the waiting and not the change.
 
+mod multi_service;
 mod pace;
-mod together;
 
 use std::time::{Duration, Instant};
 
@@ -20,7 +20,7 @@ use super::flags::Patience;
 use super::progress::Progress;
 use crate::client::Client;
 
-pub use together::{Awaited, wait_all};
+pub use multi_service::{Awaited, wait_all};
 
 /// How long the managers may be without an answer, as while they elect a leader.
 const PATIENCE: Duration = Duration::from_secs(15);

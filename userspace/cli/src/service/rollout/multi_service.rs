@@ -1,4 +1,4 @@
-//! The wait until several services have converged, with a line for each.
+//! Multi-service rollouts: waits until several services have converged, with a line for each.
 //!
 //! All are looked at in one snapshot, so that fifty services are asked for as often as one, and
 //! each is watched for failure at the same time as the others.
@@ -35,7 +35,7 @@ pub async fn wait_all(
     patience: Patience,
 ) -> anyhow::Result<bool> {
     let mut progress = Progress::new(patience.quiet);
-    let mut left = Left::new();
+    let mut left = Unconverged::new();
     let outcome = tokio::select! {
         outcome = follow(client, services, &mut progress, &mut left) => outcome.map(|()| true),
         over = patience.over() => Err(late(&over, &left)),
@@ -46,9 +46,9 @@ pub async fn wait_all(
 }
 
 /// What is not there yet: names of services, and how far each is or why it does not come.
-type Left = BTreeMap<String, String>;
+type Unconverged = BTreeMap<String, String>;
 
-fn late(over: &anyhow::Error, left: &Left) -> anyhow::Error {
+fn late(over: &anyhow::Error, left: &Unconverged) -> anyhow::Error {
     let lines = left.iter().map(|(name, line)| format!("\nservice {name}: {line}"));
     anyhow::anyhow!("{over}{}", lines.collect::<String>())
 }
@@ -57,7 +57,7 @@ async fn follow(
     client: &Client,
     services: Vec<Awaited>,
     progress: &mut Progress,
-    left: &mut Left,
+    left: &mut Unconverged,
 ) -> anyhow::Result<()> {
     let watch = |awaited: Awaited| {
         let watch = Watch::new(Goal::Change, awaited.service.spec_version);
