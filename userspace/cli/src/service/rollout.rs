@@ -7,14 +7,14 @@
 //! task can come to; the service stays. Ctrl-C ends the waiting and not the change.
 
 mod multi_service;
-mod pace;
+mod poll_interval;
 
 use std::time::{Duration, Instant};
 
 use shoal_api::{Service, UpdateState};
 use tonic::Code;
 
-use self::pace::Pace;
+use self::poll_interval::PollInterval;
 use super::convergence::{Convergence, Snapshot, evaluate};
 use super::flags::Patience;
 use super::progress::Progress;
@@ -180,11 +180,11 @@ async fn follow(
     progress: &mut Progress,
     obstacle: &mut Option<String>,
 ) -> anyhow::Result<()> {
-    let mut pace = Pace::default();
+    let mut interval = PollInterval::default();
     let mut answered = Instant::now();
     let mut watch = Watch::new(goal, service.spec_version);
     loop {
-        pace.rest().await;
+        interval.tick().await;
         let convergence = match ask(client, &service.id).await {
             Ok(Some(convergence)) => convergence,
             Ok(None) => anyhow::bail!("service {} was removed", service.name()),

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use shoal_api::Service;
 
-use super::{Goal, Next, PATIENCE, Pace, Watch, passes};
+use super::{Goal, Next, PATIENCE, PollInterval, Watch, passes};
 use crate::client::Client;
 use crate::service::convergence::{Convergence, Snapshot, evaluate};
 use crate::service::flags::Patience;
@@ -64,10 +64,10 @@ async fn follow(
         (awaited, watch)
     };
     let mut waiting: Vec<(Awaited, Watch)> = services.into_iter().map(watch).collect();
-    let mut pace = Pace::default();
+    let mut interval = PollInterval::default();
     let (mut answered, mut failed) = (Instant::now(), Vec::new());
     while !waiting.is_empty() {
-        pace.rest().await;
+        interval.tick().await;
         let ids: Vec<&str> = waiting.iter().map(|(it, _)| it.service.id.as_str()).collect();
         let asked = async {
             let services = client.services().await?;
