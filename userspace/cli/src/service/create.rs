@@ -5,7 +5,7 @@ use shoal_api::{CreateServiceRequest, Service, ServiceMode, ServiceSpec, validat
 use tonic::Code;
 
 use super::flags::{Flags, Wait, container, lists, place, task};
-use super::rollout::{self, Goal};
+use super::rollout::{self, Operation};
 use super::{envfile, files, names, networks, registry, warnings};
 use crate::client::Client;
 use crate::{login, say};
@@ -85,7 +85,7 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     say(&format!("{}\n", service.id));
     match wait.detach {
         true => Ok(()),
-        false => rollout::wait(client, service, Goal::Change, wait.begin()).await,
+        false => rollout::wait(client, service, Operation::Change, wait.begin()).await,
     }
 }
 

@@ -4,7 +4,7 @@ use shoal_api::{Service, UpdateState};
 
 use super::change::{self, Change};
 use super::flags::Wait;
-use super::rollout::{self, Goal};
+use super::rollout::{self, Operation};
 use crate::client::{Client, NoDaemon};
 use crate::{say, sentence};
 
@@ -37,7 +37,7 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
             if args.wait.detach || moving(&service) == 0 {
                 return Ok(());
             }
-            rollout::wait(client, service, Goal::Change, patience).await
+            rollout::wait(client, service, Operation::Change, patience).await
         };
         match rebalance.await {
             Ok(()) => {}

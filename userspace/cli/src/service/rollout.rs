@@ -33,7 +33,7 @@ const NOWHERE: Duration = Duration::from_secs(2);
 
 /// What is waited for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Goal {
+pub enum Operation {
     /// The spec that the user gave.
     Change,
     /// The spec before the last change.
@@ -59,7 +59,7 @@ enum Next {
 
 /// The wait's memory.
 struct Watch {
-    goal: Goal,
+    operation: Operation,
     /// Of the spec that the user asked for.
     spec_version: u64,
     /// Since when all has been well; `None` while it is not.
@@ -71,8 +71,8 @@ struct Watch {
 }
 
 impl Watch {
-    fn new(goal: Goal, spec_version: u64) -> Self {
-        Self { goal, spec_version, since: None, nowhere: None, stuck: None }
+    fn new(operation: Operation, spec_version: u64) -> Self {
+        Self { operation, spec_version, since: None, nowhere: None, stuck: None }
     }
 
     /// Why there is nothing to wait for, if that is so.
@@ -123,7 +123,7 @@ impl Watch {
         }
         // The system went back by itself: what the user asked for is not there.
         let went_back = *state == UpdateState::RollbackCompleted
-            && self.goal != Goal::Rollback
+            && self.operation != Operation::Rollback
             && convergence.spec_version != self.spec_version;
         let since = *self.since.get_or_insert(now);
         let left = convergence.monitor.saturating_sub(now.saturating_duration_since(since));
@@ -145,13 +145,13 @@ impl Watch {
 pub async fn wait(
     client: &Client,
     service: Service,
-    goal: Goal,
+    operation: Operation,
     patience: Patience,
 ) -> anyhow::Result<()> {
     let mut progress = Progress::new(patience.quiet);
     let mut obstacle = None;
     tokio::select! {
-        outcome = follow(client, &service, goal, &mut progress, &mut obstacle) => {
+        outcome = follow(client, &service, operation, &mut progress, &mut obstacle) => {
             progress.stop();
             outcome
         }
@@ -176,13 +176,13 @@ pub async fn wait(
 async fn follow(
     client: &Client,
     service: &Service,
-    goal: Goal,
+    operation: Operation,
     progress: &mut Progress,
     obstacle: &mut Option<String>,
 ) -> anyhow::Result<()> {
     let mut interval = PollInterval::default();
     let mut answered = Instant::now();
-    let mut watch = Watch::new(goal, service.spec_version);
+    let mut watch = Watch::new(operation, service.spec_version);
     loop {
         interval.tick().await;
         let convergence = match ask(client, &service.id).await {
@@ -262,8 +262,8 @@ mod tests {
     }
 
     impl Case {
-        fn new(goal: Goal) -> Self {
-            let watch = Watch::new(goal, 7);
+        fn new(operation: Operation) -> Self {
+            let watch = Watch::new(operation, 7);
             Self { watch, start: Instant::now() }
         }
 
@@ -279,7 +279,7 @@ mod tests {
 
     #[test]
     fn tasks_are_watched_before_the_last_word() {
-        let mut case = Case::new(Goal::Change);
+        let mut case = Case::new(Operation::Change);
         case.look(0, &convergence(1, Never, 7), Next::Wait);
         case.look(1, &convergence(2, Never, 7), Next::Watch(Duration::from_secs(5)));
         case.look(4, &convergence(2, Never, 7), Next::Watch(Duration::from_secs(2)));
@@ -291,30 +291,30 @@ mod tests {
 
     #[test]
     fn an_update_has_ended_when_the_orchestrator_says_so() {
-        let mut case = Case::new(Goal::Change);
+        let mut case = Case::new(Operation::Change);
         case.look(0, &convergence(2, Updating, 7), Next::Watch(Duration::from_secs(5)));
         case.look(9, &convergence(2, Updating, 7), Next::Watch(Duration::ZERO));
         case.look(10, &convergence(2, Completed, 7), Next::Done);
-        Case::new(Goal::Change).look(0, &convergence(2, Completed, 7), Next::Done);
+        Case::new(Operation::Change).look(0, &convergence(2, Completed, 7), Next::Done);
     }
 
     #[test]
     fn an_update_that_stops_is_an_error_with_its_reason() {
         let stop = |text: &str| Next::Stop(text.to_owned());
-        let mut case = Case::new(Goal::Change);
+        let mut case = Case::new(Operation::Change);
         case.look(0, &convergence(1, Paused, 7), stop("service update paused: why"));
         case.look(0, &convergence(1, RollbackPaused, 8), stop("service rollback paused: why"));
         case.look(0, &convergence(1, RollbackStarted, 8), Next::Wait);
         case.look(0, &convergence(2, RollbackCompleted, 8), stop("service rolled back: why"));
-        let mut case = Case::new(Goal::Change);
+        let mut case = Case::new(Operation::Change);
         case.look(0, &convergence(2, RollbackCompleted, 7), Next::Done);
-        let mut case = Case::new(Goal::Rollback);
+        let mut case = Case::new(Operation::Rollback);
         case.look(0, &convergence(2, RollbackCompleted, 8), Next::Done);
     }
 
     #[test]
     fn nodes_that_hear_of_other_changes_are_no_failure_of_tasks() {
-        let mut case = Case::new(Goal::Change);
+        let mut case = Case::new(Operation::Change);
         let behind = Convergence { behind: 1, ..convergence(2, Never, 7) };
         case.look(0, &behind, Next::Wait);
         case.look(1, &convergence(2, Never, 7), Next::Watch(Duration::from_secs(5)));
@@ -327,37 +327,37 @@ mod tests {
         let stop = |text: &str| Next::Stop(text.to_owned());
         let failing = Convergence { failing: Some("exit 1".into()), ..convergence(0, Never, 7) };
         let said = "its tasks keep failing: exit 1";
-        Case::new(Goal::Change).look(0, &failing, stop(said));
+        Case::new(Operation::Change).look(0, &failing, stop(said));
         let updating = Convergence { update: (Updating, String::new()), ..failing };
-        Case::new(Goal::Change).look(0, &updating, Next::Wait);
+        Case::new(Operation::Change).look(0, &updating, Next::Wait);
 
         let stuck = |why: &str| Convergence { stuck: Some(why.into()), ..convergence(0, Never, 7) };
-        let mut case = Case::new(Goal::Change);
+        let mut case = Case::new(Operation::Change);
         case.look(0, &stuck("no room"), Next::Wait);
         case.look(10, &stuck("no node"), Next::Wait);
         case.look(20, &stuck("no node"), Next::Wait);
         case.look(25, &stuck("no node"), stop("it waits for tasks that do not come: no node"));
 
         let short = |free| Convergence { unschedulable: Some(<_>::default()), ..stuck(free) };
-        let mut case = Case::new(Goal::Change);
+        let mut case = Case::new(Operation::Change);
         case.look(0, &short("1GiB free"), Next::Wait);
         case.look(15, &short("2GiB free"), stop("it waits for tasks that do not come: 2GiB free"));
 
         // The old tasks of an update serve meanwhile.
-        let mut case = Case::new(Goal::Change);
+        let mut case = Case::new(Operation::Change);
         let updating = Convergence { update: (Updating, String::new()), ..stuck("no node") };
         case.look(0, &updating, Next::Wait);
         case.look(15, &updating, stop("it waits for tasks that do not come: no node"));
 
         let refusing =
             Convergence { refusing: Some("no image".into()), ..convergence(0, Never, 7) };
-        let mut case = Case::new(Goal::Change);
+        let mut case = Case::new(Operation::Change);
         case.look(0, &refusing, Next::Wait);
         case.look(44, &refusing, Next::Wait);
         case.look(45, &refusing, stop("it waits for tasks that do not come: no image"));
 
         let nowhere = Convergence { wanted: None, ..convergence(0, Never, 7) };
-        let mut case = Case::new(Goal::Change);
+        let mut case = Case::new(Operation::Change);
         case.look(0, &nowhere, Next::Wait);
         case.look(2, &nowhere, Next::Nowhere);
     }
@@ -365,6 +365,6 @@ mod tests {
     #[test]
     fn a_job_is_not_watched() {
         let job = Convergence { mode: ServiceMode::ReplicatedJob, ..convergence(2, Never, 7) };
-        Case::new(Goal::Change).look(0, &job, Next::Done);
+        Case::new(Operation::Change).look(0, &job, Next::Done);
     }
 }

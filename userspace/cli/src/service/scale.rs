@@ -4,7 +4,7 @@ use shoal_api::{Service, ServiceSpec};
 
 use super::change::{self, Change};
 use super::flags::Wait;
-use super::rollout::{self, Goal};
+use super::rollout::{self, Operation};
 use crate::client::Client;
 use crate::{Usage, say, sentence};
 
@@ -42,7 +42,7 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     if !args.wait.detach {
         let patience = args.wait.begin();
         for (word, service) in changed {
-            if let Err(error) = rollout::wait(client, service, Goal::Change, patience).await {
+            if let Err(error) = rollout::wait(client, service, Operation::Change, patience).await {
                 errors.push(format!("{word}: {}", sentence(&error)));
             }
         }

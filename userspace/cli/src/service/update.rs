@@ -4,7 +4,7 @@ use shoal_api::{Platform, Service, ServiceSpec};
 
 use super::change::{self, Change};
 use super::flags::{Flags, Wait, container, lists, place, task};
-use super::rollout::{self, Goal};
+use super::rollout::{self, Operation};
 use super::{files, networks, registry, warnings};
 use crate::client::Client;
 use crate::parse::{self, Words};
@@ -87,7 +87,7 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
         Ok(Change::Spec(Box::new(spec)))
     };
     let changed = change::change(client, &service, edited).await?;
-    finish(client, changed, &service, Goal::Change, wait).await
+    finish(client, changed, &service, Operation::Change, wait).await
 }
 
 /// Puts the spec back that the service had before and waits for its tasks.
@@ -97,14 +97,14 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
 pub async fn rollback(client: &Client, args: RollbackArgs) -> anyhow::Result<()> {
     let RollbackArgs { wait, service } = args;
     let changed = change::change(client, &service, |_| Ok(Change::Rollback)).await?;
-    finish(client, changed, &service, Goal::Rollback, wait).await
+    finish(client, changed, &service, Operation::Rollback, wait).await
 }
 
 async fn finish(
     client: &Client,
     changed: Service,
     word: &str,
-    goal: Goal,
+    operation: Operation,
     wait: Wait,
 ) -> anyhow::Result<()> {
     if let Some(spec) = &changed.spec {
@@ -114,7 +114,7 @@ async fn finish(
     if wait.detach {
         return Ok(());
     }
-    rollout::wait(client, changed, goal, wait.begin()).await
+    rollout::wait(client, changed, operation, wait.begin()).await
 }
 
 impl Edit {

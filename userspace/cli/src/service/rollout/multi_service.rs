@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use shoal_api::Service;
 
-use super::{Goal, Next, PATIENCE, PollInterval, Watch, passes};
+use super::{Next, Operation, PATIENCE, PollInterval, Watch, passes};
 use crate::client::Client;
 use crate::service::convergence::{Convergence, Snapshot, evaluate};
 use crate::service::flags::Patience;
@@ -60,7 +60,7 @@ async fn follow(
     left: &mut Unconverged,
 ) -> anyhow::Result<()> {
     let watch = |awaited: Awaited| {
-        let watch = Watch::new(Goal::Change, awaited.service.spec_version);
+        let watch = Watch::new(Operation::Change, awaited.service.spec_version);
         (awaited, watch)
     };
     let mut waiting: Vec<(Awaited, Watch)> = services.into_iter().map(watch).collect();
