@@ -110,7 +110,7 @@ impl Convergence {
     }
 
     /// What keeps it from converging, as far as anybody knows.
-    pub fn obstacle(&self) -> Option<&str> {
+    pub fn blocker(&self) -> Option<&str> {
         let known =
             [&self.failing, &self.refusing, &self.stuck, &self.nowhere].into_iter().flatten();
         let told = self.places.iter().map(|place| &place.err).filter(|err| !err.is_empty());

@@ -149,15 +149,15 @@ pub async fn wait(
     patience: Patience,
 ) -> anyhow::Result<()> {
     let mut progress = Progress::new(patience.quiet);
-    let mut obstacle = None;
+    let mut blocker = None;
     tokio::select! {
-        outcome = follow(client, &service, operation, &mut progress, &mut obstacle) => {
+        outcome = follow(client, &service, operation, &mut progress, &mut blocker) => {
             progress.stop();
             outcome
         }
         over = patience.over() => {
             progress.stop();
-            let why = obstacle.map(|why| format!(". It waits: {why}")).unwrap_or_default();
+            let why = blocker.map(|why| format!(". It waits: {why}")).unwrap_or_default();
             Err(anyhow::anyhow!("service {}: {over}{why}", service.name()))
         }
         signal = tokio::signal::ctrl_c() => {
@@ -178,7 +178,7 @@ async fn follow(
     service: &Service,
     operation: Operation,
     progress: &mut Progress,
-    obstacle: &mut Option<String>,
+    blocker: &mut Option<String>,
 ) -> anyhow::Result<()> {
     let mut interval = PollInterval::default();
     let mut answered = Instant::now();
@@ -193,7 +193,7 @@ async fn follow(
         };
         answered = Instant::now();
         progress.show(&convergence);
-        *obstacle = convergence.obstacle().map(str::to_owned);
+        *blocker = convergence.blocker().map(str::to_owned);
         match watch.next(&convergence, answered) {
             Next::Wait => {}
             Next::Watch(left) => progress.watch(left),
