@@ -2,7 +2,7 @@
 
 use shoal_api::{JoinClusterRequest, NodeAvailability, NodeRole};
 
-use super::{Availability, addrs, ways};
+use super::{Availability, addrs, connectivity};
 use crate::client::Client;
 use crate::{Usage, firewall, say};
 
@@ -48,7 +48,7 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     };
     addrs::tell_of_nat(&answer.addr, &answer.private_addr);
     say(text(answer.role()));
-    ways::check(client).await;
+    connectivity::check(client).await;
     Ok(())
 }
 

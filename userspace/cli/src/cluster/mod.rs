@@ -7,6 +7,7 @@ mod addrs;
 pub mod backup;
 pub mod ca;
 mod change;
+mod connectivity;
 pub mod init;
 pub mod join;
 pub mod join_token;
@@ -20,7 +21,6 @@ pub mod tls;
 pub mod unlock;
 pub mod unlock_key;
 pub mod update;
-mod ways;
 
 use clap::ValueEnum;
 use shoal_api::{Cluster, NodeAvailability};

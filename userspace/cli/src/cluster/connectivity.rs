@@ -1,5 +1,6 @@
-//! Whether a node that has joined hears the others, and they it: the managers' connections pass, or
-//! it would not have joined, while a firewall may keep back what tasks send.
+//! Connectivity check after a join: whether the data path works in both directions. Connections to
+//! the managers pass, or the node could not have joined, but a firewall may still block the tasks'
+//! traffic.
 
 use std::time::Duration;
 
