@@ -19,7 +19,7 @@ mod registry;
 mod rm;
 mod rollout;
 mod scale;
-mod sharing;
+mod shared_volumes;
 mod unschedulable;
 mod update;
 pub mod warnings;

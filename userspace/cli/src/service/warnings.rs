@@ -2,7 +2,7 @@
 
 use shoal_api::{ServiceSpec, escape, labels};
 
-use super::sharing;
+use super::shared_volumes;
 
 /// Prints those that a change brings about.
 ///
@@ -10,7 +10,7 @@ use super::sharing;
 pub fn warn(before: Option<&ServiceSpec>, now: &ServiceSpec) {
     let known = before.map(idle_labels).unwrap_or_default();
     let labels = idle_labels(now).into_iter().filter(|warning| !known.contains(warning));
-    for warning in sharing::warning(before, now).into_iter().chain(labels) {
+    for warning in shared_volumes::warning(before, now).into_iter().chain(labels) {
         eprintln!("{warning}");
     }
 }

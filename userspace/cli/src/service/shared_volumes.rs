@@ -1,4 +1,4 @@
-//! A word to whoever lets two tasks write to one volume at a time.
+//! Shared volumes: the warning for a spec that lets two tasks write to one volume at a time.
 //!
 //! A node holds a task back only while its predecessor is being stopped. With start-first, that one
 //! is still meant to run, so both have the volume. It is not refused: many programs can share one.
