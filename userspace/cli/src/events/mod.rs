@@ -7,7 +7,7 @@
 
 mod filters;
 mod leadership;
-mod places;
+mod reschedules;
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use tonic::{Code, Status, Streaming};
 
 use self::filters::Wanted;
 use self::leadership::Leadership;
-use self::places::Places;
+use self::reschedules::Reschedules;
 use super::client::{Client, NoDaemon};
 use super::filter::Filter;
 use super::human::now_ns;
@@ -79,12 +79,12 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
         after: client.status().await?.applied_index,
         oldest: since.is_some(),
         leadership: None,
-        places: Places::default(),
+        reschedules: Reschedules::default(),
     };
     // What is told from the past on, and not from now, shows by itself where tasks were.
     if since.is_none() && watch.wanted.asks_for_tasks() {
         for task in client.tasks().await?.iter().filter(|task| runs(task)) {
-            watch.places.see_task(task);
+            watch.reschedules.see_task(task);
         }
     }
     let end = until.map(|until| {
@@ -104,7 +104,7 @@ struct Watch<'a> {
     oldest: bool,
     /// As the leader said last.
     leadership: Option<Leadership>,
-    places: Places,
+    reschedules: Reschedules,
 }
 
 impl Watch<'_> {
@@ -152,7 +152,7 @@ impl Watch<'_> {
         })?;
         let listed = self.client.list_nodes().await.map(|listed| listed.nodes).unwrap_or_default();
         // How the nodes are now says nothing of what happened before.
-        listed.iter().for_each(|node| self.places.see_node(node, !self.oldest));
+        listed.iter().for_each(|node| self.reschedules.see_node(node, !self.oldest));
         let mut stream = control.watch(request).await?.into_inner();
         *broken = None;
         let mut ticks = tokio::time::interval(POLL);
@@ -193,7 +193,7 @@ impl Watch<'_> {
         let over = times().any(|time| self.wanted.is_over(time));
         for event in &response.events {
             let mut message = Message::of(event, now);
-            self.places.tell(event, message.as_mut());
+            self.reschedules.tell(event, message.as_mut());
             if let Some(message) = message {
                 self.print(&message);
             }

@@ -1,4 +1,5 @@
-//! Which tasks follow one that ran on another node, and what was wrong with that node.
+//! Reschedules: which tasks replace one that ran on another node, and what was wrong with that
+//! node.
 
 use std::collections::BTreeMap;
 
@@ -8,26 +9,26 @@ use shoal_api::{Event, EventAction, Node, NodeAvailability, NodeState, Task, Tas
 
 /// Where tasks run, and how their nodes are.
 #[derive(Default)]
-pub struct Places {
-    slots: BTreeMap<(String, u64), Ran>,
-    nodes: BTreeMap<String, Known>,
+pub struct Reschedules {
+    slots: BTreeMap<(String, u64), LastRun>,
+    nodes: BTreeMap<String, KnownNode>,
 }
 
 /// The last task that ran in a slot of a service.
-struct Ran {
+struct LastRun {
     node_id: String,
     /// Why it may not stay there, if that is so.
     misplaced: String,
 }
 
 /// A node, as it was told last.
-struct Known {
+struct KnownNode {
     name: String,
     /// Why tasks leave it, if they do.
     trouble: Option<&'static str>,
 }
 
-impl Places {
+impl Reschedules {
     /// A node as it is.
     ///
     /// * `is_now` - whether what comes next happened after that.
@@ -38,7 +39,7 @@ impl Places {
             (_, NodeAvailability::Drain) => Some("is drained"),
             _ => None,
         };
-        self.nodes.insert(node.id.clone(), Known { name: node.hostname().to_owned(), trouble });
+        self.nodes.insert(node.id.clone(), KnownNode { name: node.hostname().to_owned(), trouble });
     }
 
     /// A task as it is.
@@ -47,12 +48,12 @@ impl Places {
     }
 
     /// A task as it is. Gives the slot's task before it, if that was on another node.
-    fn replace(&mut self, task: &Task) -> Option<Ran> {
+    fn replace(&mut self, task: &Task) -> Option<LastRun> {
         if task.state() != TaskState::Running || task.slot == 0 {
             return None;
         }
         let slot = (task.service_id.clone(), task.slot);
-        let ran = Ran { node_id: task.node_id.clone(), misplaced: task.misplaced.clone() };
+        let ran = LastRun { node_id: task.node_id.clone(), misplaced: task.misplaced.clone() };
         self.slots.insert(slot, ran).filter(|before| before.node_id != task.node_id)
     }
 
@@ -63,7 +64,8 @@ impl Places {
         match object {
             Some(Of::Node(node)) if event.action() == EventAction::Remove => {
                 let name = node.hostname().to_owned();
-                self.nodes.insert(node.id.clone(), Known { name, trouble: Some("was removed") });
+                self.nodes
+                    .insert(node.id.clone(), KnownNode { name, trouble: Some("was removed") });
             }
             Some(Of::Node(node)) => self.see_node(node, true),
             // One that is told to stop still runs, and is no slot's newest any more.
@@ -121,11 +123,11 @@ mod tests {
     }
 
     /// What an update's message says of the task's node.
-    fn told(places: &mut Places, object: impl Into<Object>) -> Vec<String> {
+    fn told(reschedules: &mut Reschedules, object: impl Into<Object>) -> Vec<String> {
         let action = EventAction::Update.into();
         let event = Event { action, object: Some(object.into()), old: None };
         let mut message = Message::of(&event, 7);
-        places.tell(&event, message.as_mut());
+        reschedules.tell(&event, message.as_mut());
         let attributes = message.map(|message| message.attributes).unwrap_or_default();
         let keys = ["node", "node.old", "reason"];
         keys.into_iter().filter_map(|key| attributes.get(key).cloned()).collect()
@@ -134,12 +136,12 @@ mod tests {
     #[test]
     fn a_task_that_moved_tells_from_where_and_why() {
         use {NodeAvailability as Availability, TaskState::Running, TaskState::Shutdown};
-        let mut places = Places::default();
+        let mut reschedules = Reschedules::default();
         for id in ["a", "b"] {
-            places.see_node(&node(id, NodeState::Ready, Availability::Active), true);
+            reschedules.see_node(&node(id, NodeState::Ready, Availability::Active), true);
         }
         let mut check = |object: Object, expected: &[&str]| {
-            assert_eq!(told(&mut places, object), expected);
+            assert_eq!(told(&mut reschedules, object), expected);
         };
         check(task("1", "a", Running, Running).into(), &["host-a"]);
         check(node("a", NodeState::Down, Availability::Active).into(), &[]);
