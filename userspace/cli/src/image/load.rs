@@ -1,6 +1,6 @@
 //! `shoal image load`: an archive on its way to the daemon.
 
-mod everywhere;
+mod all_nodes;
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::path::PathBuf;
@@ -41,7 +41,7 @@ pub struct Args {
 pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     let mut archive = Archive::open(&args).await?;
     if args.all_nodes {
-        return everywhere::run(client, archive).await;
+        return all_nodes::run(client, archive).await;
     }
     let (pieces, sent) = tokio::sync::mpsc::channel(4);
     let reading = async move {

@@ -1,4 +1,5 @@
-//! An archive on its way to every node, read once: the slowest node sets the pace.
+//! `shoal image load --all-nodes`: streams an archive to every node. It is read once, so the
+//! slowest node sets the pace.
 
 use std::io;
 use std::time::Duration;
