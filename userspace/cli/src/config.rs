@@ -7,6 +7,7 @@
 
 mod address;
 mod choices;
+mod duration;
 mod environment;
 mod error;
 mod file;
@@ -15,7 +16,6 @@ mod offers;
 mod setting;
 mod size;
 mod sources;
-mod span;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};

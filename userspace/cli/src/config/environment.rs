@@ -6,8 +6,8 @@ use std::path::PathBuf;
 
 use clap::ValueEnum;
 
+use super::duration::Span;
 use super::size::Size;
-use super::span::Span;
 use super::{Advertise, ConfigError, ImagePull, IpOrInterface, LogFormat, Replies, Runtime, Xdp};
 
 /// The `SHOAL_*` variables, by a function so that tests can have their own.

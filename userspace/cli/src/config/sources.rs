@@ -8,12 +8,12 @@ use serde::Deserialize;
 
 use super::address::{Advertise, IpOrInterface};
 use super::choices::{ImagePull, LogFormat, Replies, Runtime, Xdp};
+use super::duration::Span;
 use super::environment::Environment;
 use super::error::ConfigError;
 use super::list::List;
 use super::setting::{Setting, help};
 use super::size::Size;
-use super::span::Span;
 use crate::parse;
 
 /// The daemon's socket unless told otherwise.

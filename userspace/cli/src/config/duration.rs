@@ -1,4 +1,4 @@
-//! A length of time in the configuration, as the command line takes it.
+//! Durations in the configuration, written as on the command line.
 
 use std::str::FromStr;
 use std::time::Duration;
