@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use shoal_api::{CaSpec, Cluster, UpdateClusterRequest};
 
-use super::rotation::{Progress, Stand};
+use super::rotation::{Progress, RotationStatus};
 use super::spec::CaFlags;
 use super::tls::Roots;
 use super::{change, init, pem};
@@ -125,11 +125,11 @@ async fn wait(client: &Client, asked: u64, quiet: bool) -> anyhow::Result<Option
     loop {
         let cluster = client.cluster().await?;
         let nodes = client.nodes().await?;
-        let stand = Stand::of(&cluster, &nodes);
-        progress.show(&stand);
+        let rotation_status = RotationStatus::of(&cluster, &nodes);
+        progress.show(&rotation_status);
         // Before it began, all is as well as after its end.
         let begun = cluster.root_ca.as_ref().is_some_and(|root_ca| root_ca.last_forced >= asked);
-        if begun && stand.is_done() {
+        if begun && rotation_status.is_done() {
             progress.stop();
             return Ok(Some(cluster));
         }

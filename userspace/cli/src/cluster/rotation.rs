@@ -13,7 +13,7 @@ const BAR: usize = 50;
 
 /// How far a roll-over is.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Stand {
+pub struct RotationStatus {
     /// Digest of the new root.
     desired: String,
     /// Nodes with a certificate under the new root.
@@ -26,7 +26,7 @@ pub struct Stand {
     down: Vec<String>,
 }
 
-impl Stand {
+impl RotationStatus {
     /// Reads it off the cluster and its nodes.
     pub fn of(cluster: &Cluster, nodes: &[Node]) -> Self {
         let roots = Roots::of(cluster);
@@ -104,11 +104,11 @@ impl Progress {
     }
 
     /// Shows how far it is.
-    pub fn show(&mut self, stand: &Stand) {
+    pub fn show(&mut self, rotation_status: &RotationStatus) {
         match self {
             Self::Quiet => {}
             Self::Lines(last) => {
-                let lines = stand.lines(false);
+                let lines = rotation_status.lines(false);
                 for (line, last) in lines.iter().zip(last.iter()) {
                     if line != last && !line.is_empty() {
                         eprintln!("{line}");
@@ -117,7 +117,7 @@ impl Progress {
                 *last = lines;
             }
             Self::Bars(bars) => {
-                for (bar, line) in bars.iter().zip(stand.lines(true)) {
+                for (bar, line) in bars.iter().zip(rotation_status.lines(true)) {
                     // Drawn only when it says something new.
                     if bar.message() != line {
                         bar.set_message(line);
@@ -145,10 +145,10 @@ mod tests {
     #[test]
     fn roots_are_exchanged_after_the_last_certificate() {
         let mut nodes = vec![under("bb"), under("aa")];
-        let stand = Stand::of(&cluster(Some("bb")), &nodes);
-        assert!(!stand.is_done());
+        let rotation_status = RotationStatus::of(&cluster(Some("bb")), &nodes);
+        assert!(!rotation_status.is_done());
         assert_eq!(
-            stand.lines(false),
+            rotation_status.lines(false),
             [
                 "desired root digest: sha256:bb",
                 "  rotated TLS certificates: 1/2 nodes",
@@ -157,12 +157,12 @@ mod tests {
             ]
         );
         nodes[1] = under("bb");
-        let stand = Stand::of(&cluster(Some("bb")), &nodes);
-        assert!(!stand.is_done(), "the cluster still has both roots");
+        let rotation_status = RotationStatus::of(&cluster(Some("bb")), &nodes);
+        assert!(!rotation_status.is_done(), "the cluster still has both roots");
         let nodes = [under("aa"), under("aa")];
-        let stand = Stand::of(&cluster(None), &nodes);
-        assert!(stand.is_done());
-        assert_eq!(stand.lines(false)[2], "  rotated CA certificates:  2/2 nodes");
+        let rotation_status = RotationStatus::of(&cluster(None), &nodes);
+        assert!(rotation_status.is_done());
+        assert_eq!(rotation_status.lines(false)[2], "  rotated CA certificates:  2/2 nodes");
     }
 
     #[test]
@@ -171,8 +171,8 @@ mod tests {
         down.description =
             Some(NodeDescription { hostname: "n3".into(), ..NodeDescription::default() });
         down.status = Some(NodeStatus { state: NodeState::Down.into(), ..NodeStatus::default() });
-        let stand = Stand::of(&cluster(Some("bb")), &[under("bb"), down]);
-        assert_eq!(stand.lines(false)[3], "  waiting for nodes that are down: n3");
+        let rotation_status = RotationStatus::of(&cluster(Some("bb")), &[under("bb"), down]);
+        assert_eq!(rotation_status.lines(false)[3], "  waiting for nodes that are down: n3");
     }
 
     #[test]
