@@ -48,7 +48,7 @@ pub fn read(prompt: &str) -> anyhow::Result<String> {
 
 /// What was typed at a terminal, which does not show it.
 fn silently(terminal: BorrowedFd<'_>, keys: impl BufRead) -> anyhow::Result<Option<String>> {
-    let _silent = Silent::new(terminal)?;
+    let _silent = NoEchoGuard::new(terminal)?;
     typed(keys.bytes()).context("cannot read the key")
 }
 
@@ -73,12 +73,12 @@ fn typed(bytes: impl Iterator<Item = std::io::Result<u8>>) -> std::io::Result<Op
 }
 
 /// A terminal without echo for as long as this lives.
-struct Silent<'a> {
+struct NoEchoGuard<'a> {
     terminal: BorrowedFd<'a>,
     before: Termios,
 }
 
-impl<'a> Silent<'a> {
+impl<'a> NoEchoGuard<'a> {
     fn new(terminal: BorrowedFd<'a>) -> anyhow::Result<Self> {
         let before = tcgetattr(terminal).context("cannot ask the terminal")?;
         let mut silent = before.clone();
@@ -89,7 +89,7 @@ impl<'a> Silent<'a> {
     }
 }
 
-impl Drop for Silent<'_> {
+impl Drop for NoEchoGuard<'_> {
     fn drop(&mut self) {
         // A terminal that is gone needs no echo.
         let _ = tcsetattr(self.terminal, SetArg::TCSANOW, &self.before);
