@@ -57,18 +57,18 @@ impl Template {
 
     fn fill(&self, object: &Value, is_row: bool) -> String {
         let variables = vec![("$", object.clone())];
-        let mut filler = Filler { text: String::new(), is_row, variables };
-        let _ends = filler.fill(&self.nodes, object);
-        filler.text
+        let mut renderer = Renderer { text: String::new(), is_row, variables };
+        let _ends = renderer.fill(&self.nodes, object);
+        renderer.text
     }
 }
 
 /// Whether a loop's item is filled to its end.
-type Flow = ControlFlow<Leap>;
+type Flow = ControlFlow<LoopControl>;
 
 /// Where a loop goes on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Leap {
+enum LoopControl {
     /// Behind it.
     Out,
     /// At its next item.
@@ -76,14 +76,14 @@ enum Leap {
 }
 
 /// A template on its way to text.
-struct Filler<'t> {
+struct Renderer<'t> {
     text: String,
     is_row: bool,
     /// The innermost comes last; `$` is the whole object.
     variables: Vec<(&'t str, Value)>,
 }
 
-impl<'t> Filler<'t> {
+impl<'t> Renderer<'t> {
     fn fill(&mut self, nodes: &'t [Node], dot: &Value) -> Flow {
         let outer = self.variables.len();
         let mut flow = ControlFlow::Continue(());
@@ -122,19 +122,19 @@ impl<'t> Filler<'t> {
                     known.1 = value;
                 }
             }
-            Node::Break => return ControlFlow::Break(Leap::Out),
-            Node::Continue => return ControlFlow::Break(Leap::Next),
+            Node::Break => return ControlFlow::Break(LoopControl::Out),
+            Node::Continue => return ControlFlow::Break(LoopControl::Next),
             Node::If(condition, then, other) => {
-                return self.with(condition, dot, |filler, value| {
+                return self.with(condition, dot, |renderer, value| {
                     let holds = functions::is_true(value);
-                    filler.fill(if holds { then } else { other }, dot)
+                    renderer.fill(if holds { then } else { other }, dot)
                 });
             }
             Node::With(condition, then, other) => {
-                return self.with(condition, dot, |filler, value| {
+                return self.with(condition, dot, |renderer, value| {
                     match functions::is_true(value) {
-                        true => filler.fill(then, value),
-                        false => filler.fill(other, dot),
+                        true => renderer.fill(then, value),
+                        false => renderer.fill(other, dot),
                     }
                 });
             }
@@ -162,7 +162,7 @@ impl<'t> Filler<'t> {
                     }
                     let flow = self.fill(each, item);
                     self.variables.truncate(known);
-                    if flow == ControlFlow::Break(Leap::Out) {
+                    if flow == ControlFlow::Break(LoopControl::Out) {
                         break;
                     }
                 }
