@@ -25,10 +25,10 @@ use tonic::transport::{Channel, Endpoint, Uri};
 const MESSAGE_BYTES_MAX: usize = 256 << 20;
 
 /// How long names may take that a command can do without.
-pub const PATIENCE: Duration = Duration::from_secs(2);
+pub const NAME_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a daemon may be silent until the user is told what the command waits for.
-const SILENCE: Duration = Duration::from_secs(2);
+const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(2);
 /// What a client of HTTP/2 says first: its preface, and that it has no settings.
 const GREETING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
@@ -167,7 +167,7 @@ impl Client {
             stream.write_all(GREETING).await?;
             stream.read_u8().await
         });
-        if tokio::time::timeout(SILENCE, &mut answer).await.is_err() {
+        if tokio::time::timeout(WAIT_NOTICE_DELAY, &mut answer).await.is_err() {
             eprintln!(
                 "The Shoal daemon at unix://{shown} does not answer yet: it may be starting. \
                  Waiting for it."

@@ -22,9 +22,9 @@ use super::listing::short;
 use super::resolve::{ResolveError, resolve};
 
 /// How long a cluster may be without a leader while its logs are followed.
-const PATIENCE: Duration = Duration::from_secs(30);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Between two tries to go on.
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Bytes of one line that are held back until the line is whole.
 const LINE_MAX: usize = 1 << 20;
 
@@ -109,10 +109,11 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
         }
         match outcome.end {
             Ok(()) => break,
-            Err(status) if args.follow && passes(&status) && answered.elapsed() < PATIENCE => {}
+            Err(status)
+                if args.follow && passes(&status) && answered.elapsed() < LEADER_TIMEOUT => {}
             Err(status) => return Err(status.into()),
         }
-        sleep(RETRY).await;
+        sleep(RETRY_INTERVAL).await;
         // Each task goes on behind its newest line; of one that gave none, all is new.
         if let Some(oldest) = newest.values().min() {
             options.since_ns = options.since_ns.max(*oldest);

@@ -12,7 +12,7 @@ use crate::client::Client;
 use crate::{Usage, parse, say};
 
 /// How often progress is asked for, as Docker asks.
-const EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Flags of `shoal ca`.
 #[derive(clap::Args)]
@@ -134,7 +134,7 @@ async fn wait(client: &Client, asked: u64, quiet: bool) -> anyhow::Result<Option
             return Ok(Some(cluster));
         }
         tokio::select! {
-            () = tokio::time::sleep(EVERY) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
             _ = &mut interrupted => {
                 progress.stop();
                 eprintln!(

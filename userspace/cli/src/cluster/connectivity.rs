@@ -12,13 +12,13 @@ use crate::firewall;
 
 /// How long the others may take to answer. Where all is well they do within milliseconds; one whose
 /// daemon restarts takes seconds.
-const PATIENCE: Duration = Duration::from_secs(6);
-const PAUSE: Duration = Duration::from_millis(50);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(6);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Says on stderr which nodes are not reached. That is no error of the command: the node is a
 /// member, and its operator may open the port later.
 pub async fn check(client: &Client) {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + PROBE_TIMEOUT;
     let info = loop {
         let Ok(mut local) = client.local().await else { return };
         let Ok(info) = local.info(InfoRequest {}).await else { return };
@@ -26,7 +26,7 @@ pub async fn check(client: &Client) {
         if is_settled(&info) || Instant::now() >= end {
             break info;
         }
-        sleep(PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     };
     if let Some(warning) = warning(&info.ways) {
         eprintln!("{warning}");

@@ -50,13 +50,13 @@ pub struct Args {
 }
 
 /// How long a daemon may be away before the watch is given up.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Between two tries to reach it.
-const RETRY: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// How often the leader is asked who leads.
-const POLL: Duration = Duration::from_secs(1);
+const LEADER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// What happened before now has come when nothing came for so long.
-const QUIET: Duration = Duration::from_millis(500);
+const REPLAY_IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 
 const KINDS: [Kind; 6] =
     [Kind::Service, Kind::Node, Kind::Network, Kind::Secret, Kind::Config, Kind::Task];
@@ -123,10 +123,10 @@ impl Watch<'_> {
                 }
                 Code::Unavailable | Code::Aborted | Code::Cancelled | Code::Unknown => {
                     let since = *broken.get_or_insert_with(Instant::now);
-                    if since.elapsed() >= PATIENCE {
+                    if since.elapsed() >= RECONNECT_TIMEOUT {
                         bail!(status);
                     }
-                    sleep(RETRY).await;
+                    sleep(RETRY_INTERVAL).await;
                 }
                 _ => bail!(status),
             }
@@ -155,7 +155,7 @@ impl Watch<'_> {
         listed.iter().for_each(|node| self.reschedules.see_node(node, !self.oldest));
         let mut stream = control.watch(request).await?.into_inner();
         *broken = None;
-        let mut ticks = tokio::time::interval(POLL);
+        let mut ticks = tokio::time::interval(LEADER_POLL_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             let ended = Self::ended(end);
@@ -180,7 +180,7 @@ impl Watch<'_> {
     /// Waits for the end. One that lies in the past is there when all of it has come.
     async fn ended(end: Option<(Instant, bool)>) {
         match end {
-            Some((_, true)) => sleep(QUIET).await,
+            Some((_, true)) => sleep(REPLAY_IDLE_TIMEOUT).await,
             Some((at, false)) => sleep_until(at).await,
             None => std::future::pending().await,
         }

@@ -11,7 +11,7 @@ use serde_json::Value;
 use shoal_api::{Counter, ReasonCount, TaskTraffic, TrafficRequest, TrafficResponse};
 use tokio::time::timeout;
 
-use crate::client::{Client, PATIENCE};
+use crate::client::{Client, NAME_LOOKUP_TIMEOUT};
 use crate::human::{bytes, natural, parse_duration};
 use crate::listing::{Listing, Output, short};
 use crate::say;
@@ -80,7 +80,7 @@ async fn name(client: &Client, traffic: &mut TrafficResponse) {
         return;
     }
     // Elsewhere their ids must do.
-    let Ok(Ok(tasks)) = timeout(PATIENCE, client.tasks()).await else { return };
+    let Ok(Ok(tasks)) = timeout(NAME_LOOKUP_TIMEOUT, client.tasks()).await else { return };
     for place in traffic.tasks.iter_mut().filter_map(|it| it.task.as_mut()) {
         if let Some(task) = tasks.iter().find(|task| task.id == place.task_id) {
             (place.name, place.service) = (task.name(), task.service_name.clone());

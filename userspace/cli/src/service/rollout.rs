@@ -23,13 +23,13 @@ use crate::client::Client;
 pub use multi_service::{Awaited, wait_all};
 
 /// How long the managers may be without an answer, as while they elect a leader.
-const PATIENCE: Duration = Duration::from_secs(15);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a place may be without a task that is on its way to run, for one reason.
-const STUCK: Duration = Duration::from_secs(15);
+const STUCK_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long nodes may refuse tasks for one reason, before all that could be tried were.
-const REFUSED: Duration = Duration::from_secs(45);
+const REJECTED_TIMEOUT: Duration = Duration::from_secs(45);
 /// How long a global service may be without any task: the managers make them within milliseconds.
-const NOWHERE: Duration = Duration::from_secs(2);
+const NO_NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What is waited for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,7 +84,8 @@ impl Watch {
         }
         if convergence.wanted.is_some() || updating {
             self.nowhere = None;
-        } else if now.saturating_duration_since(*self.nowhere.get_or_insert(now)) >= NOWHERE {
+        } else if now.saturating_duration_since(*self.nowhere.get_or_insert(now)) >= NO_NODE_TIMEOUT
+        {
             return Some(Next::Nowhere);
         }
         let refusing = convergence.refusing.as_ref().filter(|_| !updating);
@@ -92,7 +93,7 @@ impl Watch {
             self.stuck = None;
             return None;
         };
-        let limit = if refusing.is_some() { REFUSED } else { STUCK };
+        let limit = if refusing.is_some() { REJECTED_TIMEOUT } else { STUCK_TIMEOUT };
         // The details of the scheduler's reason, such as free memory, may change meanwhile.
         let typed = convergence.unschedulable.as_ref().filter(|_| refusing.is_none());
         let cause = typed.map_or_else(|| reason.clone(), ToString::to_string);
@@ -188,7 +189,7 @@ async fn follow(
         let convergence = match ask(client, &service.id).await {
             Ok(Some(convergence)) => convergence,
             Ok(None) => anyhow::bail!("service {} was removed", service.name()),
-            Err(error) if passes(&error) && answered.elapsed() < PATIENCE => continue,
+            Err(error) if passes(&error) && answered.elapsed() < LEADER_TIMEOUT => continue,
             Err(error) => return Err(error),
         };
         answered = Instant::now();

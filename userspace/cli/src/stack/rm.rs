@@ -27,10 +27,10 @@ pub struct Args {
 }
 
 /// Between two looks whether a network is free.
-const POLL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Beside the time that tasks may take to stop: a node that is lost takes some seconds to be
 /// noticed.
-const PATIENCE: Duration = Duration::from_secs(30);
+const NODE_LOSS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Removes all that belongs to the stacks; goes on after an error.
 ///
@@ -83,7 +83,7 @@ async fn remove(
             note(kind.word(), name, removed);
         }
     }
-    let until = Instant::now() + if detach { Duration::ZERO } else { grace + PATIENCE };
+    let until = Instant::now() + if detach { Duration::ZERO } else { grace + NODE_LOSS_TIMEOUT };
     for network in &present.networks {
         if !network.spec.as_ref().is_some_and(|spec| is_of(stack, &spec.labels)) {
             continue;
@@ -94,7 +94,7 @@ async fn remove(
             match control.remove_network(request).await {
                 // Tasks end in their own time.
                 Err(status) if by_task(&status) && Instant::now() < until => {
-                    tokio::time::sleep(POLL).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
                 outcome => break outcome.map(drop),
             }

@@ -16,7 +16,7 @@ use shoal_api::{InfoRequest, LocalState, NodeRole, TraceRequest, escape};
 use tokio::time::timeout;
 
 use self::line::{HEADER, json, text};
-use super::client::{Client, PATIENCE};
+use super::client::{Client, NAME_LOOKUP_TIMEOUT};
 use super::listing::{Format, short};
 use super::output::json_line;
 use super::{Usage, say};
@@ -131,7 +131,7 @@ impl Nodes {
             return Ok(Self([(info.node_id, info.name)].into()));
         }
         // Packets are there to be seen also without a leader, and ids will do.
-        let nodes = timeout(PATIENCE, client.nodes()).await.unwrap_or(Ok(Vec::new()));
+        let nodes = timeout(NAME_LOOKUP_TIMEOUT, client.nodes()).await.unwrap_or(Ok(Vec::new()));
         let nodes = nodes.unwrap_or_default();
         Ok(Self(nodes.into_iter().map(|it| (it.id.clone(), it.hostname().to_owned())).collect()))
     }

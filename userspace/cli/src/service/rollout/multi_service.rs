@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use shoal_api::Service;
 
-use super::{Next, Operation, PATIENCE, PollInterval, Watch, passes};
+use super::{LEADER_TIMEOUT, Next, Operation, PollInterval, Watch, passes};
 use crate::client::Client;
 use crate::service::convergence::{Convergence, Snapshot, evaluate};
 use crate::service::flags::Patience;
@@ -78,7 +78,7 @@ async fn follow(
         };
         let (services, tasks, nodes, status) = match asked.await {
             Ok(answers) => answers,
-            Err(error) if passes(&error) && answered.elapsed() < PATIENCE => continue,
+            Err(error) if passes(&error) && answered.elapsed() < LEADER_TIMEOUT => continue,
             Err(error) => return Err(error),
         };
         answered = Instant::now();
