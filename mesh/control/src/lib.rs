@@ -21,7 +21,7 @@
 //! | `manager/allocator` | `allocator`, `pool`, `ports` |
 //! | `manager/resourceapi` | `attached` |
 //! | `manager/scheduler` | `scheduler` |
-//! | `manager/dispatcher` | `dispatcher`, `sessions`, `node_judge`, `assignments` |
+//! | `manager/dispatcher` | `dispatcher`, `sessions`, `node_failure`, `assignments` |
 //! | `ca/reconciler.go` | `root_rotation`, `certificate_policy` |
 
 mod allocator;
@@ -44,8 +44,8 @@ mod instances;
 mod log;
 mod membership;
 mod networks;
+mod node_failure;
 mod node_input;
-mod node_judge;
 mod node_liveness;
 mod node_registration;
 mod orchestrator;

@@ -1,5 +1,5 @@
 //! Keeps each node's deadline: a node is silent when it has missed three heartbeats. What that
-//! means is for [`crate::node_judge`] to say.
+//! means is for [`crate::node_failure`] to say.
 //!
 //! Heartbeats are many and deadlines are few, so a heartbeat only notes its time. The queue of
 //! deadlines is corrected when it is read: however often a node sends heartbeats, it is put back

@@ -26,8 +26,8 @@ use crate::draft::{Draft, Touched};
 use crate::id::Id;
 use crate::instances::Instances;
 use crate::membership::check_addr;
+use crate::node_failure::FailureClassifier;
 use crate::node_input;
-use crate::node_judge::NodeJudge;
 use crate::node_liveness::{Liveness, NodeLiveness, ORPHANED_AFTER};
 use crate::node_registration;
 use crate::orphans::{self, Orphans};
@@ -47,7 +47,7 @@ pub(crate) struct Dispatcher {
     /// Nodes with a new session, whose description is not stored yet.
     unregistered: BTreeSet<Id>,
     liveness: NodeLiveness,
-    judge: NodeJudge,
+    classifier: FailureClassifier,
     /// Whether the log says that the managers are cut off.
     told_cut_off: bool,
     /// Raft id of the manager that this runs on.
@@ -173,7 +173,7 @@ impl Dispatcher {
             sessions: Sessions::default(),
             unregistered: BTreeSet::new(),
             liveness,
-            judge: NodeJudge::new(now, store.node_count() > 0),
+            classifier: FailureClassifier::new(now, store.node_count() > 0),
             told_cut_off: false,
             leader: None,
             instances: Instances::default(),
@@ -218,7 +218,7 @@ impl Dispatcher {
         let node_id = request.node_id.clone();
         let id = Id::of(&node_id);
         self.liveness.set(id, Liveness::alive(store, now));
-        self.judge.set_restarting(id, false);
+        self.classifier.set_restarting(id, false);
         self.unregistered.insert(id);
         self.due_policies.nodes.insert(id);
         let older = self.sessions.open(session_id.clone(), request);
@@ -341,7 +341,7 @@ impl Dispatcher {
             None => {
                 self.liveness.remove(id);
                 self.instances.forget(id);
-                self.judge.set_restarting(*id, false);
+                self.classifier.set_restarting(*id, false);
                 self.orphans.give_up(id, orphans::REMOVED);
                 Refusal::Removed { id: id.to_string() }
             }

@@ -1,5 +1,5 @@
 //! What the dispatcher does about silent nodes: it collects the evidence, asks the
-//! [judge](crate::node_judge), and stores the verdict as the node's state.
+//! [classifier](crate::node_failure), and stores the verdict as the node's state.
 
 use shoal_api::duration::HEARTBEATS_MISSED;
 use shoal_api::time::Timestamp;
@@ -9,7 +9,7 @@ use super::Dispatcher;
 use crate::draft::Draft;
 use crate::id::Id;
 use crate::log::LogLine;
-use crate::node_judge::{Case, HOST_RESPONDS, UNREACHABLE, Verdict, fresh};
+use crate::node_failure::{Case, HOST_RESPONDS, UNREACHABLE, Verdict, fresh};
 use crate::node_liveness::{Liveness, ORPHANED_AFTER, period};
 use crate::orphans;
 use crate::refusal::Refusal;
@@ -30,7 +30,8 @@ impl Dispatcher {
         let now = draft.now();
         let mut suspects = report.unreachable.iter().filter_map(|number| numbered(draft, *number));
         let suspects_leader = suspects.any(|node| self.is_own(node));
-        for number in self.judge.heard(witness, report, suspects_leader, (now, period(draft))) {
+        for number in self.classifier.heard(witness, report, suspects_leader, (now, period(draft)))
+        {
             let node = numbered(draft, number);
             let is_back = |node: &&Node| {
                 node.state() == NodeState::Down
@@ -53,7 +54,7 @@ impl Dispatcher {
         caller: &str,
     ) -> Option<LogLine> {
         let id = self.own_session(session_id, caller)?;
-        self.judge.set_restarting(id, true);
+        self.classifier.set_restarting(id, true);
         let name = store.node(&id)?.hostname();
         Some(LogLine::info(format!("the daemon of node {name} stops for a restart")))
     }
@@ -67,7 +68,7 @@ impl Dispatcher {
             && is_older
             && now.since(seen) < fresh(period(store))
         {
-            self.judge.set_restarting(id, true);
+            self.classifier.set_restarting(id, true);
         }
     }
 
@@ -96,12 +97,12 @@ impl Dispatcher {
                 _ => {}
             }
         }
-        if self.told_cut_off && !self.judge.is_cut_off(self.now) {
+        if self.told_cut_off && !self.classifier.is_cut_off(self.now) {
             self.told_cut_off = false;
             let text = "most nodes send heartbeats again: tasks are replaced as usual";
             context.log.push(LogLine::info(text.to_owned()));
         }
-        context.is_in_doubt = self.judge.is_in_doubt(self.now);
+        context.is_in_doubt = self.classifier.is_in_doubt(self.now);
     }
 
     fn count_silent(&mut self, store: &Store, context: &mut StepContext<'_>) {
@@ -111,7 +112,7 @@ impl Dispatcher {
         if silent * 2 <= all || is_new {
             return;
         }
-        self.judge.most_are_silent(self.now);
+        self.classifier.most_are_silent(self.now);
         // The only node of a cluster is not cut off from anybody.
         if all > 1 && !std::mem::replace(&mut self.told_cut_off, true) {
             context.log.push(LogLine::warning(format!(
@@ -131,7 +132,8 @@ impl Dispatcher {
         self.liveness.set(id, Liveness::Silent { seen, next: next_look(draft) });
         let node = draft.node(&id)?;
         let is_own = self.is_own(node);
-        match self.judge.verdict(&Case { node, seen, period: period(draft), is_own }, self.now) {
+        match self.classifier.verdict(&Case { node, seen, period: period(draft), is_own }, self.now)
+        {
             Verdict::Wait => None,
             Verdict::Unknown(why) => {
                 set_state(draft, &id, NodeState::Unknown, why);

@@ -1,4 +1,4 @@
-//! Decides what a node's silence means: its host is down, or only its daemon is away.
+//! Node failure classification: whether a silent node's host is down, or only its daemon is away.
 //!
 //! Missed heartbeats show nothing but that the leader does not hear the daemon. The evidence about
 //! the host comes from the other nodes, which probe its kernel over the data path and report the
@@ -64,7 +64,7 @@ struct Evidence {
 
 /// What one leader knows about hosts.
 #[derive(Debug)]
-pub(crate) struct NodeJudge {
+pub(crate) struct FailureClassifier {
     /// By node number.
     evidence: HashMap<u32, Evidence, Hasher>,
     /// Nodes whose daemons have announced a restart.
@@ -83,7 +83,7 @@ pub(crate) fn fresh(period: Duration) -> Duration {
     period.saturating_mul(HEARTBEATS_MISSED) / 2
 }
 
-impl NodeJudge {
+impl FailureClassifier {
     /// * `has_nodes` - whether the leader takes over a cluster.
     pub(crate) fn new(now: Timestamp, has_nodes: bool) -> Self {
         Self {
