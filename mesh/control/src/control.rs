@@ -14,10 +14,10 @@ use shoal_api::{
 };
 
 use crate::answer::WriteAnswer;
+use crate::bootstrap::{self, Founding};
 use crate::certificate_policy::CertificatePolicy;
 use crate::dispatcher::{Dispatcher, Heartbeat};
 use crate::draft::{Draft, Touched};
-use crate::founding::{self, Founding};
 use crate::log::{self, LogLine};
 use crate::membership::{self, Reachable};
 use crate::refusal::Refusal;
@@ -292,10 +292,10 @@ impl Control {
     fn take_in(&mut self, draft: &mut Draft<'_>, step: &mut Step, input: Input, now: Timestamp) {
         let (id, result) = match input {
             Input::Bootstrap { id, founding } => {
-                (id, founding::bootstrap(draft, &mut self.ids, *founding))
+                (id, bootstrap::bootstrap(draft, &mut self.ids, *founding))
             }
             Input::ForceNew { id, node, raft_id } => {
-                (id, founding::force_new(draft, node, raft_id))
+                (id, bootstrap::force_new(draft, node, raft_id))
             }
             Input::Write { id, write, .. } => {
                 (id, requests::write(draft, &mut self.ids, write, &self.reachable))

@@ -3,6 +3,7 @@
 //! `Bed` commits every batch at the next index, as Raft would, and has one session per node.
 
 mod allocator;
+mod bootstrap;
 mod cluster;
 mod cost;
 mod data_path;
@@ -10,7 +11,6 @@ mod dispatcher;
 mod drain;
 mod enforcer;
 mod features;
-mod founding;
 mod global;
 mod jobs;
 mod long_life;

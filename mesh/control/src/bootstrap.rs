@@ -1,4 +1,4 @@
-//! How a cluster begins, and how one manager goes on without the others.
+//! Bootstrap of a new cluster, and forced recovery from one manager after loss of quorum.
 //!
 //! The founder brings all that is random, like the root, the tokens and the unlock key, since its
 //! own certificate is issued by that root before there is a manager. After `--force-new-cluster`

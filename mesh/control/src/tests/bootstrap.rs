@@ -1,4 +1,4 @@
-//! How a cluster begins, and how one manager goes on without the others.
+//! Bootstrap of a new cluster, and forced recovery from one manager after loss of quorum.
 
 use shoal_api::{ClusterSpec, NodeDescription, NodeRole};
 
