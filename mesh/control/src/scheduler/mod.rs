@@ -19,7 +19,7 @@
 //!
 //! Source: `SwarmKit`, design/scheduler.md, "Scheduling algorithm".
 
-mod alone;
+mod benchmark;
 mod failures;
 mod filters;
 mod hash;
@@ -38,7 +38,7 @@ use std::time::Duration;
 use shoal_api::time::Timestamp;
 use shoal_api::{Exclusion, SchedulerFilter as Filter, Task, TaskState, TaskStatus};
 
-pub use self::alone::schedule_alone;
+pub use self::benchmark::schedule_alone;
 use self::failures::SpecKey;
 use self::filters::Needs;
 use self::hash::{Map, Mix};

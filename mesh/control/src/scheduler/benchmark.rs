@@ -1,4 +1,4 @@
-//! The scheduler without the other roles, for benchmarks.
+//! Benchmark entry point: the scheduler without the other roles.
 
 use std::collections::BTreeSet;
 
