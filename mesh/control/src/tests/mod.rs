@@ -14,7 +14,6 @@ mod features;
 mod global;
 mod jobs;
 mod long_life;
-mod making_room;
 mod membership;
 mod networks;
 mod node_input;
@@ -33,6 +32,7 @@ mod service_status;
 mod sessions;
 mod silence;
 mod start_first;
+mod start_first_capacity;
 mod store;
 mod update;
 
