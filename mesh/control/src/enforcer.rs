@@ -42,7 +42,7 @@ pub(crate) struct Enforcer {
     /// The nodes, as of the last look.
     nodes: BTreeMap<Id, Arc<Node>>,
     /// Services that restrict their nodes, as of the last look.
-    wishes: BTreeMap<Id, Wish>,
+    placements: BTreeMap<Id, DesiredPlacement>,
     due: BTreeMap<Id, Due>,
     /// Marked tasks whose end was not reported yet.
     marked: BTreeSet<Id>,
@@ -51,7 +51,7 @@ pub(crate) struct Enforcer {
 
 /// Which nodes a service accepts, and whether it is being updated.
 #[derive(Clone, Debug, PartialEq)]
-struct Wish {
+struct DesiredPlacement {
     constraints: Vec<String>,
     platforms: Vec<Platform>,
     update: UpdatePhase,
@@ -84,7 +84,9 @@ impl Role for Enforcer {
             self.due.insert(id, Due { all: true, ..Due::default() });
         }
         for service in store.services() {
-            self.wishes.extend(Wish::of(service).map(|wish| (Id::of(&service.id), wish)));
+            self.placements.extend(
+                DesiredPlacement::of(service).map(|desired| (Id::of(&service.id), desired)),
+            );
         }
         let marked = store.tasks().filter(|task| !task.misplaced.is_empty());
         self.marked = marked.map(|task| Id::of(&task.id)).collect();
@@ -132,12 +134,15 @@ impl Enforcer {
 
     fn see_service(&mut self, store: &Store, id: Id) {
         let service = store.service(&id);
-        let Some((service, wish)) = service.and_then(|it| Some((it, Wish::of(it)?))) else {
-            self.wishes.remove(&id);
+        let Some((service, desired)) = service.and_then(|it| Some((it, DesiredPlacement::of(it)?)))
+        else {
+            self.placements.remove(&id);
             return;
         };
-        let update = wish.update;
-        if self.wishes.insert(id, wish.clone()) == Some(wish) || update != UpdatePhase::NoUpdate {
+        let update = desired.update;
+        if self.placements.insert(id, desired.clone()) == Some(desired)
+            || update != UpdatePhase::NoUpdate
+        {
             return;
         }
         for (node_id, node) in &self.nodes {
@@ -158,7 +163,7 @@ impl Enforcer {
             let wanted = task.desired_state() <= TaskState::Complete && task.misplaced.is_empty();
             let asks = reservations(task).is_some()
                 || !task.generic.is_empty()
-                || self.wishes.contains_key(&Id::of(&task.service_id));
+                || self.placements.contains_key(&Id::of(&task.service_id));
             placed && wanted && asks
         };
         let mut tasks: Vec<_> = draft.tasks_of_node(node_id).filter(concerned).cloned().collect();
@@ -193,7 +198,7 @@ impl Enforcer {
     fn refuses(&self, store: &Store, service_id: &str, node: &Node, due: &Due) -> bool {
         let id = Id::of(service_id);
         let Some(service) = store.service(service_id) else { return false };
-        let concerned = match self.wishes.get(&id).map(|wish| wish.update) {
+        let concerned = match self.placements.get(&id).map(|desired| desired.update) {
             Some(UpdatePhase::NoUpdate) => due.changed || due.all || due.services.contains(&id),
             Some(UpdatePhase::Paused) => due.changed,
             Some(UpdatePhase::Updating) | None => false,
@@ -234,7 +239,7 @@ pub(crate) fn placement_fits(service: &Service, node: &Node) -> bool {
     })
 }
 
-impl Wish {
+impl DesiredPlacement {
     /// `None` if the service accepts any node, or is being removed.
     fn of(service: &Service) -> Option<Self> {
         let task = service.spec.as_ref().and_then(|spec| spec.task.as_ref());
@@ -310,8 +315,8 @@ fn take_generic(left: &mut Vec<GenericResource>, wanted: &GenericResource) -> bo
 
 /// Reserved CPUs in billionths and bytes of memory; `None` if the task reserves neither.
 fn reservations(task: &Task) -> Option<(u64, u64)> {
-    let wish = task.spec.as_ref().and_then(|spec| spec.reservations())?;
-    let both = (wish.nano_cpus, wish.memory_bytes);
+    let reserved = task.spec.as_ref().and_then(|spec| spec.reservations())?;
+    let both = (reserved.nano_cpus, reserved.memory_bytes);
     (both != (0, 0)).then_some(both)
 }
 

@@ -45,17 +45,17 @@ pub(crate) struct Chosen {
 pub(crate) fn choose(
     store: &Store,
     id: &str,
-    wishes: &[PortConfig],
+    requested: &[PortConfig],
     given: &[PortConfig],
 ) -> Result<Chosen, Refusal> {
-    let mut chosen = Chosen { ports: wishes.to_vec(), last: None };
-    if wishes.is_empty() {
+    let mut chosen = Chosen { ports: requested.to_vec(), last: None };
+    if requested.is_empty() {
         return Ok(chosen);
     }
-    let taken = TakenPorts::of(store, id, wishes);
-    let mut named = single_ports(wishes).filter(|port| port.published_port != 0);
+    let taken = TakenPorts::of(store, id, requested);
+    let mut named = single_ports(requested).filter(|port| port.published_port != 0);
     named.try_for_each(|port| taken.check(&port))?;
-    for index in 0..wishes.len() {
+    for index in 0..requested.len() {
         let port = chosen.ports[index];
         if port.published_port != 0 || port.is_host() {
             continue;
@@ -144,9 +144,9 @@ struct TakenPorts<'s> {
 
 impl<'s> TakenPorts<'s> {
     /// Reads all nodes and services. Tasks are read only where the scheduler chose their ports.
-    fn of(store: &'s Store, id: &'s str, wishes: &[PortConfig]) -> Self {
+    fn of(store: &'s Store, id: &'s str, requested: &[PortConfig]) -> Self {
         let mut taken = Self { store, id, own: BTreeMap::new(), host: BTreeMap::new() };
-        if wishes.iter().all(PortConfig::is_host) {
+        if requested.iter().all(PortConfig::is_host) {
             return taken;
         }
         for node in store.nodes() {

@@ -54,12 +54,12 @@ pub(crate) struct PerNode<K> {
     reconciler: Reconciler<K>,
     /// The nodes, as of the last look.
     nodes: BTreeMap<Id, Arc<Node>>,
-    wishes: BTreeMap<Id, Wish>,
+    desired_services: BTreeMap<Id, DesiredService>,
 }
 
 /// The parts of a service that matter to all its nodes.
 #[derive(Debug, PartialEq)]
-struct Wish {
+struct DesiredService {
     placement: Option<Placement>,
     /// With a new version, the tasks on paused nodes must be passed over again.
     spec_version: u64,
@@ -73,7 +73,7 @@ impl<K: NodeSlotKey> Role for PerNode<K> {
     fn reset(&mut self, store: &Store) {
         self.reconciler.reset(store);
         self.nodes = store.nodes().map(|node| (Id::of(&node.id), node.clone())).collect();
-        self.wishes.clear();
+        self.desired_services.clear();
         for service in store.services() {
             self.hear_of_service(service);
         }
@@ -90,7 +90,7 @@ impl<K: NodeSlotKey> Role for PerNode<K> {
                 Touched::Node(id) => self.hear_of_node(draft, *id),
                 Touched::Service(id) => match draft.service(id) {
                     Some(service) => self.hear_of_service(service),
-                    None => drop(self.wishes.remove(id)),
+                    None => drop(self.desired_services.remove(id)),
                 },
                 Touched::Task { .. } | Touched::Network(_) | Touched::Cluster => {}
             }
@@ -109,8 +109,8 @@ impl<K: NodeSlotKey> Role for PerNode<K> {
 
 impl<K: NodeSlotKey> PerNode<K> {
     pub(crate) fn new(mode: ServiceMode) -> Self {
-        let (nodes, wishes) = (BTreeMap::new(), BTreeMap::new());
-        Self { mode, reconciler: Reconciler::new(mode), nodes, wishes }
+        let (nodes, desired_services) = (BTreeMap::new(), BTreeMap::new());
+        Self { mode, reconciler: Reconciler::new(mode), nodes, desired_services }
     }
 
     fn hear_of_node(&mut self, store: &Store, id: Id) {
@@ -127,8 +127,8 @@ impl<K: NodeSlotKey> PerNode<K> {
         if before.is_none() && store.node(&id).is_none() {
             return;
         }
-        for (service, wish) in &self.wishes {
-            self.reconciler.check(*service, [K::at(id, wish.run)]);
+        for (service, desired) in &self.desired_services {
+            self.reconciler.check(*service, [K::at(id, desired.run)]);
         }
     }
 
@@ -139,11 +139,11 @@ impl<K: NodeSlotKey> PerNode<K> {
         let id = Id::of(&service.id);
         let placement = service.spec.as_ref().and_then(|spec| spec.placement().cloned());
         let spec_version = service.spec_version;
-        let wish = Wish { placement, spec_version, run: service.job_iteration() };
-        if self.wishes.get(&id) != Some(&wish) {
+        let desired = DesiredService { placement, spec_version, run: service.job_iteration() };
+        if self.desired_services.get(&id) != Some(&desired) {
             self.reconciler.meet(service);
-            self.reconciler.check(id, self.nodes.keys().map(|node| K::at(*node, wish.run)));
-            self.wishes.insert(id, wish);
+            self.reconciler.check(id, self.nodes.keys().map(|node| K::at(*node, desired.run)));
+            self.desired_services.insert(id, desired);
         }
     }
 }

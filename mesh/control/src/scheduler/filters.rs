@@ -65,9 +65,9 @@ impl Needs {
         let placement = present.or(spec).and_then(|spec| spec.placement.as_ref());
         let none = Placement::default();
         let placement = placement.unwrap_or(&none);
-        let wish = spec.and_then(|spec| spec.reservations());
+        let reserved = spec.and_then(|spec| spec.reservations());
         let mut generic = BTreeMap::new();
-        for resource in wish.map_or(&[][..], |wish| &wish.generic) {
+        for resource in reserved.map_or(&[][..], |reserved| &reserved.generic) {
             let count = match &resource.value {
                 Some(generic_resource::Value::Discrete(count)) => *count,
                 Some(generic_resource::Value::Named(_)) => 1,
@@ -83,8 +83,8 @@ impl Needs {
         let spread = placement.preferences.iter().map(|preference| &preference.spread);
         let is_label = |key: &&String| constraint::spread_value(key, &Node::default()).is_some();
         Self {
-            nano_cpus: wish.map_or(0, |wish| wish.nano_cpus),
-            memory_bytes: wish.map_or(0, |wish| wish.memory_bytes),
+            nano_cpus: reserved.map_or(0, |reserved| reserved.nano_cpus),
+            memory_bytes: reserved.map_or(0, |reserved| reserved.memory_bytes),
             generic,
             constraints: constraint::parse(&placement.constraints).ok(),
             placement: placement.clone(),
@@ -178,17 +178,17 @@ pub(super) fn choose_ports(
 ) -> Option<Vec<PortConfig>> {
     let mut chosen = ports.to_vec();
     for index in 0..chosen.len() {
-        let wish = chosen[index];
-        if !wish.is_host() || wish.published_port != 0 {
+        let requested = chosen[index];
+        if !requested.is_host() || requested.published_port != 0 {
             continue;
         }
         let free = |port: &u32| {
-            let candidate = (wish.protocol, *port);
+            let candidate = (requested.protocol, *port);
             let is_chosen =
-                |it: &PortConfig| it.protocol == wish.protocol && it.is_published_as(*port);
+                |it: &PortConfig| it.protocol == requested.protocol && it.is_published_as(*port);
             !chosen.iter().any(is_chosen)
                 && !row.uses_port(candidate)
-                && store.holder(&Claim::Port(wish.protocol, *port)).is_none()
+                && store.holder(&Claim::Port(requested.protocol, *port)).is_none()
         };
         let port = DYNAMIC_PORTS.clone().find(free)?;
         chosen[index].published_port = port;

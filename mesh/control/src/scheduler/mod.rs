@@ -526,8 +526,8 @@ fn assign(
     let it = left.unwrap_or_else(|| nodes.info(row));
     let mut ports = None;
     if needs.chooses_ports {
-        let wishes = draft.task(&id).map_or(&[][..], |task| &task.ports);
-        ports = filters::choose_ports(draft, it, wishes);
+        let requested = draft.task(&id).map_or(&[][..], |task| &task.ports);
+        ports = filters::choose_ports(draft, it, requested);
         if ports.is_none() {
             return false;
         }

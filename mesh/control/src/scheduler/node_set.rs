@@ -444,12 +444,12 @@ fn failure(task: &Task) -> Option<Failure> {
 }
 
 fn reserved(task: &Task) -> Option<Box<Reserved>> {
-    let wish = task.spec.as_ref().and_then(|spec| spec.reservations());
+    let reservations = task.spec.as_ref().and_then(|spec| spec.reservations());
     let ports = task.ports.iter().filter(|port| port.is_host() && port.published_port != 0);
     let ports = ports.flat_map(|port| port.each());
     let reserved = Reserved {
-        nano_cpus: wish.map_or(0, |wish| wish.nano_cpus),
-        memory_bytes: wish.map_or(0, |wish| wish.memory_bytes),
+        nano_cpus: reservations.map_or(0, |reservations| reservations.nano_cpus),
+        memory_bytes: reservations.map_or(0, |reservations| reservations.memory_bytes),
         generic: task.generic.clone(),
         ports: ports.map(|port| host_port(&port)).collect(),
     };

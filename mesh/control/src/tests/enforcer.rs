@@ -3,7 +3,7 @@
 use shoal_api::id::IdSource;
 use shoal_api::{NodeAvailability, Service, Task, TaskState, UpdateState, UpdateStatus};
 
-use super::scheduler_model::{CPU, Rig, Wish, node, service};
+use super::scheduler_model::{CPU, Requirements, Rig, node, service};
 use super::{Bed, spec};
 use crate::draft::{Draft, ROOM};
 use crate::enforcer::{CONSTRAINTS, Enforcer, RESOURCES};
@@ -17,11 +17,11 @@ struct Guard {
 
 impl Guard {
     /// Two nodes, in zone `a` and `b`, and tasks of a service with that wish.
-    fn new(wish: &Wish, tasks: usize) -> Self {
+    fn new(requirements: &Requirements, tasks: usize) -> Self {
         let mut rig = Rig::new();
         rig.put_node(node("n1", &[("zone", "a")], 4, 2, &["gpu-a", "gpu-b"]));
         rig.put_node(node("n2", &[("zone", "b")], 4, 2, &["gpu-a", "gpu-b"]));
-        rig.put_service(service("web", wish));
+        rig.put_service(service("web", requirements));
         rig.add_tasks("web", &vec![""; tasks]);
         let mut enforcer = Enforcer::default();
         enforcer.reset(&rig.store);
@@ -81,8 +81,8 @@ impl Guard {
     }
 }
 
-fn in_zone(constraint: &'static str) -> Wish {
-    Wish { constraints: vec![constraint], ..Wish::default() }
+fn in_zone(constraint: &'static str) -> Requirements {
+    Requirements { constraints: vec![constraint], ..Requirements::default() }
 }
 
 fn relabel(node: &mut shoal_api::Node, zone: &str) {
@@ -125,14 +125,14 @@ fn a_misplaced_tasks_end_says_why() {
 
 #[test]
 fn a_changed_constraint_moves_what_it_no_longer_lets_stay() {
-    let mut guard = Guard::new(&Wish::default(), 2);
+    let mut guard = Guard::new(&Requirements::default(), 2);
     guard.edit_service(|service| ask_for(service, "node.labels.zone==b"));
     assert_eq!(guard.marked(), [("t00001", "n1", CONSTRAINTS)]);
 }
 
 #[test]
 fn an_update_has_its_own_pace() {
-    let mut guard = Guard::new(&Wish::default(), 2);
+    let mut guard = Guard::new(&Requirements::default(), 2);
     let status =
         |state: UpdateState| Some(UpdateStatus { state: state.into(), ..UpdateStatus::default() });
     guard.edit_service(|service| {
@@ -153,7 +153,7 @@ fn an_update_has_its_own_pace() {
 
 #[test]
 fn a_node_that_shrank_keeps_its_oldest_tasks() {
-    let mut guard = Guard::new(&Wish { cpus: 1, gpus: 1, ..Wish::default() }, 4);
+    let mut guard = Guard::new(&Requirements { cpus: 1, gpus: 1, ..Requirements::default() }, 4);
     let shrink = |cpus: u64, gpus: usize| {
         move |node: &mut shoal_api::Node| {
             let description = node.description.as_mut().unwrap();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use shoal_api::{Kind, NodeAvailability, NodeState, Obstacle, TaskState};
 
-use super::scheduler_model::{Rig, Wish, node, service};
+use super::scheduler_model::{Requirements, Rig, node, service};
 use super::{Bed, session, spec};
 use crate::Input;
 use crate::draft::ROOM;
@@ -112,14 +112,14 @@ fn nodes_of(rig: &Rig) -> Vec<&str> {
 }
 
 /// Places two tasks of one service. Checks where the first goes, and why the second waits.
-fn check_second(zones: &[&str], wish: &Wish, expected: (&str, &str)) {
+fn check_second(zones: &[&str], requirements: &Requirements, expected: (&str, &str)) {
     let mut rig = rig(zones);
-    rig.put_service(service("web", wish));
+    rig.put_service(service("web", requirements));
     rig.add_tasks("web", &["", ""]);
     let [first, second] =
         ["t00001", "t00002"].map(|id| rig.store.task(id).unwrap().node_id.clone());
-    assert_eq!((first.as_str(), second.as_str()), (expected.0, ""), "{wish:?}");
-    assert_eq!(rig.err("t00002"), expected.1, "{wish:?}");
+    assert_eq!((first.as_str(), second.as_str()), (expected.0, ""), "{requirements:?}");
+    assert_eq!(rig.err("t00002"), expected.1, "{requirements:?}");
 }
 
 /// The error of a task for which the only node has too little free.
@@ -133,19 +133,35 @@ fn short(reserved: &str, free: &str) -> String {
 #[test]
 fn a_task_that_fits_nowhere_says_which_filters_how_many_nodes_failed() {
     let err = short("3 CPUs", "1 CPUs");
-    check_second(&["a"], &Wish { cpus: 3, ..Wish::default() }, ("n1", &err));
-    check_second(&["a"], &Wish { ssds: 2, ..Wish::default() }, ("n1", &short("2 SSD", "0 SSD")));
-    check_second(&["a"], &Wish { gpus: 2, ..Wish::default() }, ("n1", &short("2 GPU", "0 GPU")));
+    check_second(&["a"], &Requirements { cpus: 3, ..Requirements::default() }, ("n1", &err));
+    check_second(
+        &["a"],
+        &Requirements { ssds: 2, ..Requirements::default() },
+        ("n1", &short("2 SSD", "0 SSD")),
+    );
+    check_second(
+        &["a"],
+        &Requirements { gpus: 2, ..Requirements::default() },
+        ("n1", &short("2 GPU", "0 GPU")),
+    );
     let err = "no suitable node (host-mode port already in use on 1 node)";
-    check_second(&["a"], &Wish { host_ports: vec![8080], ..Wish::default() }, ("n1", err));
+    check_second(
+        &["a"],
+        &Requirements { host_ports: vec![8080], ..Requirements::default() },
+        ("n1", err),
+    );
     let err = "no suitable node (max replicas per node limit exceed)";
-    check_second(&["a"], &Wish { max_replicas: 1, ..Wish::default() }, ("n1", err));
-    let in_a = Wish { constraints: vec!["node.labels.zone==a"], cpus: 3, ..Wish::default() };
+    check_second(&["a"], &Requirements { max_replicas: 1, ..Requirements::default() }, ("n1", err));
+    let in_a = Requirements {
+        constraints: vec!["node.labels.zone==a"],
+        cpus: 3,
+        ..Requirements::default()
+    };
     let err = "no suitable node (scheduling constraints not satisfied on 2 nodes; \
                insufficient resources on 1 node); \
                a task reserves 3 CPUs, more than is free: n2 has 1 CPUs";
     check_second(&["b", "a", ""], &in_a, ("n2", err));
-    let arm = Wish { arch: "arm64", ..Wish::default() };
+    let arm = Requirements { arch: "arm64", ..Requirements::default() };
     let err = "no suitable node (unsupported platform on 2 nodes); \
                no node has a platform of the image (/arm64): they have linux/x86_64";
     check_second(&["a", "b"], &arm, ("", err));
@@ -154,7 +170,7 @@ fn a_task_that_fits_nowhere_says_which_filters_how_many_nodes_failed() {
 #[test]
 fn what_is_reserved_is_free_again_when_the_task_ended_and_not_before() {
     let mut rig = rig(&["a"]);
-    rig.put_service(service("web", &Wish { cpus: 3, gpus: 1, ..Wish::default() }));
+    rig.put_service(service("web", &Requirements { cpus: 3, gpus: 1, ..Requirements::default() }));
     rig.add_tasks("web", &["", ""]);
     rig.step(|draft| {
         draft.edit_task("t00001", |task| task.set_desired_state(TaskState::Shutdown));
@@ -168,7 +184,7 @@ fn what_is_reserved_is_free_again_when_the_task_ended_and_not_before() {
 #[test]
 fn named_resources_are_handed_out_by_name() {
     let mut rig = rig(&["a"]);
-    rig.put_service(service("web", &Wish { gpus: 1, ..Wish::default() }));
+    rig.put_service(service("web", &Requirements { gpus: 1, ..Requirements::default() }));
     rig.add_tasks("web", &["", ""]);
     let names = rig.store.tasks().map(|task| format!("{:?}", task.generic[0].value));
     let names: Vec<_> = names.collect();
@@ -178,7 +194,8 @@ fn named_resources_are_handed_out_by_name() {
 #[test]
 fn host_ports_are_chosen_per_node_and_beside_what_services_publish() {
     let mut rig = rig(&["a", "b"]);
-    let mut published = service("published", &Wish { host_ports: vec![30_000], ..Wish::default() });
+    let mut published =
+        service("published", &Requirements { host_ports: vec![30_000], ..Requirements::default() });
     let port = &mut published.endpoint.as_mut().unwrap().ports[0];
     port.publish_mode = 0;
     let ports = vec![*port];
@@ -186,7 +203,10 @@ fn host_ports_are_chosen_per_node_and_beside_what_services_publish() {
         let (id, spec) = ("published".into(), Some(published));
         draft.put(shoal_api::Service { id, spec, ports, ..shoal_api::Service::default() });
     });
-    rig.put_service(service("web", &Wish { host_ports: vec![0, 30_001, 0], ..Wish::default() }));
+    rig.put_service(service(
+        "web",
+        &Requirements { host_ports: vec![0, 30_001, 0], ..Requirements::default() },
+    ));
     rig.add_tasks("web", &["", ""]);
     for task in rig.store.tasks() {
         let ports: Vec<_> = task.ports.iter().map(|port| port.published_port).collect();
@@ -197,7 +217,7 @@ fn host_ports_are_chosen_per_node_and_beside_what_services_publish() {
 #[test]
 fn a_task_needs_its_own_host_ports_whatever_those_wait_for_that_are_of_an_earlier_spec() {
     let mut rig = rig(&["a"]);
-    let ports = |port| Wish { host_ports: vec![port], ..Wish::default() };
+    let ports = |port| Requirements { host_ports: vec![port], ..Requirements::default() };
     rig.put_service(service("other", &ports(9_001)));
     rig.add_tasks("other", &[""]);
     rig.put_service(service("web", &ports(9_001)));
@@ -216,7 +236,10 @@ fn a_nodes_own_ports_are_taken() {
     let addr = "10.0.0.1:2377".to_owned();
     manager.manager = Some(shoal_api::ManagerStatus { raft_id: 1, addr });
     rig.put_node(manager);
-    rig.put_service(service("web", &Wish { host_ports: vec![2_377], ..Wish::default() }));
+    rig.put_service(service(
+        "web",
+        &Requirements { host_ports: vec![2_377], ..Requirements::default() },
+    ));
     rig.add_tasks("web", &[""]);
     let err = "no suitable node (host-mode port already in use on 1 node)";
     assert_eq!(rig.err("t00001"), err);
@@ -225,7 +248,10 @@ fn a_nodes_own_ports_are_taken() {
 #[test]
 fn tasks_spread_evenly_over_labels_however_many_nodes_have_them() {
     let mut rig = rig(&["a", "a", "a", "b", "b", "", "c"]);
-    rig.put_service(service("web", &Wish { spread: vec!["node.labels.zone"], ..Wish::default() }));
+    rig.put_service(service(
+        "web",
+        &Requirements { spread: vec!["node.labels.zone"], ..Requirements::default() },
+    ));
     rig.add_tasks("web", &[""; 26]);
     let count = |nodes: &[&str]| nodes_of(&rig).iter().filter(|node| nodes.contains(node)).count();
     let zones = [&["n1", "n2", "n3"][..], &["n4", "n5"], &["n6"], &["n7"]].map(count);
@@ -238,8 +264,8 @@ fn tasks_spread_evenly_over_labels_however_many_nodes_have_them() {
 #[test]
 fn a_node_that_fails_a_spec_five_times_is_taken_last_for_that_spec_only() {
     let mut rig = rig(&["a", "b"]);
-    rig.put_service(service("web", &Wish::default()));
-    rig.put_service(service("db", &Wish::default()));
+    rig.put_service(service("web", &Requirements::default()));
+    rig.put_service(service("db", &Requirements::default()));
     for _ in 0..5 {
         let task = rig.pending("web", "n1");
         let id = task.id.clone();
@@ -263,7 +289,7 @@ fn a_node_that_fails_a_spec_five_times_is_taken_last_for_that_spec_only() {
 #[test]
 fn a_task_that_has_its_node_waits_for_that_one() {
     let mut rig = rig(&["a", "b"]);
-    rig.put_service(service("web", &Wish { cpus: 3, ..Wish::default() }));
+    rig.put_service(service("web", &Requirements { cpus: 3, ..Requirements::default() }));
     rig.add_tasks("web", &["n1", "n1"]);
     assert_eq!(rig.store.task("t00001").unwrap().state(), TaskState::Assigned);
     assert_eq!(rig.err("t00002"), short("3 CPUs", "1 CPUs"));
@@ -278,21 +304,30 @@ fn a_task_that_has_its_node_waits_for_that_one() {
 #[test]
 fn a_changed_placement_counts_for_what_waits() {
     let mut rig = rig(&["a", "b"]);
-    rig.put_service(service("web", &Wish { constraints: vec!["node.id==n9"], ..Wish::default() }));
+    rig.put_service(service(
+        "web",
+        &Requirements { constraints: vec!["node.id==n9"], ..Requirements::default() },
+    ));
     rig.add_tasks("web", &[""]);
     let err = "no suitable node (scheduling constraints not satisfied on 2 nodes); \
                no node meets node.id==n9: they have n1, n2";
     assert_eq!(rig.err("t00001"), err);
-    rig.put_service(service("web", &Wish { constraints: vec!["node.id==n8"], ..Wish::default() }));
+    rig.put_service(service(
+        "web",
+        &Requirements { constraints: vec!["node.id==n8"], ..Requirements::default() },
+    ));
     assert_eq!(rig.err("t00001"), err.replace("n9", "n8"));
-    rig.put_service(service("web", &Wish { constraints: vec!["node.id==n2"], ..Wish::default() }));
+    rig.put_service(service(
+        "web",
+        &Requirements { constraints: vec!["node.id==n2"], ..Requirements::default() },
+    ));
     assert_eq!(nodes_of(&rig), ["n2"]);
 }
 
 #[test]
 fn a_task_that_fits_nowhere_costs_nothing_until_a_node_changes() {
     let mut rig = rig(&["a", "b"]);
-    rig.put_service(service("web", &Wish { cpus: 5, ..Wish::default() }));
+    rig.put_service(service("web", &Requirements { cpus: 5, ..Requirements::default() }));
     rig.add_tasks("web", &["", ""]);
     assert_eq!(rig.step(|_| {}), 0);
     assert!(!rig.scheduler.has_more() && rig.scheduler.deadline().is_none());
@@ -315,48 +350,55 @@ fn a_task_that_fits_nowhere_costs_nothing_until_a_node_changes() {
 fn a_shortage_is_told_with_what_the_suitable_nodes_have_free() {
     let mut rig = rig(&["a", "a", "b"]);
     for (node, cpus) in [("n1", 3), ("n2", 2), ("n3", 4)] {
-        rig.put_service(service(node, &Wish { cpus, gpus: 1, ..Wish::default() }));
+        rig.put_service(service(node, &Requirements { cpus, gpus: 1, ..Requirements::default() }));
         rig.add_tasks(node, &[node]);
     }
-    let mut check = |name, wish: Wish, expected: &str| {
-        rig.put_service(service(name, &Wish { constraints: vec!["node.labels.zone==a"], ..wish }));
+    let mut check = |name, requirements: Requirements, expected: &str| {
+        rig.put_service(service(
+            name,
+            &Requirements { constraints: vec!["node.labels.zone==a"], ..requirements },
+        ));
         rig.add_tasks(name, &[""]);
         let task = rig.store.tasks_of_service(name).next().unwrap();
         let err = "no suitable node (insufficient resources on 3 nodes); a task reserves";
         assert_eq!(rig.err(&task.id), format!("{err} {expected}"));
     };
     let expected = "3 CPUs, more than is free: n2 has 2 CPUs, n1 has 1 CPUs";
-    check("cpus", Wish { cpus: 3, ..Wish::default() }, expected);
+    check("cpus", Requirements { cpus: 3, ..Requirements::default() }, expected);
     let expected = "1 CPUs and 2 GPU, more than is free: \
                     n1 has 1 CPUs and 1 GPU, n2 has 2 CPUs and 1 GPU";
-    check("both", Wish { cpus: 1, gpus: 2, ..Wish::default() }, expected);
+    check("both", Requirements { cpus: 1, gpus: 2, ..Requirements::default() }, expected);
 }
 
 #[test]
 fn a_task_awaits_capacity_only_if_the_end_of_others_would_help() {
-    let check = |wish: Wish, node: &str, expected: bool| {
+    let check = |requirements: Requirements, node: &str, expected: bool| {
         let mut rig = rig(&["a"]);
-        rig.put_service(service("web", &wish));
+        rig.put_service(service("web", &requirements));
         rig.add_tasks("web", &[node, node]);
         let reason = rig.store.task("t00002").unwrap().unschedulable().unwrap();
-        assert_eq!(reason.awaits_capacity, expected, "{wish:?}");
+        assert_eq!(reason.awaits_capacity, expected, "{requirements:?}");
     };
     for node in ["", "n1"] {
-        check(Wish { cpus: 3, ..Wish::default() }, node, true);
-        check(Wish { host_ports: vec![80], ..Wish::default() }, node, true);
-        check(Wish { max_replicas: 1, ..Wish::default() }, node, true);
-        check(Wish { cpus: 5, ..Wish::default() }, node, false);
-        check(Wish { arch: "arm64", ..Wish::default() }, node, false);
+        check(Requirements { cpus: 3, ..Requirements::default() }, node, true);
+        check(Requirements { host_ports: vec![80], ..Requirements::default() }, node, true);
+        check(Requirements { max_replicas: 1, ..Requirements::default() }, node, true);
+        check(Requirements { cpus: 5, ..Requirements::default() }, node, false);
+        check(Requirements { arch: "arm64", ..Requirements::default() }, node, false);
     }
-    check(Wish { ssds: 3, constraints: vec!["node.id==n9"], ..Wish::default() }, "", false);
+    check(
+        Requirements { ssds: 3, constraints: vec!["node.id==n9"], ..Requirements::default() },
+        "",
+        false,
+    );
 }
 
 #[test]
 fn free_resources_in_a_reason_are_rewritten_at_an_interval() {
     let mut rig = rig(&["a"]);
-    rig.put_service(service("small", &Wish { cpus: 1, ..Wish::default() }));
+    rig.put_service(service("small", &Requirements { cpus: 1, ..Requirements::default() }));
     rig.add_tasks("small", &[""]);
-    rig.put_service(service("large", &Wish { cpus: 4, ..Wish::default() }));
+    rig.put_service(service("large", &Requirements { cpus: 4, ..Requirements::default() }));
     rig.add_tasks("large", &[""]);
     let told = rig.store.task("t00002").unwrap().clone();
     rig.add_tasks("small", &[""]);
@@ -374,7 +416,7 @@ fn free_resources_in_a_reason_are_rewritten_at_an_interval() {
 #[test]
 fn a_new_leader_writes_a_reason_only_where_an_earlier_release_stored_none() {
     let mut rig = rig(&["a"]);
-    rig.put_service(service("web", &Wish { max_replicas: 1, ..Wish::default() }));
+    rig.put_service(service("web", &Requirements { max_replicas: 1, ..Requirements::default() }));
     rig.add_tasks("web", &["", ""]);
     rig.scheduler.reset(&rig.store);
     assert_eq!(rig.step(|_| {}), 0);
@@ -392,7 +434,7 @@ fn a_new_leader_writes_a_reason_only_where_an_earlier_release_stored_none() {
 fn a_large_group_that_fits_nowhere_is_told_why_at_a_pace() {
     let mut rig = rig(&["a"]);
     let mut down = rig.store.node("n1").unwrap().as_ref().clone();
-    rig.put_service(service("web", &Wish { cpus: 5, ..Wish::default() }));
+    rig.put_service(service("web", &Requirements { cpus: 5, ..Requirements::default() }));
     rig.add_tasks("web", &vec![""; 3 * ROOM]);
     down.status.as_mut().unwrap().set_state(NodeState::Down);
     // The tasks were told a reason when they came. They are told the new one three seconds later.
@@ -418,7 +460,7 @@ fn services_take_turns_when_a_batch_is_full() {
     for name in ["a", "b"] {
         rig.put_service(service(
             name,
-            &Wish { constraints: vec!["node.id==n3"], ..Wish::default() },
+            &Requirements { constraints: vec!["node.id==n3"], ..Requirements::default() },
         ));
         rig.add_tasks(name, &vec![""; 3 * ROOM / 2]);
     }

@@ -162,7 +162,7 @@ pub(super) fn node(
 
 /// A service by what it asks for.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Wish {
+pub(super) struct Requirements {
     pub(super) cpus: u64,
     pub(super) ssds: u64,
     pub(super) gpus: u64,
@@ -174,30 +174,33 @@ pub(super) struct Wish {
     pub(super) host_ports: Vec<u32>,
 }
 
-pub(super) fn service(name: &str, wish: &Wish) -> ServiceSpec {
+pub(super) fn service(name: &str, requirements: &Requirements) -> ServiceSpec {
     let count = |kind: &str, count: u64| {
         let value = Some(generic_resource::Value::Discrete(count));
         (count > 0).then(|| GenericResource { kind: kind.into(), value })
     };
     let reservations = ResourceReservations {
-        nano_cpus: wish.cpus * CPU,
+        nano_cpus: requirements.cpus * CPU,
         memory_bytes: 0,
-        generic: count("SSD", wish.ssds).into_iter().chain(count("GPU", wish.gpus)).collect(),
+        generic: count("SSD", requirements.ssds)
+            .into_iter()
+            .chain(count("GPU", requirements.gpus))
+            .collect(),
     };
     let preference = |key: &&str| PlacementPreference { spread: (*key).to_owned() };
-    let platform = Platform { architecture: wish.arch.into(), os: String::new() };
+    let platform = Platform { architecture: requirements.arch.into(), os: String::new() };
     let placement = Placement {
-        constraints: wish.constraints.iter().map(|it| (*it).to_owned()).collect(),
-        preferences: wish.spread.iter().map(preference).collect(),
-        max_replicas: wish.max_replicas,
-        platforms: if wish.arch.is_empty() { Vec::new() } else { vec![platform] },
+        constraints: requirements.constraints.iter().map(|it| (*it).to_owned()).collect(),
+        preferences: requirements.spread.iter().map(preference).collect(),
+        max_replicas: requirements.max_replicas,
+        platforms: if requirements.arch.is_empty() { Vec::new() } else { vec![platform] },
         reschedule_after_ns: None,
     };
     let resources = ResourceRequirements {
         reservations: Some(reservations),
         ..ResourceRequirements::default()
     };
-    let ports = wish.host_ports.iter().map(|port| PortConfig {
+    let ports = requirements.host_ports.iter().map(|port| PortConfig {
         target_port: 80,
         published_port: *port,
         publish_mode: PublishMode::Host.into(),
@@ -220,7 +223,7 @@ pub(super) fn service(name: &str, wish: &Wish) -> ServiceSpec {
 enum Event {
     Node { id: u8, zone: u8, rack: u8, cpus: u64, ssds: u64, gpus: u8, state: u8 },
     NodeGone(u8),
-    Service { id: u8, wish: u8, zone: u8 },
+    Service { id: u8, requirements: u8, zone: u8 },
     Tasks { service: u8, count: u8 },
     BoundTask { service: u8, node: u8 },
     End { task: u8, state: u8 },
@@ -238,7 +241,7 @@ fn event() -> impl Strategy<Value = Event> {
             }
         ),
         1 => (0..6_u8).prop_map(Event::NodeGone),
-        2 => (0..4_u8, 0..8_u8, 0..3_u8).prop_map(|(id, wish, zone)| Event::Service { id, wish, zone }),
+        2 => (0..4_u8, 0..8_u8, 0..3_u8).prop_map(|(id, requirements, zone)| Event::Service { id, requirements, zone }),
         6 => (0..4_u8, 1..8_u8).prop_map(|(service, count)| Event::Tasks { service, count }),
         2 => (0..4_u8, 0..6_u8).prop_map(|(service, node)| Event::BoundTask { service, node }),
         4 => (any::<u8>(), 0..3_u8).prop_map(|(task, state)| Event::End { task, state }),
@@ -249,18 +252,21 @@ fn event() -> impl Strategy<Value = Event> {
     ]
 }
 
-fn wish(number: u8, zone: u8) -> Wish {
+fn requirements(number: u8, zone: u8) -> Requirements {
     let zone =
         ["node.labels.zone==z0", "node.labels.zone!=z1", "node.labels.zone==z2"][usize::from(zone)];
     match number {
-        0 => Wish::default(),
-        1 => Wish { cpus: 2, ..Wish::default() },
-        2 => Wish { ssds: 1, gpus: 1, ..Wish::default() },
-        3 => Wish { constraints: vec![zone], ..Wish::default() },
-        4 => Wish { spread: vec!["node.labels.zone"], cpus: 1, ..Wish::default() },
-        5 => Wish { spread: vec!["node.labels.zone", "node.labels.rack"], ..Wish::default() },
-        6 => Wish { max_replicas: 2, host_ports: vec![0, 0], ..Wish::default() },
-        _ => Wish { host_ports: vec![8080], arch: "amd64", ..Wish::default() },
+        0 => Requirements::default(),
+        1 => Requirements { cpus: 2, ..Requirements::default() },
+        2 => Requirements { ssds: 1, gpus: 1, ..Requirements::default() },
+        3 => Requirements { constraints: vec![zone], ..Requirements::default() },
+        4 => Requirements { spread: vec!["node.labels.zone"], cpus: 1, ..Requirements::default() },
+        5 => Requirements {
+            spread: vec!["node.labels.zone", "node.labels.rack"],
+            ..Requirements::default()
+        },
+        6 => Requirements { max_replicas: 2, host_ports: vec![0, 0], ..Requirements::default() },
+        _ => Requirements { host_ports: vec![8080], arch: "amd64", ..Requirements::default() },
     }
 }
 
@@ -289,9 +295,9 @@ fn happen(rig: &mut Rig, event: &Event) {
         Event::NodeGone(id) => {
             rig.step(|draft| draft.remove(Kind::Node, &names(id)));
         }
-        Event::Service { id, wish: number, zone } => {
+        Event::Service { id, requirements: number, zone } => {
             let name = format!("s{id}");
-            let mut spec = service(&name, &wish(*number, *zone));
+            let mut spec = service(&name, &requirements(*number, *zone));
             // Of a service that is there only the placement may change without a new version.
             if let Some(old) = rig.store.service(&name).and_then(|service| service.spec.clone()) {
                 let placement = spec.task.take().and_then(|task| task.placement.clone());
@@ -369,10 +375,10 @@ fn a_task_is_told_what_those_before_it_left() {
     let mut rig = Rig::new();
     rig.checked = true;
     rig.put_node(node("n0", &[("zone", "z1")], 2, 0, &[]));
-    rig.put_service(service("first", &Wish { cpus: 2, ..Wish::default() }));
+    rig.put_service(service("first", &Requirements { cpus: 2, ..Requirements::default() }));
     let elsewhere = vec!["node.labels.zone==z0"];
-    let wish = Wish { cpus: 2, constraints: elsewhere, ..Wish::default() };
-    rig.put_service(service("second", &wish));
+    let requirements = Requirements { cpus: 2, constraints: elsewhere, ..Requirements::default() };
+    rig.put_service(service("second", &requirements));
     rig.add_tasks("second", &[""]);
     assert!(rig.err("t00001").contains("constraints"));
     // The task that waits is told in the same step in which the other one takes the CPUs.
