@@ -12,7 +12,7 @@ use shoal_api::{NodeState, Service, ServiceMode, Task, TaskState};
 use super::service_pass::ServicePass;
 use super::service_slots::{Map, ServiceSlots, version_of};
 use super::slot_key::{SlotKey, SlotState};
-use super::task::{Fate, goal};
+use super::task::{Fate, target_state};
 use crate::draft::{Draft, Touched};
 use crate::id::Id;
 use crate::scheduler::Rooms;
@@ -196,8 +196,8 @@ impl<K: SlotKey> Reconciler<K> {
             return;
         };
         let slot = K::of_task(task);
-        let goal = store.service(&service_id).map(|service| goal(service));
-        if is_quiet(&self.nodes, slots, slot, task, goal) {
+        let target_state = store.service(&service_id).map(|service| target_state(service));
+        if is_quiet(&self.nodes, slots, slot, task, target_state) {
             return slots.advance(slot, SlotState::of(task), Id::of(&task.node_id));
         }
         slots.insert(id, slot);
@@ -237,10 +237,10 @@ fn is_quiet<K: SlotKey>(
     slots: &ServiceSlots<K>,
     slot: K,
     task: &Task,
-    goal: Option<TaskState>,
+    target_state: Option<TaskState>,
 ) -> bool {
     let node = Id::of(&task.node_id);
-    goal == Some(task.desired_state())
+    target_state == Some(task.desired_state())
         && !task.state().is_terminal()
         && !task.by_update
         && task.misplaced.is_empty()

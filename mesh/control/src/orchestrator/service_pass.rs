@@ -31,7 +31,7 @@ use shoal_api::{Service, ServiceSpec, Task, TaskSpec, TaskState, UpdateOrder};
 use super::restart::{self, OLD_TASK_TIMEOUT};
 use super::service_slots::{Holder, Progress, ServiceSlots};
 use super::slot_key::{SlotKey, SlotState};
-use super::task::{Fate, age_key, goal, is_stopped, is_wanted, new_task};
+use super::task::{Fate, age_key, is_stopped, is_wanted, new_task, target_state};
 use crate::draft::Draft;
 use crate::id::Id;
 use crate::scheduler::{Rooms, Succession, waits_for_its_service};
@@ -262,7 +262,7 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
     /// Replaces a head that has ended, if the restart policy allows it.
     fn follow(&mut self, slot: K, head: &Task, fate: Fate, tasks: &[Arc<Task>]) {
         let now = self.draft.now();
-        if goal(&self.service) == head.state() {
+        if target_state(&self.service) == head.state() {
             // A completed task of a job has done its work.
             return;
         }
@@ -366,8 +366,8 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
         if at > now {
             self.look_again(slot, at);
         } else if self.has_room_at(slot) {
-            let goal = goal(&self.service);
-            self.want(slot, head, goal);
+            let target_state = target_state(&self.service);
+            self.want(slot, head, target_state);
         }
     }
 

@@ -10,7 +10,7 @@ use super::restart;
 use super::service_pass::ServicePass;
 use super::service_slots::{Holder, MISFIT, Progress, version_of};
 use super::slot_key::{SlotKey, SlotState};
-use super::task::{Fate, Fit, goal, is_stopped, is_wanted};
+use super::task::{Fate, Fit, is_stopped, is_wanted, target_state};
 use crate::draft::Draft;
 use crate::id::Id;
 
@@ -42,7 +42,8 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
         let wanted: Vec<_> = tasks.iter().filter(|task| is_wanted(task)).collect();
         let (head, state) = if let Some(head) = self.head(&wanted) {
             let best = wanted.iter().map(|task| SlotState::of(task)).max();
-            let done = head.state() == TaskState::Complete && goal(&service) == TaskState::Complete;
+            let done = head.state() == TaskState::Complete
+                && target_state(&service) == TaskState::Complete;
             (head, best.filter(|_| !done).unwrap_or(SlotState::Finished))
         } else {
             let newest = tasks.last()?;

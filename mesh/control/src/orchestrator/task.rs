@@ -99,7 +99,7 @@ impl Fit {
 }
 
 /// The desired state in which a service's tasks should end up.
-pub(crate) fn goal(service: &Service) -> TaskState {
+pub(crate) fn target_state(service: &Service) -> TaskState {
     if service.mode().is_job() { TaskState::Complete } else { TaskState::Running }
 }
 
@@ -138,7 +138,7 @@ pub(crate) fn new_task(
         slot,
         node_id: node_id.to_owned(),
         status: Some(status),
-        desired_state: goal(service).into(),
+        desired_state: target_state(service).into(),
         spec_version: service.spec_version,
         job_iteration: service.job_iteration(),
         per_node: service.mode().is_global(),
