@@ -59,7 +59,7 @@ struct Pool {
 
 /// An address held by a task or a service. `backend` is 0 for a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct HeldAddress {
+struct AllocatedAddress {
     network: Id,
     offset: u32,
     backend: u32,
@@ -71,7 +71,7 @@ pub(crate) struct Pools {
     networks: BTreeMap<Id, Pool>,
     backends: TakenNumbers,
     /// By id of the task or service: its addresses, and whether it is a task that has ended.
-    held: BTreeMap<Id, (Vec<HeldAddress>, bool)>,
+    held: BTreeMap<Id, (Vec<AllocatedAddress>, bool)>,
 }
 
 /// Why a task cannot have all of its addresses.
@@ -271,17 +271,17 @@ impl Pools {
     fn addresses<'a>(
         &self,
         held: impl Iterator<Item = (&'a String, &'a String, u32)>,
-    ) -> Vec<HeldAddress> {
+    ) -> Vec<AllocatedAddress> {
         let held_address = |(network, text, backend): (&String, &String, u32)| {
             let network = Id::of(network);
             let pool = self.networks.get(&network);
             let offset = pool.and_then(|pool| pool.subnet.offset(address(text)?));
-            HeldAddress { network, offset: offset.unwrap_or_default(), backend }
+            AllocatedAddress { network, offset: offset.unwrap_or_default(), backend }
         };
         held.map(held_address).collect()
     }
 
-    fn hold(&mut self, id: Id, held: Vec<HeldAddress>, ended: bool) -> bool {
+    fn hold(&mut self, id: Id, held: Vec<AllocatedAddress>, ended: bool) -> bool {
         if held.is_empty() && !self.held.contains_key(&id) {
             return false;
         }
@@ -295,7 +295,7 @@ impl Pools {
         frees
     }
 
-    fn mark(&mut self, address: &HeldAddress, taken: bool) {
+    fn mark(&mut self, address: &AllocatedAddress, taken: bool) {
         if address.backend != 0 {
             self.backends.set(address.backend, taken);
         }
