@@ -149,10 +149,10 @@ impl AssignmentSets {
             news.tasks.insert(task);
         }
         self.update_routes(store, &mut news);
-        let look = Look { store, held_by_all, now };
+        let pass = StorePass { store, held_by_all, now };
         let mut by_node: BTreeMap<Id, NodeChanges> = BTreeMap::new();
         for id in &news.tasks {
-            self.update_task(&look, id, sessions, &mut by_node);
+            self.update_task(&pass, id, sessions, &mut by_node);
         }
         for (node, change) in self.files.changes(store, |node| sessions.is_served(node)) {
             let node = by_node.entry(node).or_default();
@@ -184,7 +184,7 @@ impl AssignmentSets {
             let Some(session_id) = sessions.of(&node) else { continue };
             let mut all = self.routes.all();
             all.append(self.files.all(store, &node));
-            all.append(self.complete(&look, &node));
+            all.append(self.complete(&pass, &node));
             let all = all.messages(AssignmentsType::Complete, 0, index).into_iter();
             messages.extend(all.map(|message| (session_id.clone(), message)));
             sessions.was_sent(&node, index);
@@ -227,16 +227,16 @@ impl AssignmentSets {
     /// Follows a change of a task, and notes what its node must be told.
     fn update_task(
         &mut self,
-        look: &Look<'_>,
+        pass: &StorePass<'_>,
         id: &Id,
         sessions: &Sessions,
         by_node: &mut BTreeMap<Id, NodeChanges>,
     ) {
-        let task = look.store.task(id).map(|task| &**task);
+        let task = pass.store.task(id).map(|task| &**task);
         self.files.task(id, task);
         let Some(task) = task.filter(|task| is_assigned(task)) else {
             let Some(assigned) = self.tasks.remove(id) else { return };
-            self.routes.task(look.store, id, &assigned.routes, None);
+            self.routes.task(pass.store, id, &assigned.routes, None);
             self.drains.remove(id);
             if assigned.told.is_some() && sessions.is_served(&assigned.node) {
                 let task = Task { id: id.to_string(), ..Task::default() };
@@ -249,11 +249,11 @@ impl AssignmentSets {
             let node = Id::of(&task.node_id);
             AssignedTask { node, routes: Vec::new(), told: None }
         });
-        assigned.routes = self.routes.task(look.store, id, &assigned.routes, Some(task));
+        assigned.routes = self.routes.task(pass.store, id, &assigned.routes, Some(task));
         if !sessions.is_served(&assigned.node) {
             return;
         }
-        let told = look.told(id, task, &mut self.drains);
+        let told = pass.told(id, task, &mut self.drains);
         if assigned.told != Some(told) {
             assigned.told = Some(told);
             by_node.entry(assigned.node).or_default().put.push(telling(task, told));
@@ -261,11 +261,11 @@ impl AssignmentSets {
     }
 
     /// All tasks of a node with a new session.
-    fn complete(&mut self, look: &Look<'_>, node: &Id) -> Changes {
+    fn complete(&mut self, pass: &StorePass<'_>, node: &Id) -> Changes {
         let mut changes = Changes::default();
-        for task in look.store.tasks_of_node(node).filter(|task| is_assigned(task)) {
+        for task in pass.store.tasks_of_node(node).filter(|task| is_assigned(task)) {
             let id = Id::of(&task.id);
-            let told = look.told(&id, task, &mut self.drains);
+            let told = pass.told(&id, task, &mut self.drains);
             let assigned = self.tasks.entry(id);
             let fresh = AssignedTask { node: *node, routes: Vec::new(), told: None };
             assigned.or_insert(fresh).told = Some(told);
@@ -275,14 +275,14 @@ impl AssignmentSets {
     }
 }
 
-/// One look at the store.
-struct Look<'a> {
+/// One pass over the store.
+struct StorePass<'a> {
     store: &'a Store,
     held_by_all: u64,
     now: Timestamp,
 }
 
-impl Look<'_> {
+impl StorePass<'_> {
     /// What the task's node must be told of it now. A task that is to stop may have to wait.
     fn told(&self, id: &Id, task: &Task, drains: &mut Drains) -> ToldTask {
         let mut told = ToldTask {
