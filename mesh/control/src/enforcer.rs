@@ -169,7 +169,7 @@ impl Enforcer {
         let mut tasks: Vec<_> = draft.tasks_of_node(node_id).filter(concerned).cloned().collect();
         let created = |task: &Task| task.meta.map_or(u64::MAX, |meta| meta.created_at_ns);
         tasks.sort_by(|a, b| (created(a), &a.id).cmp(&(created(b), &b.id)));
-        let mut left = Left::of(&node);
+        let mut left = FreeResources::of(&node);
         let mut refused: BTreeMap<&str, bool> = BTreeMap::new();
         for task in &tasks {
             let refuses = *refused
@@ -260,13 +260,13 @@ impl DesiredPlacement {
 }
 
 /// The node's resources that are left for the next tasks.
-struct Left {
+struct FreeResources {
     nano_cpus: u64,
     memory_bytes: u64,
     generic: Vec<GenericResource>,
 }
 
-impl Left {
+impl FreeResources {
     fn of(node: &Node) -> Self {
         let description = node.description.clone().unwrap_or_default();
         Self {

@@ -15,7 +15,7 @@ use super::slot_key::{SlotKey, SlotState};
 use super::task::{Fate, target_state};
 use crate::draft::{Draft, Touched};
 use crate::id::Id;
-use crate::scheduler::Rooms;
+use crate::scheduler::CapacityCache;
 use crate::store::Store;
 
 /// The services of one mode, and which of them need a pass.
@@ -150,8 +150,8 @@ impl<K: SlotKey> Reconciler<K> {
             return None;
         };
         let slots = self.services.get_mut(&id)?;
-        let rooms = Rooms::default();
-        let mut pass = ServicePass { draft, ids, service, slots, rooms, cut: false };
+        let capacities = CapacityCache::default();
+        let mut pass = ServicePass { draft, ids, service, slots, capacities, cut: false };
         pass.run(fill);
         let cut = pass.cut;
         let next = slots.next_due();

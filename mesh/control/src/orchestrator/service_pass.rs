@@ -34,7 +34,7 @@ use super::slot_key::{SlotKey, SlotState};
 use super::task::{Fate, age_key, is_stopped, is_wanted, new_task, target_state};
 use crate::draft::Draft;
 use crate::id::Id;
-use crate::scheduler::{Rooms, Succession, waits_for_its_service};
+use crate::scheduler::{CapacityCache, Succession, waits_for_its_service};
 
 /// When a task looks for a node again if others still stop.
 const SOON: Duration = Duration::from_secs(1);
@@ -49,7 +49,7 @@ pub(crate) struct ServicePass<'t, 'd, K> {
     pub(crate) service: Arc<Service>,
     pub(crate) slots: &'t mut ServiceSlots<K>,
     /// Nodes on which new tasks may take over the room of older ones.
-    pub(crate) rooms: Rooms,
+    pub(crate) capacities: CapacityCache,
     /// The batch was full before the pass was done.
     pub(crate) cut: bool,
 }
@@ -223,7 +223,7 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
             return self.look_again(slot, start_after);
         }
         let node_id = old.node_id.clone();
-        match self.rooms.succession(self.draft, &self.service, head, old) {
+        match self.capacities.succession(self.draft, &self.service, head, old) {
             Some(Succession::Beside) => {
                 self.draft.edit_task(&head.id, |task| task.node_id = node_id);
             }

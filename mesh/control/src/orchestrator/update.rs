@@ -112,7 +112,7 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
         }
         let now = self.draft.now();
         let new = new_task(&self.service, String::new(), slot.number(), slot.node_id(), now);
-        self.rooms.succession(self.draft, &self.service, &new, old).is_some()
+        self.capacities.succession(self.draft, &self.service, &new, old).is_some()
     }
 
     /// In which order tasks are replaced. On the host's own network, both would listen on the same

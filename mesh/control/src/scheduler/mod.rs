@@ -11,7 +11,7 @@
 //!    on chance.
 //! 4. A task of a global service has its node already. The scheduler only checks whether it fits.
 //!    The same holds for a task that takes over the room of the one that it replaces
-//!    ([`Rooms`]).
+//!    ([`CapacityCache`]).
 //! 5. A task with a node-local volume goes where its slot's last task ran, if it fits there.
 //!
 //! A task that fits nowhere stays `PENDING` with a [`Reason`]. It is tried again when a node or its
@@ -44,8 +44,8 @@ use self::filters::Needs;
 use self::hash::{Map, Mix};
 use self::node_set::{NodeInfo, NodeSet};
 use self::plan::Plan;
-use self::succession::Left;
-pub(crate) use self::succession::{Rooms, Succession};
+use self::succession::FreedCapacity;
+pub(crate) use self::succession::{CapacityCache, Succession};
 pub(crate) use self::surplus::surplus;
 use self::unschedulable::Reason;
 pub(crate) use self::unschedulable::waits_for_its_service;
@@ -301,11 +301,12 @@ impl Scheduler {
         let mut left = None;
         if let Some(filter) = group.needs.fails(self.nodes.info(row), of_service) {
             let fits = |task: &Arc<Task>| {
-                Left::to_waiting(draft, task, node).filter(|it| it.fits(&group.needs, task))
+                FreedCapacity::to_waiting(draft, task, node)
+                    .filter(|it| it.fits(&group.needs, task))
             };
             left = Some(draft.task(&id).and_then(fits).ok_or(filter)?);
         }
-        let left = left.as_ref().map(Left::info);
+        let left = left.as_ref().map(FreedCapacity::info);
         let is_assigned = assign(&mut self.nodes, draft, &group.needs, id, row, left, message);
         is_assigned.then_some(()).ok_or(Some(Filter::HostPort))
     }

@@ -5,7 +5,7 @@
 //!   desired state `READY`, is placed at once, so that no other task takes the room meanwhile.
 //!
 //! This reads all tasks of a node. It is done only for tasks that fit nowhere else, and a pass over
-//! many of them reads each node once ([`Rooms`]).
+//! many of them reads each node once ([`CapacityCache`]).
 
 use std::sync::Arc;
 
@@ -29,9 +29,9 @@ pub(crate) enum Succession {
 
 /// Nodes with what their tasks use, as far as they were read.
 #[derive(Debug, Default)]
-pub(crate) struct Rooms(Map<Id, NodeSet>);
+pub(crate) struct CapacityCache(Map<Id, NodeSet>);
 
-impl Rooms {
+impl CapacityCache {
     /// How a new task fits on the node of `old`, if it does. The node is read anew after that,
     /// since the caller gives the room away.
     pub(crate) fn succession(
@@ -73,12 +73,12 @@ impl Rooms {
 }
 
 /// A node as it is without what older tasks leave to a new one.
-pub(super) struct Left {
+pub(super) struct FreedCapacity {
     nodes: NodeSet,
     row: u32,
 }
 
-impl Left {
+impl FreedCapacity {
     /// The node of a waiting task, if older tasks of its slot are there.
     pub(super) fn to_waiting(store: &Store, new: &Task, node: Id) -> Option<Self> {
         let older = older(store, new, node);
