@@ -15,11 +15,11 @@ use crate::id::Id;
 use crate::store::{Store, Stored};
 
 /// Objects that one batch should change at most. Roles that have more to do go on in the next step.
-pub(crate) const ROOM: usize = 1_000;
+pub(crate) const BATCH_OBJECTS: usize = 1_000;
 /// Bytes that one batch should have at most. This is far below what one message between managers
 /// may carry, since a batch that does not fit could never be committed, nor anything after it. A
 /// task carries its whole spec, so a few objects may fill a batch. `SwarmKit` has a similar limit.
-pub(crate) const ROOM_BYTES: usize = 1 << 20;
+pub(crate) const BATCH_BYTES: usize = 1 << 20;
 
 /// An object that was written or removed in this step, as the roles are told of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -164,7 +164,7 @@ impl<'a> Draft<'a> {
 
     /// Whether the batch may grow.
     pub(crate) fn has_room(&self) -> bool {
-        self.store.staged_len() < ROOM && self.bytes < ROOM_BYTES
+        self.store.staged_len() < BATCH_OBJECTS && self.bytes < BATCH_BYTES
     }
 
     /// Whether a task may be changed: the batch has room, or holds the task already.

@@ -6,7 +6,7 @@
 use shoal_api::{Service, ServiceMode, UpdateServiceRequest, UpdateState, UpdateStatus};
 
 use crate::answer::WriteAnswer;
-use crate::draft::{Draft, ROOM};
+use crate::draft::{BATCH_OBJECTS, Draft};
 use crate::refusal::Refusal;
 use crate::{scheduler, services};
 
@@ -24,7 +24,7 @@ pub(crate) fn begin(
         return Err(Refusal::OutOfSequence);
     }
     let mut slots = 0;
-    for task in scheduler::surplus(draft, &service, ROOM) {
+    for task in scheduler::surplus(draft, &service, BATCH_OBJECTS) {
         if !draft.has_room_for(&task) {
             break;
         }

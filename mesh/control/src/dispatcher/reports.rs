@@ -11,13 +11,13 @@ use std::collections::VecDeque;
 use shoal_api::{Obstacle, TaskState, TaskStatusUpdate};
 
 use crate::answer::WriteAnswer;
-use crate::draft::{Draft, ROOM};
+use crate::draft::{BATCH_OBJECTS, Draft};
 use crate::refusal::Refusal;
 use crate::sessions::Sessions;
 use crate::{node_input, node_registration};
 
 /// Statuses that may be staged before the roles have their turns.
-const SHARE: usize = ROOM / 2;
+const SHARE: usize = BATCH_OBJECTS / 2;
 
 /// One node's report.
 #[derive(Debug)]

@@ -65,7 +65,7 @@ fn large_specs_come_in_batches_that_fit_in_a_message() {
     bed.update("web", |spec| spec.replicas = 0).unwrap();
     assert!(bed.live("web").is_empty());
     let (_, bytes) = bed.largest;
-    assert!(bytes < 2 * crate::draft::ROOM_BYTES, "{bytes}");
+    assert!(bytes < 2 * crate::draft::BATCH_BYTES, "{bytes}");
 }
 
 #[test]

@@ -5,7 +5,7 @@ use shoal_api::{NodeAvailability, Service, Task, TaskState, UpdateState, UpdateS
 
 use super::scheduler_model::{CPU, Requirements, Rig, node, service};
 use super::{Bed, spec};
-use crate::draft::{Draft, ROOM};
+use crate::draft::{BATCH_OBJECTS, Draft};
 use crate::enforcer::{CONSTRAINTS, Enforcer, RESOURCES};
 use crate::role::{Role, StepContext};
 
@@ -200,11 +200,11 @@ fn what_is_not_wanted_or_ended_is_not_marked() {
 
 #[test]
 fn many_misplaced_tasks_are_marked_in_batches_of_a_size() {
-    let mut guard = Guard::new(&in_zone("node.labels.zone==a"), ROOM + 200);
+    let mut guard = Guard::new(&in_zone("node.labels.zone==a"), BATCH_OBJECTS + 200);
     let mut node = guard.rig.store.node("n1").unwrap().as_ref().clone();
     relabel(&mut node, "c");
     assert_eq!(guard.step(|draft| draft.put(node)), 2);
-    assert_eq!(guard.marked().len(), ROOM + 200);
+    assert_eq!(guard.marked().len(), BATCH_OBJECTS + 200);
 }
 
 #[test]

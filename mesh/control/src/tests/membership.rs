@@ -330,7 +330,7 @@ fn the_tasks_of_a_removed_node_are_given_up_though_they_fill_several_batches() {
     assert_eq!(on(&bed, TaskState::Assigned), 0);
     assert_eq!(bed.live("web").iter().filter(|task| task.node_id == "n1").count(), 2_500);
     let (changes, _) = bed.largest;
-    assert!(changes <= crate::draft::ROOM + 3, "{changes}");
+    assert!(changes <= crate::draft::BATCH_OBJECTS + 3, "{changes}");
 }
 
 #[test]

@@ -41,7 +41,7 @@ fn a_full_batch_is_followed_by_what_is_left_not_by_a_look_at_everything() {
     }
     let placed = |task: &shoal_api::Task| task.state() == TaskState::Assigned;
     assert_eq!(bed.live("web").into_iter().filter(placed).count(), 2_500);
-    assert!(bed.largest.0 <= crate::draft::ROOM + 2, "and the cursors: {:?}", bed.largest);
+    assert!(bed.largest.0 <= crate::draft::BATCH_OBJECTS + 2, "and the cursors: {:?}", bed.largest);
     assert!(steps <= 6, "{steps}");
 }
 

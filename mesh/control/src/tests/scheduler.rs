@@ -7,7 +7,7 @@ use shoal_api::{Kind, NodeAvailability, NodeState, Obstacle, TaskState};
 use super::scheduler_model::{Requirements, Rig, node, service};
 use super::{Bed, session, spec};
 use crate::Input;
-use crate::draft::ROOM;
+use crate::draft::BATCH_OBJECTS;
 use crate::role::Role;
 
 const TOO_LARGE: &str = "a task reserves 5 CPUs, and no node has more than 4";
@@ -93,7 +93,7 @@ fn many_waiting_tasks_are_placed_in_batches_of_a_size_when_a_node_comes() {
     assert_eq!(placed, 2_500);
     // The objects that go with the tasks: service, network, cluster, node.
     let (changes, _) = bed.largest;
-    assert!(changes <= ROOM + 4, "{changes}");
+    assert!(changes <= BATCH_OBJECTS + 4, "{changes}");
 }
 
 /// Nodes `n1`, … with these values of the label `zone`; empty for no label.
@@ -435,7 +435,7 @@ fn a_large_group_that_fits_nowhere_is_told_why_at_a_pace() {
     let mut rig = rig(&["a"]);
     let mut down = rig.store.node("n1").unwrap().as_ref().clone();
     rig.put_service(service("web", &Requirements { cpus: 5, ..Requirements::default() }));
-    rig.add_tasks("web", &vec![""; 3 * ROOM]);
+    rig.add_tasks("web", &vec![""; 3 * BATCH_OBJECTS]);
     down.status.as_mut().unwrap().set_state(NodeState::Down);
     // The tasks were told a reason when they came. They are told the new one three seconds later.
     assert_eq!(rig.step(|draft| draft.put(down)), 1);
@@ -449,7 +449,7 @@ fn a_large_group_that_fits_nowhere_is_told_why_at_a_pace() {
             break;
         }
     }
-    assert_eq!(batches, [ROOM; 3]);
+    assert_eq!(batches, [BATCH_OBJECTS; 3]);
     let err = format!("no suitable node (1 node not available for new tasks); {TOO_LARGE}");
     assert!(rig.store.tasks().all(|task| task.status.as_ref().unwrap().err == err));
 }
@@ -462,7 +462,7 @@ fn services_take_turns_when_a_batch_is_full() {
             name,
             &Requirements { constraints: vec!["node.id==n3"], ..Requirements::default() },
         ));
-        rig.add_tasks(name, &vec![""; 3 * ROOM / 2]);
+        rig.add_tasks(name, &vec![""; 3 * BATCH_OBJECTS / 2]);
     }
     let placed = |rig: &Rig, name: &str| {
         let tasks = rig.store.tasks_of_service(name);
@@ -479,6 +479,6 @@ fn services_take_turns_when_a_batch_is_full() {
     }
     assert_eq!(history.len(), 4, "{history:?}");
     let (a, b) = history[1];
-    assert!(a < 3 * ROOM / 2 && b > 0, "{history:?}");
-    assert_eq!(*history.last().unwrap(), (3 * ROOM / 2, 3 * ROOM / 2));
+    assert!(a < 3 * BATCH_OBJECTS / 2 && b > 0, "{history:?}");
+    assert_eq!(*history.last().unwrap(), (3 * BATCH_OBJECTS / 2, 3 * BATCH_OBJECTS / 2));
 }

@@ -456,7 +456,7 @@ fn a_large_service_is_updated_in_several_batches() {
     force(&mut bed);
     assert_eq!(of(&bed, 2).len(), 2_500);
     let (changes, _) = bed.largest;
-    assert!(changes <= crate::draft::ROOM + 8, "{changes}");
+    assert!(changes <= crate::draft::BATCH_OBJECTS + 8, "{changes}");
     stop_all(&mut bed);
     obey(&mut bed, "web", |_| Some(TaskState::Running));
     bed.pass(Duration::from_secs(6));
