@@ -13,7 +13,7 @@ use shoal_api::time::Timestamp;
 use crate::store::Store;
 
 /// Clocks that differ by less agree well enough: nothing in the cluster depends on an hour.
-const APART: Duration = Duration::from_secs(60 * 60);
+const SKEW_TOLERANCE: Duration = Duration::from_secs(60 * 60);
 
 /// The instant from which a new leader counts.
 ///
@@ -22,12 +22,16 @@ const APART: Duration = Duration::from_secs(60 * 60);
 #[must_use]
 pub fn cluster_time(store: &Store, own: Timestamp, others: &[Timestamp]) -> Timestamp {
     let newest = newest(store);
-    let mut clocks: Vec<Timestamp> =
-        others.iter().copied().chain([own]).filter(|clock| *clock + APART >= newest).collect();
+    let mut clocks: Vec<Timestamp> = others
+        .iter()
+        .copied()
+        .chain([own])
+        .filter(|clock| *clock + SKEW_TOLERANCE >= newest)
+        .collect();
     clocks.sort_unstable();
     // Of two clocks the slower one counts: time can be made up later, but not taken back.
     let middle = clocks.get(clocks.len().saturating_sub(1) / 2).copied().unwrap_or(newest);
-    let agrees = own.since(middle).max(middle.since(own)) <= APART;
+    let agrees = own.since(middle).max(middle.since(own)) <= SKEW_TOLERANCE;
     if agrees { own } else { middle }.max(newest)
 }
 

@@ -28,9 +28,9 @@ use crate::role::{Role, StepContext};
 use crate::store::Store;
 
 /// How long a task that does not run yet waits for a silent daemon: nothing serves in its place.
-const UNSTARTED: Duration = Duration::from_secs(30);
+const UNSTARTED_TIMEOUT: Duration = Duration::from_secs(30);
 /// Between two looks at tasks that are due while the managers doubt their own view.
-const AGAIN: Duration = Duration::from_secs(2);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 const DOWN: &str = "its node is down";
 const SILENT: &str = "its node's daemon has been silent for too long";
@@ -118,9 +118,11 @@ impl Evictor {
         for task in live {
             let is_marked = !task.evicted.is_empty();
             let service = draft.service(&task.service_id);
-            let wait = service.and_then(|service| patience(&node, service, task));
+            let wait = service.and_then(|service| eviction_timeout(&node, service, task));
             let at = wait.map(|wait| match since + wait {
-                at if at <= now && is_in_doubt && !is_marked && !wait.is_zero() => now + AGAIN,
+                at if at <= now && is_in_doubt && !is_marked && !wait.is_zero() => {
+                    now + RECHECK_INTERVAL
+                }
                 at => at,
             });
             let is_due = at.is_some_and(|at| at <= now);
@@ -147,7 +149,7 @@ fn is_absent(node: &Node) -> bool {
 }
 
 /// How long a task waits for its node in the node's present state; `None` means for ever.
-fn patience(node: &Node, service: &Service, task: &Task) -> Option<Duration> {
+fn eviction_timeout(node: &Node, service: &Service, task: &Task) -> Option<Duration> {
     let is_down = node.state() == NodeState::Down;
     if !is_absent(node) {
         return None;
@@ -167,6 +169,7 @@ fn patience(node: &Node, service: &Service, task: &Task) -> Option<Duration> {
         return set.or(Some(if has_data || is_bound { RESCHEDULE_AFTER } else { Duration::ZERO }));
     }
     let is_final = service.restart_policy().condition() == RestartCondition::None;
-    let usual = if task.state() < TaskState::Running { UNSTARTED } else { RESCHEDULE_AFTER };
+    let usual =
+        if task.state() < TaskState::Running { UNSTARTED_TIMEOUT } else { RESCHEDULE_AFTER };
     (!has_data && !task.per_node && !is_final).then(|| usual.max(set.unwrap_or_default()))
 }

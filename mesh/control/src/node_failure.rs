@@ -21,10 +21,10 @@ pub(crate) const RECONNECT: Duration = Duration::from_secs(10);
 pub(crate) const RESTART: Duration = Duration::from_secs(15);
 /// How long the leader's own node stays ready. Its agent is part of the process that judges, so its
 /// silence says that the host is busy.
-pub(crate) const OWN_PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const OWN_NODE_TIMEOUT: Duration = Duration::from_secs(30);
 /// While most nodes stay silent for minutes, one is declared down in this time: they may really be
 /// gone.
-pub(crate) const SLOWLY: Duration = Duration::from_secs(30);
+pub(crate) const MASS_FAILURE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The message of a node that is down; Docker's words.
 pub(crate) const UNREACHABLE: &str = "heartbeat failure";
@@ -151,7 +151,7 @@ impl FailureClassifier {
         let silence = now.since(seen);
         let was_never_ready = node.state() == NodeState::Unknown && node.silent_since().is_none();
         if is_own {
-            return if silence < OWN_PATIENCE {
+            return if silence < OWN_NODE_TIMEOUT {
                 Verdict::Wait
             } else {
                 Verdict::Unknown(HOST_RESPONDS)
@@ -182,7 +182,7 @@ impl FailureClassifier {
             if !waited || now < self.slow_at {
                 return Verdict::Unknown(MOST_SILENT);
             }
-            self.slow_at = now + SLOWLY;
+            self.slow_at = now + MASS_FAILURE_INTERVAL;
         }
         Verdict::Down
     }

@@ -22,12 +22,12 @@ pub(crate) const ORPHANED_AFTER: Duration = Duration::from_secs(24 * 60 * 60);
 /// Whether a node is up, and until when that holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Liveness {
-    /// The node is up until `patience` has passed since it was last heard of.
+    /// The node is up until `timeout` has passed since it was last heard of.
     Alive {
         /// When the node was last heard of.
         seen: Timestamp,
         /// How long the node may be silent: three of the heartbeat periods that it was told.
-        patience: Duration,
+        timeout: Duration,
     },
     /// The node has missed its heartbeats, and is not known to be down.
     Silent {
@@ -41,10 +41,10 @@ pub(crate) enum Liveness {
 }
 
 impl Liveness {
-    /// A node that was just heard of. Its patience follows from the heartbeat period that the
+    /// A node that was just heard of. Its timeout follows from the heartbeat period that the
     /// cluster's spec has now.
     pub(crate) fn alive(store: &Store, seen: Timestamp) -> Self {
-        Self::Alive { seen, patience: period(store).saturating_mul(HEARTBEATS_MISSED) }
+        Self::Alive { seen, timeout: period(store).saturating_mul(HEARTBEATS_MISSED) }
     }
 
     /// What holds for a node in the store: one that is down stays so until it opens a session.
@@ -59,7 +59,7 @@ impl Liveness {
 
     fn due(self) -> Option<Timestamp> {
         match self {
-            Self::Alive { seen, patience } => Some(seen + patience),
+            Self::Alive { seen, timeout } => Some(seen + timeout),
             Self::Silent { next, .. } => Some(next),
             Self::Down(orphaned_at) => orphaned_at,
         }
@@ -173,8 +173,8 @@ mod tests {
         Id::of(&format!("n{number}"))
     }
 
-    fn alive(seen: u64, patience: u64) -> Liveness {
-        Liveness::Alive { seen: Timestamp(seen), patience: Duration::from_nanos(patience) }
+    fn alive(seen: u64, timeout: u64) -> Liveness {
+        Liveness::Alive { seen: Timestamp(seen), timeout: Duration::from_nanos(timeout) }
     }
 
     #[test]
@@ -197,7 +197,7 @@ mod tests {
         ) {
             let mut nodes = NodeLiveness::default();
             let mut all: BTreeMap<Id, Liveness> = BTreeMap::new();
-            for (node, what, at, patience) in events {
+            for (node, what, at, timeout) in events {
                 let id = id(node);
                 match what {
                     0 => {
@@ -216,8 +216,8 @@ mod tests {
                         all.insert(id, down);
                     }
                     _ => {
-                        nodes.set(id, alive(at, patience));
-                        all.insert(id, alive(at, patience));
+                        nodes.set(id, alive(at, timeout));
+                        all.insert(id, alive(at, timeout));
                     }
                 }
                 nodes.put_right();

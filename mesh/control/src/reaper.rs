@@ -25,7 +25,7 @@ use crate::store::Store;
 
 /// How often the reaper checks whether the nodes have forgotten a task, since not every index that
 /// a node reports comes with an input for it.
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a task waits for ready nodes to forget it. A node that takes longer is broken, and
 /// ended tasks must not pile up because of it.
 const FORGET_TIMEOUT: Duration = Duration::from_secs(60);
@@ -113,7 +113,7 @@ impl Role for Reaper {
                 draft.remove(Kind::Service, &id);
             }
         }
-        self.look_at = (!self.waiting.is_empty()).then(|| draft.now() + LOOK_AGAIN);
+        self.look_at = (!self.waiting.is_empty()).then(|| draft.now() + RECHECK_INTERVAL);
     }
 
     fn has_more(&self) -> bool {

@@ -37,10 +37,10 @@ use crate::id::Id;
 use crate::scheduler::{CapacityCache, Succession, waits_for_its_service};
 
 /// When a task looks for a node again if others still stop.
-const SOON: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Tasks that wait for room look for it at the same instants, since each time whole nodes are read.
-const TOGETHER_NS: u64 = 20_000_000_000;
+const RETRY_ALIGNMENT_NS: u64 = 20_000_000_000;
 
 /// One pass over one service.
 pub(crate) struct ServicePass<'t, 'd, K> {
@@ -231,7 +231,7 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
             Some(Succession::After)
                 if self.slots.others_stop(slot) && created(head, now) + OLD_TASK_TIMEOUT > now =>
             {
-                self.look_again(slot, now + SOON);
+                self.look_again(slot, now + RETRY_INTERVAL);
             }
             Some(Succession::After) => {
                 self.want(slot, old, TaskState::Shutdown);
@@ -242,7 +242,7 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
             }
             // Other services may make room without a word to this one.
             None => {
-                let at = (now + OLD_TASK_TIMEOUT).nanos().next_multiple_of(TOGETHER_NS);
+                let at = (now + OLD_TASK_TIMEOUT).nanos().next_multiple_of(RETRY_ALIGNMENT_NS);
                 self.look_again(slot, Timestamp(at));
             }
         }

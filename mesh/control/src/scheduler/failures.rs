@@ -28,7 +28,7 @@ pub(super) enum Failure {
 }
 
 /// How long a failure counts.
-const REMEMBERED: Duration = Duration::from_secs(5 * 60);
+const FAILURE_WINDOW: Duration = Duration::from_secs(5 * 60);
 
 /// A service and the version of its task spec.
 pub(super) type SpecKey = (Id, u64);
@@ -58,7 +58,7 @@ impl Failures {
     /// A task of the spec failed on the node. Must be called in the order of the failures.
     pub(super) fn add(&mut self, spec: SpecKey, node: Id, at: Timestamp, failure: Failure) {
         let recent = self.specs.entry(spec).or_default().nodes.entry(node).or_default();
-        recent.times.retain(|earlier| *earlier + REMEMBERED > at);
+        recent.times.retain(|earlier| *earlier + FAILURE_WINDOW > at);
         let counts = if failure == Failure::Rejected { MANY } else { 1 };
         recent.times.extend(std::iter::repeat_n(at, counts));
         recent.times.drain(..recent.times.len().saturating_sub(MANY));
@@ -74,7 +74,7 @@ impl Failures {
             let Some(failing) = self.specs.get_mut(&spec) else { continue };
             let Some(recent) = failing.nodes.get_mut(&node) else { continue };
             recent.due = None;
-            recent.times.retain(|at| *at + REMEMBERED > now);
+            recent.times.retain(|at| *at + FAILURE_WINDOW > now);
             if recent.times.is_empty() {
                 failing.nodes.remove(&node);
                 if failing.nodes.is_empty() {
@@ -102,7 +102,7 @@ impl Failures {
     ) {
         let next =
             if recent.times.len() == MANY { recent.times.front() } else { recent.times.back() };
-        let next = next.map(|at| *at + REMEMBERED);
+        let next = next.map(|at| *at + FAILURE_WINDOW);
         if recent.due != next {
             if let Some(old) = recent.due {
                 due.remove(&(old, spec, node));

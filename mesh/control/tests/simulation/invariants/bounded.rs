@@ -16,7 +16,7 @@ const HISTORY: u64 = 5;
 const COUNTED: u64 = specs::ATTEMPTS_MAX + 1;
 
 /// How long an ended task may wait for the nodes to forget it.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+pub const REAP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// * `since` - tasks that ended later may still wait for a node.
 pub fn check(store: &Store, since: Timestamp) {

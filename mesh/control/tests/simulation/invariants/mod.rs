@@ -93,7 +93,7 @@ pub fn always(world: &mut World) {
     agents_know::check(world);
     not_misled::check(world);
     jobs::check(&world.store);
-    bounded::check(&world.store, world.now - bounded::PATIENCE);
+    bounded::check(&world.store, world.now - bounded::REAP_TIMEOUT);
 }
 
 pub fn healed(world: &World) {
