@@ -1,4 +1,4 @@
-//! What each node's certificate should say, and which roots the node should trust.
+//! Certificate policy: the contents of each node's certificate, and the roots that it should trust.
 //!
 //! A promotion, a demotion and the rotation of the root are the same to a node: its policy changes,
 //! and it asks for another certificate.

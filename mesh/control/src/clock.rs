@@ -1,4 +1,4 @@
-//! Chooses the instant from which a new leader counts the cluster's time.
+//! The cluster clock: chooses the instant from which a new leader counts.
 //!
 //! The cluster's time never goes back, so a single leader with a clock that is years ahead would
 //! spoil it for ever. Therefore a leader compares its clock with those of the other managers, and

@@ -1,4 +1,4 @@
-//! Refuses options that some node's release does not know.
+//! Feature gates: refuses options that some node's release does not know.
 
 use shoal_api::features::Feature;
 use shoal_api::write::Write;

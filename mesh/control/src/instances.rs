@@ -1,4 +1,4 @@
-//! Tells a daemon that was restarted from a second one that runs on a copy of its state directory.
+//! Daemon instances: tells a restarted daemon from a second one on a copy of its state directory.
 //!
 //! Each start of a daemon has an instance id. A new instance replaces the one before it, as after a
 //! restart. But if the earlier instance asks for a session again, it is still alive, and both run

@@ -1,4 +1,5 @@
-//! Stores what nodes say about themselves: in a new session, and with each heartbeat.
+//! Node registration: stores what nodes report about themselves, in a new session and in
+//! heartbeats.
 
 use shoal_api::{Node, NodeState, NodeStatus, Obstacle, SessionRequest};
 

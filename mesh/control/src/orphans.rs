@@ -1,4 +1,4 @@
-//! Gives up the tasks of nodes that will not come back: removed nodes, and those down for a day.
+//! Orphaned tasks: those of nodes that were removed, or have been down for a day.
 
 use std::collections::BTreeMap;
 

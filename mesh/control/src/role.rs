@@ -1,4 +1,4 @@
-//! What the roles have in common: a turn in every step, and news of what was written.
+//! The role trait: a turn in every step, and news of what was written.
 //!
 //! A role is one part of what a leader decides, for example the scheduler. It remembers what it
 //! needs from the store and hears what was touched since its last turn, so a turn costs what

@@ -1,4 +1,4 @@
-//! Ends the rotation of the root certificate, once every node uses a certificate of the new root.
+//! Root CA rotation: ends it once every node uses a certificate of the new root.
 //!
 //! During a rotation the next root issues the certificates. Both roots are trusted, and a
 //! cross-signed certificate connects them. That a node was given a new certificate is not enough,

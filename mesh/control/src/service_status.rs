@@ -1,4 +1,4 @@
-//! Counts how many tasks each service has and should have, as `service ls` shows them.
+//! Service status: the running and desired task counts that `service ls` shows.
 //!
 //! A running task counts unless its node is down, whatever its desired state is. So an update that
 //! starts the new task first shows one more for a moment.

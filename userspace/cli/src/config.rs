@@ -1,5 +1,5 @@
-//! What the daemon and the command line are told: flags, then `SHOAL_*`, then one TOML file, then
-//! the defaults; the first that says something wins.
+//! Configuration of the daemon and the CLI. In order of precedence: flags, `SHOAL_*` variables, one
+//! TOML file, the defaults.
 //!
 //! The only module that reads the environment. Nothing here touches the network or the kernel:
 //! what has to be found out on the machine (addresses, the cgroup mount) stays `None` and is looked

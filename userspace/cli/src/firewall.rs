@@ -1,4 +1,4 @@
-//! What lets the nodes' packets in where a firewall keeps them back.
+//! Firewall rules that admit the traffic between nodes.
 
 /// The rule for each firewall that people have.
 ///

@@ -1,4 +1,4 @@
-//! What Docker's client knows of a registry: `docker login` is good for `shoal`, too.
+//! Registry credentials of the Docker client: `docker login` works for `shoal`, too.
 //!
 //! Reads `config.json` in the folder that `DOCKER_CONFIG` names, or in `~/.docker`; where that
 //! leaves logins to a helper program, asks it. `DOCKER_AUTH_CONFIG` may hold logins, too. Writes

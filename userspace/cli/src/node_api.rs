@@ -1,4 +1,4 @@
-//! What another node does for its managers' users: its Engine API, through the managers.
+//! The Engine API of another node, proxied through the managers.
 //!
 //! The node may be compromised, so no response leaves this file unread, but a command's streams.
 

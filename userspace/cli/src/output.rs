@@ -1,4 +1,4 @@
-//! What a command prints: its answer on stdout, and warnings and errors on stderr.
+//! Command output: results on stdout, warnings and errors on stderr.
 //!
 //! Images, workers and users choose much of that text, so everything here escapes control
 //! characters. Line feeds pass, since they are layout: whoever puts a value on one line escapes it

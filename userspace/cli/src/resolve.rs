@@ -1,4 +1,4 @@
-//! Which object a word on the command line means: full id, else name, else unique id prefix.
+//! Name resolution for arguments: full id, else name, else unique id prefix.
 
 use shoal_api::{Config, Network, Node, Secret, Service, Task};
 use shoal_proxy::target::abbreviates_node;

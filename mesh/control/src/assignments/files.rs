@@ -1,4 +1,4 @@
-//! Decides which nodes hold which secrets and configs.
+//! File assignments: which nodes hold which secrets and configs.
 //!
 //! A node holds a file from the first task that refers to it until the last such task has ended.
 //! Each task copies its files before it starts. But if the node's daemon restarts, it must be able

@@ -1,4 +1,4 @@
-//! Cuts what a session is sent into messages that are not too large.
+//! Assignment messages: splits what a session is sent into messages of bounded size.
 
 use prost::Message as _;
 use shoal_api::{AssignmentChange, Assignments, AssignmentsType};

@@ -1,4 +1,4 @@
-//! What nodes report about their tasks, staged as far as the batch has room.
+//! Task status reports from nodes, staged as far as the batch has room.
 //!
 //! A report that does not fit waits, and is answered when its last status is staged. Reports may
 //! fill half of a batch before the roles have their turns, and the rest of it afterwards, so many

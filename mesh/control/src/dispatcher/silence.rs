@@ -1,5 +1,5 @@
-//! What the dispatcher does about silent nodes: it collects the evidence, asks the
-//! [classifier](crate::node_failure), and stores the verdict as the node's state.
+//! Silent nodes: the dispatcher collects the evidence, asks the [classifier](crate::node_failure),
+//! and stores the verdict as the node's state.
 
 use shoal_api::duration::HEARTBEATS_MISSED;
 use shoal_api::time::Timestamp;

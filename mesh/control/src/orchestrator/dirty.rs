@@ -1,4 +1,4 @@
-//! Decides which tasks are out of date when their service's spec has changed.
+//! Dirty tasks: those that are out of date after their service's spec has changed.
 //!
 //! A task is replaced if its container, resources, log driver, networks or forced update differ.
 //! Everything else is read from the service's present spec or does not concern a running task:

@@ -1,4 +1,4 @@
-//! Finds the services, and the slots of them, that a change concerns, and has a pass over each.
+//! The reconciler: finds the services and slots that a change concerns, and passes over each.
 //!
 //! Each service mode has its own reconciler. Services that did not fit in the batch stay in a queue
 //! and take turns, so that a large service does not keep the others waiting.

@@ -1,4 +1,4 @@
-//! Chooses which slots go when a replicated service is scaled down.
+//! Scale-down order: which slots of a replicated service are removed.
 //!
 //! First go slots whose task does not run yet or any more, then those on the node with most tasks
 //! of the service, then those with the highest number. The order is computed when a service has too

@@ -1,4 +1,4 @@
-//! What an orchestrator remembers of one service: the tasks of each slot, and which task fills it.
+//! Slots of one service, as an orchestrator tracks them: the tasks of each, and which one fills it.
 //!
 //! A service may have a million slots, so whatever is due must be found by a search and not by
 //! looking at all of them. Each slot is in several ordered sets, under what it was like at the last

@@ -1,4 +1,4 @@
-//! What identifies a slot, and how far a slot has come.
+//! Slot keys and slot states.
 
 use std::fmt::Debug;
 use std::hash::Hash;

@@ -1,5 +1,4 @@
-//! What a slot is like, given all of its tasks: which of them it goes by, and how far an update is
-//! with it.
+//! Slot view: given all tasks of a slot, the one that it goes by, and the progress of its update.
 
 use std::sync::Arc;
 

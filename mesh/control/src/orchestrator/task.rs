@@ -1,4 +1,4 @@
-//! How orchestrators read a task's states, and how a new task begins.
+//! Task states as orchestrators read them, and the creation of new tasks.
 
 use shoal_api::time::Timestamp;
 use shoal_api::{

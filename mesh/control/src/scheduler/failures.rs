@@ -1,4 +1,4 @@
-//! Remembers on which nodes a service's tasks fail again and again.
+//! Failure history: the nodes on which a service's tasks fail repeatedly.
 //!
 //! If five tasks of one spec version failed on a node within five minutes, or it rejected one, the
 //! scheduler takes that node last for this spec, until the first of the five failures is five

@@ -1,4 +1,5 @@
-//! What a task may take over from older tasks of its slot, if no node has room for all of them.
+//! Succession: the resources that a task may take over from older tasks of its slot, if no node has
+//! capacity for all of them.
 //!
 //! * Host ports are passed on while both run: a node leads new connections to the newer task.
 //! * Resources are free when the older task has stopped. A task that waits for that, with the

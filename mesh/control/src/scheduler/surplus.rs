@@ -1,4 +1,4 @@
-//! Finds the fewest tasks of a service whose move spreads it evenly.
+//! Surplus tasks: the fewest tasks of a service whose move spreads it evenly.
 //!
 //! It asks the scheduler's own plan, so constraints, reservations and limits count: a task is
 //! surplus if its replacement would go to a node that then has no more tasks than the one it left.

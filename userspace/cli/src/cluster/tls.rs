@@ -1,4 +1,4 @@
-//! What a root says of itself, in the fields that Docker calls `TLSInfo`.
+//! TLS information about a root certificate, in the fields of Docker's `TLSInfo`.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

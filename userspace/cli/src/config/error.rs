@@ -1,4 +1,4 @@
-//! What is wrong with a source of settings.
+//! Configuration errors: what is wrong with a source of settings.
 
 use std::path::PathBuf;
 

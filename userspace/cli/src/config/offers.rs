@@ -1,5 +1,4 @@
-//! What a host has beside CPUs and memory: its labels (`engine.labels.*` of constraints) and its
-//! generic resources.
+//! Host labels (`engine.labels.*` in constraints) and generic resources.
 
 use std::collections::BTreeMap;
 

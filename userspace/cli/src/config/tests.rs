@@ -1,4 +1,4 @@
-//! Which source wins, the defaults, and what a wrong value is told.
+//! Configuration tests: precedence, defaults and error messages.
 
 use std::ffi::OsString;
 

@@ -1,4 +1,4 @@
-//! Which events are shown.
+//! Event filters: which events `shoal events` shows.
 
 use anyhow::ensure;
 use shoal_api::events::Message;

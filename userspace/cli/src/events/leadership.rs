@@ -1,4 +1,4 @@
-//! Who leads and who is reached: what nobody stores, and so no watch tells.
+//! Leadership and reachability of managers, which are not stored, so no watch reports them.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! What a registry says of a service's image: its digest, so that all nodes run the same one, and
-//! its platforms, so that none is asked to run what it cannot.
+//! Registry lookup of a service's image: its digest, so that all nodes run the same one, and its
+//! platforms, so that none is asked to run what it cannot.
 
 use shoal_api::{Platform, PullOptions, Reference, ResolveImageRequest};
 

@@ -1,4 +1,4 @@
-//! What the cluster has, as far as a stack can meet it.
+//! Current state: the cluster's objects that a stack may refer to.
 
 use std::collections::{BTreeMap, BTreeSet};
 
