@@ -6,7 +6,7 @@ use clap_complete::Shell;
 /// Flags and arguments of `shoal completion`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// The shell to complete in.
+    /// Shell to generate the script for.
     shell: Shell,
 }
 

@@ -23,23 +23,23 @@ use super::parse;
 /// Flags and arguments of `shoal task exec`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Pass standard input on to the command.
+    /// Attach standard input to the command.
     #[arg(short, long)]
     interactive: bool,
-    /// Give the command a terminal.
+    /// Allocate a pseudo-TTY.
     #[arg(short, long)]
     tty: bool,
     /// Set an environment variable.
     #[arg(short, long, value_name = "NAME[=VALUE]", value_parser = parse::env)]
     env: Vec<String>,
-    /// Who runs the command [default: the task's user].
+    /// User to run the command as [default: the task's user].
     #[arg(short, long, value_name = "USER[:GROUP]", default_value = "", hide_default_value = true)]
     user: String,
     /// Working directory inside the task [default: the task's].
     #[arg(short, long, value_name = "DIR", default_value = "", hide_default_value = true)]
     workdir: String,
-    /// Name or id of a task, and the command that runs in it. All that follows the task is the
-    /// command's. On a worker, the task must be of this node.
+    /// Task name or ID, then the command to run in it. All arguments after the task belong to the
+    /// command. On a worker, the task must run on this node.
     #[arg(required = true, trailing_var_arg = true, num_args = 2.., value_names = ["TASK", "COMMAND"])]
     task_and_command: Vec<String>,
 }

@@ -14,7 +14,7 @@ use crate::say;
 /// Flags of `shoal info`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// How to print it: table, json, or a template such as '{{.Swarm.NodeID}}'.
+    /// Output format: table, json, or a Go template such as '{{.Swarm.NodeID}}'.
     #[arg(short, long, default_value = "table", value_name = "FORMAT")]
     format: Format,
 }

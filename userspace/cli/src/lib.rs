@@ -68,11 +68,12 @@ use usage::Usage;
     args_override_self = true
 )]
 struct Cli {
-    /// Socket of the daemon [default: /run/shoal/shoal.sock]. Also SHOAL_SOCKET in the environment.
+    /// Unix socket of the daemon [default: /run/shoal/shoal.sock]. Environment variable:
+    /// SHOAL_SOCKET.
     #[arg(long, global = true, value_name = "PATH")]
     socket: Option<PathBuf>,
-    /// Configuration file [default: /etc/shoal/shoal.toml where it exists]. Also SHOAL_CONFIG in
-    /// the environment. It stands before the command: `service create` has another `--config`.
+    /// Configuration file [default: /etc/shoal/shoal.toml if it exists]. Environment variable:
+    /// SHOAL_CONFIG. Must precede the command, since `service create` has its own `--config`.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(subcommand)]
@@ -85,35 +86,35 @@ enum Verb {
     Daemon {
         #[command(flatten)]
         flags: Box<config::Flags>,
-        /// Configuration file [default: /etc/shoal/shoal.toml where it exists]. Also SHOAL_CONFIG
-        /// in the environment.
+        /// Configuration file [default: /etc/shoal/shoal.toml if it exists]. Environment variable:
+        /// SHOAL_CONFIG.
         #[arg(long, value_name = "FILE")]
         config: Option<PathBuf>,
     },
-    /// Start a cluster with this node as its first manager.
+    /// Initialize a cluster with this node as its first manager.
     Init(Box<init::Args>),
     /// Join a cluster.
     Join(join::Args),
-    /// Show or replace the token that new nodes join with.
+    /// Show or rotate the join token for new nodes.
     JoinToken(join_token::Args),
-    /// Leave the cluster: stop this node's tasks and forget it.
+    /// Leave the cluster: stop this node's tasks and delete its cluster state.
     Leave(leave::Args),
-    /// Give this manager its unlock key, from the terminal or stdin.
+    /// Unlock this manager; the key is read from the terminal or standard input.
     Unlock,
-    /// Show or change the unlock key.
+    /// Show or rotate the unlock key.
     UnlockKey(unlock_key::Args),
-    /// Show the cluster's root certificate, or roll over to another one.
+    /// Show or rotate the cluster's root CA certificate.
     Ca(ca::Args),
-    /// Change the cluster's settings.
+    /// Update the cluster's settings.
     ///
-    /// What is not given stays as it is; defaults are those of a new cluster.
+    /// Omitted options keep their values; the defaults shown are those of a new cluster.
     #[command(arg_required_else_help = true)]
     Update(update::Args),
-    /// Write all that this manager knows into one sealed file, while it runs.
+    /// Back up this manager's state to an encrypted file, while it runs.
     Backup(backup::Args),
-    /// Put a backup into this node, which must not be part of a cluster.
+    /// Restore a backup to this node, which must not be part of a cluster.
     Restore(restore::Args),
-    /// Show this host's daemon, its node and its cluster.
+    /// Show information about this host's daemon, node and cluster.
     Info(info::Args),
     /// Manage the cluster's nodes.
     #[command(subcommand)]
@@ -121,12 +122,12 @@ enum Verb {
     /// Manage services.
     #[command(subcommand)]
     Service(service::Verb),
-    /// Manage stacks: services that belong together, from Compose files.
+    /// Manage stacks: groups of services defined in Compose files.
     #[command(subcommand)]
     Stack(stack::Verb),
-    /// Write down what a Docker Swarm runs, as stack files and the commands that make it anew.
+    /// Export a Docker Swarm's workloads as stack files and a script that recreates them.
     Migrate(migrate::Args),
-    /// Look at tasks.
+    /// List and inspect tasks, show their logs, and run commands in them.
     #[command(subcommand)]
     Task(task::Verb),
     /// Manage networks.
@@ -135,25 +136,26 @@ enum Verb {
     /// Manage this host's images.
     #[command(subcommand)]
     Image(image::Verb),
-    /// Manage secrets: what tasks read as files, and nobody else.
+    /// Manage secrets: files that only tasks can read.
     #[command(subcommand)]
     Secret(secret::Secret),
-    /// Manage configs: what tasks read as files.
+    /// Manage configs: configuration files for tasks.
     #[command(subcommand)]
     Config(secret::Config),
-    /// Show what happens to services, tasks, nodes, networks, secrets and configs, as it happens.
+    /// Stream events of services, tasks, nodes, networks, secrets and configs.
     Events(events::Args),
-    /// Show what this node does with packets, as it happens, or what it would do with a client's.
+    /// Trace packets through this node's data plane, or explain the path of a client's packet.
     Trace(trace::Args),
     /// Print a shell's completion script.
     Completion(completion::Args),
-    /// Write the manual pages to a folder.
+    /// Write the man pages to a directory.
     #[command(hide = true)]
     Manual(manual::Args),
-    /// Write the pages of the reference to a folder.
+    /// Write the reference pages to a directory.
     #[command(hide = true)]
     Reference(reference::Args),
-    /// Answer HTTP with the task's and the client's name, for demos and benchmarks.
+    /// Run an HTTP server that responds with the task's and the client's name, for demos and
+    /// benchmarks.
     #[command(hide = true)]
     Responder(responder::Args),
 }

@@ -22,10 +22,10 @@ const PADDING: usize = 3;
 /// How a list is printed.
 #[derive(Args, Clone, Debug)]
 pub struct Output {
-    /// How to print the list: table, json, a template such as '{{.ID}}', or 'table TEMPLATE'.
+    /// Output format: table, json, a Go template such as '{{.ID}}', or 'table TEMPLATE'.
     #[arg(long, default_value = "table", value_name = "FORMAT")]
     pub format: Format,
-    /// Print ids only.
+    /// Print only IDs.
     #[arg(short, long)]
     pub quiet: bool,
 }

@@ -31,34 +31,34 @@ const LINE_MAX: usize = 1 << 20;
 /// Whose output, and how it is shown.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Id or name.
+    /// ID or name.
     #[arg(value_name = "SERVICE|TASK")]
     name: String,
-    /// Go on with what is written from now on.
+    /// Follow the log output.
     #[arg(short, long)]
     follow: bool,
-    /// Lines of each task to begin with, counted from the end.
+    /// Number of lines to show from the end of each task's log.
     #[arg(short = 'n', long, value_name = "NUMBER", default_value = "all", value_parser = tail)]
     tail: Tail,
-    /// Only what was written after this: RFC 3339, a date, Unix seconds, or how long ago (10m).
+    /// Show logs since this time: RFC 3339, a date, a Unix timestamp, or a relative time (10m).
     #[arg(long, value_name = "TIME")]
     since: Option<String>,
-    /// Show when each line was written.
+    /// Show timestamps.
     #[arg(short, long)]
     timestamps: bool,
-    /// Show the ids of node, service and task with each line.
+    /// Show the node, service and task IDs on each line.
     #[arg(long)]
     details: bool,
-    /// Show the lines as they were written, and nothing else.
+    /// Print the lines unformatted.
     #[arg(long)]
     raw: bool,
-    /// Leave task ids out.
+    /// Omit task IDs.
     #[arg(long)]
     no_task_ids: bool,
-    /// Show whole ids.
+    /// Do not truncate IDs.
     #[arg(long)]
     no_trunc: bool,
-    /// Show ids in the place of names.
+    /// Show IDs instead of names.
     #[arg(long)]
     no_resolve: bool,
 }

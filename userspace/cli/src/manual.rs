@@ -10,7 +10,7 @@ use clap_mangen::Man;
 /// Arguments of `shoal manual`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Folder that is there.
+    /// Output directory; must exist.
     dir: PathBuf,
 }
 

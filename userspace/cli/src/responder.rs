@@ -41,14 +41,14 @@ pub struct Args {
     /// Port to listen on.
     #[arg(long, default_value_t = 80)]
     port: u16,
-    /// Address to listen on [default: all, of both versions of IP]
+    /// Address to listen on [default: all IPv4 and IPv6 addresses]
     #[arg(long)]
     address: Option<IpAddr>,
-    /// Answer datagrams too.
+    /// Also respond to UDP datagrams.
     #[arg(long)]
     udp: bool,
-    /// When told to stop, how long to wait for the next request of open connections. Choose it
-    /// longer than clients pause, and shorter than the service's stop grace period.
+    /// On shutdown, how long to wait for the next request on open connections. Set it longer than
+    /// clients idle, and shorter than the service's stop grace period.
     #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = parse_duration)]
     linger: Duration,
 }

@@ -19,16 +19,16 @@ pub enum Verb {
     /// List the tasks of all services.
     #[command(visible_alias = "list")]
     Ls(List),
-    /// Show the output of a task.
+    /// Show the logs of a task.
     Logs(logs::Args),
-    /// Run a command in a running task, on whichever node it runs.
+    /// Run a command in a running task on any node.
     Exec(exec::Args),
-    /// Show tasks in full, as JSON.
+    /// Show details of tasks, as JSON.
     Inspect {
-        /// How to print each task: json, or a template such as '{{.Status.State}}'.
+        /// Output format: json, or a Go template such as '{{.Status.State}}'.
         #[arg(short, long, value_name = "FORMAT")]
         format: Option<Format>,
-        /// Ids or names.
+        /// IDs or names.
         #[arg(required = true, value_name = "TASK")]
         tasks: Vec<String>,
     },
@@ -39,14 +39,14 @@ pub enum Verb {
 pub struct List {
     #[command(flatten)]
     output: Output,
-    /// Show whole ids and errors.
+    /// Do not truncate IDs and errors.
     #[arg(long)]
     no_trunc: bool,
-    /// Show ids in the place of the names of services and nodes.
+    /// Show IDs instead of service and node names.
     #[arg(long)]
     no_resolve: bool,
-    /// Show only tasks with this: id, name (both by their beginning), node, service, label (of the
-    /// service) or desired-state=running|shutdown|….
+    /// Filter by id or name (prefix), node, service, label (of the service) or
+    /// desired-state=running|shutdown|….
     #[arg(short, long, value_name = "KEY=VALUE", value_parser = Filter::parse)]
     filter: Vec<Filter>,
 }

@@ -18,14 +18,14 @@ use crate::say;
 /// Flags and arguments of `shoal backup`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// File that has the backup's key, or gets the one that is made now; without it a new key is
-    /// printed.
+    /// File with the backup's encryption key; a new key is written to it if it does not exist.
+    /// Without this flag, a new key is printed.
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
-    /// Replace the file if it exists.
+    /// Overwrite the file if it exists.
     #[arg(short, long)]
     force: bool,
-    /// File that the backup is written to.
+    /// Path of the backup file.
     #[arg(value_name = "FILE")]
     file: PathBuf,
 }

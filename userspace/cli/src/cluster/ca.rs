@@ -17,27 +17,27 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Flags of `shoal ca`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Roll over to a new root; one is made if none is given. Every node gets a new certificate,
-    /// and no connection is lost. Join tokens change with the root.
+    /// Rotate the root CA; a new one is generated if none is given. Every node gets a new
+    /// certificate, and no connection is dropped. The join tokens change, too.
     #[arg(long)]
     rotate: bool,
-    /// The root certificate to roll over to, in PEM.
+    /// Root CA certificate to rotate to, in PEM format.
     #[arg(long, value_name = "FILE", value_parser = pem::read)]
     ca_cert: Option<String>,
-    /// That root certificate's key, in PEM; not needed where an external CA signs.
+    /// Private key of that certificate, in PEM format; not needed with an external CA.
     #[arg(long, value_name = "FILE", value_parser = pem::read)]
     ca_key: Option<String>,
     #[command(flatten)]
     flags: CaFlags,
-    /// Return at once instead of waiting until every node has its new certificate.
+    /// Exit immediately instead of waiting until every node has its new certificate.
     #[arg(short, long, num_args = 0..=1, require_equals = true, default_missing_value = "true",
         value_name = "true|false", default_value_t = false, hide_default_value = true,
         action = clap::ArgAction::Set, hide_possible_values = true)]
     detach: bool,
-    /// Print no progress.
+    /// Suppress progress output.
     #[arg(short, long)]
     quiet: bool,
-    /// Wait no longer than this, and end with 1 then; the roll-over goes on.
+    /// Exit with status 1 after this time; the rotation continues.
     #[arg(long, value_name = "DURATION", value_parser = parse::nanos)]
     timeout: Option<u64>,
 }

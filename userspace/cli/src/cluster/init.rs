@@ -11,46 +11,43 @@ use crate::{Usage, say};
 /// Flags of `shoal init`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Address that the other nodes reach this one at [default: the daemon's --advertise-addr, or
-    /// detected].
+    /// Address advertised to the other nodes [default: the daemon's --advertise-addr, or detected].
     #[arg(long, value_name = "IP|INTERFACE[:PORT]", value_parser = addrs::advertise)]
     advertise_addr: Option<String>,
-    /// Address that managers listen on here [default: the daemon's --listen-addr].
+    /// Listen address of this manager [default: the daemon's --listen-addr].
     #[arg(long, value_name = "IP|INTERFACE[:PORT]", value_parser = addrs::listen)]
     listen_addr: Option<String>,
-    /// Address that carries the packets between nodes [default: the daemon's --data-path-addr, or
-    /// the advertised one].
+    /// Address for data path (VXLAN) traffic between nodes [default: the daemon's --data-path-addr,
+    /// or the advertised address].
     #[arg(long, value_name = "IP|INTERFACE", value_parser = addrs::data_path)]
     data_path_addr: Option<String>,
-    /// UDP port that carries the packets between nodes, 1024-49151 [default: the daemon's
-    /// --data-path-port].
+    /// UDP port for data path (VXLAN) traffic, 1024-49151 [default: the daemon's --data-path-port].
     #[arg(long, value_name = "PORT", default_value_t = 0, hide_default_value = true)]
     data_path_port: u32,
-    /// Subnet that networks' subnets are cut from; may be given several times [default:
-    /// 10.0.0.0/8].
+    /// CIDR from which overlay subnets are allocated. Repeatable [default: 10.0.0.0/8].
     #[arg(long, value_name = "CIDR", value_delimiter = ',', value_parser = addrs::pool)]
     default_addr_pool: Vec<String>,
-    /// Prefix length of networks' subnets.
+    /// Prefix length of the allocated subnets.
     #[arg(long, value_name = "BITS", default_value_t = 24)]
     default_addr_pool_mask_length: u32,
-    /// What this node does: active, pause or drain.
+    /// Availability of this node: active, pause or drain.
     #[arg(long, default_value = "active", value_parser = Availability::parse)]
     availability: Availability,
-    /// Have managers ask for an unlock key when they start.
+    /// Require an unlock key to start a manager.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true",
         value_name = "true|false", default_value_t = false, hide_default_value = true,
         action = clap::ArgAction::Set, hide_possible_values = true)]
     autolock: bool,
-    /// Go on from what this manager or a restored backup holds, without the other managers. These
-    /// come back as workers; start them again fewer than half at a time.
+    /// Recover from loss of quorum: force a new cluster from this manager's state or a restored
+    /// backup. The other managers return as workers; restart fewer than half of them at a time.
     #[arg(long)]
     force_new_cluster: bool,
     #[command(flatten)]
     spec: SpecFlags,
-    /// The root certificate to use, in PEM [default: a new one].
+    /// Root CA certificate, in PEM format [default: generated].
     #[arg(long, value_name = "FILE", value_parser = pem::read)]
     ca_cert: Option<String>,
-    /// The root certificate's key, in PEM; not needed where an external CA signs.
+    /// Private key of that certificate, in PEM format; not needed with an external CA.
     #[arg(long, value_name = "FILE", value_parser = pem::read)]
     ca_key: Option<String>,
 }

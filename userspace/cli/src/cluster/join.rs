@@ -9,25 +9,24 @@ use crate::{Usage, firewall, say};
 /// Flags and arguments of `shoal join`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// What `shoal join-token` printed on a manager; it decides whether this node becomes a worker
-    /// or a manager.
+    /// Join token, from `shoal join-token` on a manager. It determines this node's role: worker or
+    /// manager.
     #[arg(long, value_name = "TOKEN", default_value = "", hide_default_value = true)]
     token: String,
-    /// Address that the other nodes reach this one at [default: the daemon's --advertise-addr, or
-    /// detected].
+    /// Address advertised to the other nodes [default: the daemon's --advertise-addr, or detected].
     #[arg(long, value_name = "IP|INTERFACE[:PORT]", value_parser = addrs::advertise)]
     advertise_addr: Option<String>,
-    /// Address that a manager listens on here [default: the daemon's --listen-addr].
+    /// Listen address of this node as a manager [default: the daemon's --listen-addr].
     #[arg(long, value_name = "IP|INTERFACE[:PORT]", value_parser = addrs::listen)]
     listen_addr: Option<String>,
-    /// Address that carries the packets between nodes [default: the daemon's --data-path-addr, or
-    /// the advertised one].
+    /// Address for data path (VXLAN) traffic between nodes [default: the daemon's --data-path-addr,
+    /// or the advertised address].
     #[arg(long, value_name = "IP|INTERFACE", value_parser = addrs::data_path)]
     data_path_addr: Option<String>,
-    /// What this node does: active, pause or drain.
+    /// Availability of this node: active, pause or drain.
     #[arg(long, default_value = "active", value_parser = Availability::parse)]
     availability: Availability,
-    /// Addresses of managers; one is enough. Names are looked up again whenever they are needed.
+    /// Manager addresses; one is enough. DNS names are resolved again on each use.
     #[arg(required = true, value_name = "HOST:PORT", value_delimiter = ',')]
     addrs: Vec<String>,
 }

@@ -9,10 +9,10 @@ use crate::{Usage, say};
 /// Flags and arguments of `shoal join-token`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Print the token only.
+    /// Print only the token.
     #[arg(short, long)]
     quiet: bool,
-    /// Make a new token: the old one lets nobody in any more. Members stay.
+    /// Rotate the token. The old one becomes invalid; nodes that have joined are not affected.
     #[arg(long)]
     rotate: bool,
     /// `worker` or `manager`.

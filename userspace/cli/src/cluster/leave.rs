@@ -8,7 +8,7 @@ use crate::say;
 /// Flags of `shoal leave`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Leave even if the cluster loses its managers or what they know.
+    /// Leave even if the cluster loses its quorum or its state.
     #[arg(short, long)]
     force: bool,
 }

@@ -28,11 +28,11 @@ use shoal_api::{Cluster, NodeAvailability};
 /// What a node may do; upper case is fine, as with Docker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Availability {
-    /// Takes tasks.
+    /// Accepts new tasks.
     Active,
-    /// Keeps its tasks, takes no new ones.
+    /// Keeps its tasks, but accepts no new ones.
     Pause,
-    /// Gives its tasks away.
+    /// Its tasks are rescheduled to other nodes.
     Drain,
 }
 

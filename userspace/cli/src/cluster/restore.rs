@@ -20,10 +20,10 @@ const PIECE_BYTES: u64 = 512 << 10;
 /// Flags and arguments of `shoal restore`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// File that has the backup's key; without it the key is asked for.
+    /// File with the backup's encryption key. Without this flag, the command prompts for the key.
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
-    /// File that holds the backup.
+    /// Path of the backup file.
     #[arg(value_name = "FILE")]
     file: PathBuf,
 }

@@ -12,29 +12,29 @@ use crate::human::parse_duration;
 /// What `init` and `update` may set.
 #[derive(clap::Args, Debug, Default)]
 pub struct SpecFlags {
-    /// How many old tasks are kept in each slot, all if negative [default: 5].
+    /// Number of old tasks to retain per slot; negative retains all [default: 5].
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     task_history_limit: Option<i64>,
-    /// TCP port on which every node answers the health checks of a load balancer while it can
-    /// serve, 0 for none [default: 0].
+    /// TCP port on which every node responds to load balancer health checks while it can serve
+    /// traffic; 0 disables it [default: 0].
     #[arg(long, value_name = "PORT")]
     health_port: Option<u16>,
-    /// How often an agent sends a heartbeat; after three missed ones its node is down, or unknown
-    /// if its host still responds to the other nodes [default: 1s].
+    /// Agent heartbeat interval. After three missed heartbeats a node is down, or unknown if its
+    /// host still responds to other nodes [default: 1s].
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     dispatcher_heartbeat: Option<Duration>,
-    /// How many Raft snapshots are kept beside the newest [default: 0].
+    /// Number of Raft snapshots to retain in addition to the latest [default: 0].
     #[arg(long, value_name = "N")]
     max_snapshots: Option<u64>,
-    /// How many log entries lie between two Raft snapshots [default: 10000].
+    /// Number of log entries between Raft snapshots [default: 10000].
     #[arg(long, value_name = "N")]
     snapshot_interval: Option<u64>,
-    /// Longest time between two heartbeats of the leader to the other managers, which get two a
-    /// second at least; `0s` follows the latency between them [default: 0s].
+    /// Maximum interval between the Raft leader's heartbeats; at least two are sent per second.
+    /// `0s` adapts to the latency between managers [default: 0s].
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     raft_heartbeat: Option<Duration>,
-    /// How long the leader may be silent before another is elected, from 1s to 1m; `0s` follows
-    /// the latency between the managers [default: 0s].
+    /// Raft election timeout: how long the leader may be silent before another is elected, from 1s
+    /// to 1m. `0s` adapts to the latency between managers [default: 0s].
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     raft_election_timeout: Option<Duration>,
     #[command(flatten)]
@@ -44,10 +44,11 @@ pub struct SpecFlags {
 /// What `ca` may set, too.
 #[derive(clap::Args, Debug, Default)]
 pub struct CaFlags {
-    /// How long a node's certificate is valid, at least an hour [default: 2160h0m0s].
+    /// Validity period of node certificates, at least one hour [default: 2160h0m0s].
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub cert_expiry: Option<Duration>,
-    /// A signer outside of the cluster: `protocol=cfssl,url=https://HOST/PATH[,cacert=FILE]`.
+    /// External CA that signs node certificates:
+    /// `protocol=cfssl,url=https://HOST/PATH[,cacert=FILE]`.
     #[arg(long, value_name = "SPEC", value_parser = external_ca)]
     pub external_ca: Vec<ExternalCa>,
 }

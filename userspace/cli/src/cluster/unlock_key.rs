@@ -10,11 +10,11 @@ use crate::say;
 /// Flags of `shoal unlock-key`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Print the key only.
+    /// Print only the key.
     #[arg(short, long)]
     quiet: bool,
-    /// Make a new key. Keep the old one until every manager has been seen with the new one: a
-    /// manager that is down still asks for it.
+    /// Rotate the key. Keep the old one until every manager has received the new one: a manager
+    /// that is down still requires it.
     #[arg(long)]
     rotate: bool,
 }

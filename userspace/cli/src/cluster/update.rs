@@ -8,7 +8,7 @@ use crate::{Usage, say};
 /// Flags of `shoal update`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Have managers ask for an unlock key when they start.
+    /// Require an unlock key to start a manager.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true",
         value_name = "true|false", hide_possible_values = true)]
     autolock: Option<bool>,

@@ -7,15 +7,15 @@ use serde::Deserialize;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum Xdp {
-    /// Native where the driver is known to keep the link up for it, otherwise none: TC does the
-    /// work.
+    /// Native XDP if the NIC driver is known to keep the link up while attaching; otherwise TC
+    /// only.
     #[default]
     Auto,
-    /// Native or an error. Many cards lose their link for a moment when it comes.
+    /// Native XDP, or fail. Many NICs briefly lose their link when it is attached.
     Native,
-    /// In the kernel's generic hook, which is slower than TC: for tests.
+    /// Generic XDP, which is slower than TC; for tests.
     Generic,
-    /// Never.
+    /// TC only.
     Off,
 }
 
@@ -23,14 +23,14 @@ pub enum Xdp {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum Replies {
-    /// Back through that node: works in every network.
+    /// Back through the ingress node; works on every network.
     #[default]
     Tunnel,
-    /// Straight to the client, from that node's address: only where the network lets it pass, which
-    /// most clouds do not.
+    /// Direct server return (DSR), from the ingress node's address. The network must allow that
+    /// source address; most clouds do not.
     Dsr,
-    /// Straight by the data path's interface while a probe between three nodes shows that the
-    /// network lets it pass, else back through that node.
+    /// DSR on the data path interface while a probe between three nodes shows that the network
+    /// allows it; otherwise tunnel.
     Auto,
 }
 
@@ -38,10 +38,10 @@ pub enum Replies {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum ImagePull {
-    /// At each start of a task, as in Docker: its name may mean another image by now.
+    /// At every task start, as in Docker: the tag may have moved to another image.
     #[default]
     Always,
-    /// Only where it is not on this node.
+    /// Only if the image is not on this node.
     Missing,
 }
 
@@ -49,12 +49,12 @@ pub enum ImagePull {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum Runtime {
-    /// The Docker Engine, where its socket answers when the daemon starts; else the daemon itself.
+    /// The Docker Engine if its socket responds when the daemon starts; otherwise native.
     #[default]
     Auto,
     /// The Docker Engine.
     Docker,
-    /// The daemon itself; no engine is needed.
+    /// The built-in runtime; needs no Docker Engine.
     Native,
 }
 
@@ -62,7 +62,7 @@ pub enum Runtime {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
-    /// One readable line per event.
+    /// One human-readable line per event.
     #[default]
     Text,
     /// One JSON object per event.

@@ -32,13 +32,13 @@ macro_rules! settings {
             $(
                 $(#[doc = $doc])*
                 #[arg(long, value_name = $value,
-                    help = help(&[$($doc),*], $default, concat!("Also ", $variable, " in the environment")))]
+                    help = help(&[$($doc),*], $default, concat!("Environment variable: ", $variable)))]
                 pub $name: Option<$type>,
             )*
             $(
                 $(#[doc = $ldoc])*
-                #[arg(help = help(&[$($ldoc),*], $ldefault, concat!("May be given several times. Also ",
-                    $lvariable, " in the environment, with commas")), long = $flag, value_name = $lvalue,
+                #[arg(help = help(&[$($ldoc),*], $ldefault, concat!("Repeatable. Environment variable: ",
+                    $lvariable, ", comma-separated")), long = $flag, value_name = $lvalue,
                     value_parser = |text: &str| {
                     $parse(text).map(|_| text.to_owned())
                 })]
@@ -61,7 +61,7 @@ macro_rules! settings {
                 key: "socket",
                 variable: "SHOAL_SOCKET",
                 default: DEFAULT_SOCKET,
-                comment: &["Socket that the daemon listens on, and that every command asks."],
+                comment: &["Unix socket on which the daemon listens and to which commands connect."],
             },
             $(Setting {
                 key: stringify!($name),
@@ -121,75 +121,76 @@ macro_rules! settings {
 }
 
 settings! {{
-    /// Directory that keeps the node's identity, the Raft log and the tasks.
+    /// State directory, for the node's identity, the Raft log and tasks.
     state_dir: PathBuf, "SHOAL_STATE_DIR", "DIR", "/var/lib/shoal";
-    /// Directory on a BPF file system for pinned maps and links.
+    /// Directory on a BPF filesystem for pinned maps and links.
     pin_dir: PathBuf, "SHOAL_PIN_DIR", "DIR", "/sys/fs/bpf/shoal";
-    /// Parent cgroup (version 2) of the tasks.
+    /// Parent cgroup (v2) of all tasks.
     cgroup_root: PathBuf, "SHOAL_CGROUP_ROOT", "DIR", "the cgroup2 mount + /shoal";
-    /// Address and port that a manager listens on.
+    /// Listen address and port of a manager.
     listen_addr: SocketAddr, "SHOAL_LISTEN_ADDR", "IP:PORT", "0.0.0.0:2377";
-    /// Address that the other nodes reach this one at.
+    /// Address advertised to the other nodes.
     advertise_addr: Advertise, "SHOAL_ADVERTISE_ADDR", "IP|INTERFACE[:PORT]",
         "detected";
-    /// Address that carries the packets between nodes.
-    data_path_addr: IpOrInterface, "SHOAL_DATA_PATH_ADDR", "IP|INTERFACE", "the advertised one";
-    /// UDP port that carries the packets between nodes, the same on all of them.
+    /// Address for data path (VXLAN) traffic between nodes.
+    data_path_addr: IpOrInterface, "SHOAL_DATA_PATH_ADDR", "IP|INTERFACE", "the advertised address";
+    /// UDP port for data path (VXLAN) traffic; must be the same on all nodes.
     data_path_port: u16, "SHOAL_DATA_PATH_PORT", "PORT", "4789";
     /// Name of this node.
-    name: String, "SHOAL_NAME", "NAME", "the host name";
-    /// How the XDP program is attached to the uplinks.
+    name: String, "SHOAL_NAME", "NAME", "the hostname";
+    /// XDP attach mode on the uplinks.
     xdp: Xdp, "SHOAL_XDP", "MODE", "auto";
-    /// How the answers of this node's tasks reach clients that asked another node.
+    /// Return path for responses from this node's tasks to clients that connected to another node,
+    /// the ingress node.
     replies: Replies, "SHOAL_REPLIES", "MODE", "tunnel";
-    /// When a task's image is asked for at its registry.
+    /// Image pull policy: when the registry is queried for a task's image.
     image_pull: ImagePull, "SHOAL_IMAGE_PULL", "WHEN", "always";
-    /// Most that one image may unpack to.
+    /// Maximum unpacked size of one image.
     image_size_max: Size, "SHOAL_IMAGE_SIZE_MAX", "SIZE", "16g";
-    /// How long an image that a task brought stays after its last use, 0 for ever; less while the
-    /// disk is nearly full.
+    /// Image garbage collection: how long an image pulled for a task is kept after its last use; 0
+    /// keeps it forever. Shorter under disk pressure.
     image_keep: Span, "SHOAL_IMAGE_KEEP", "DURATION", "168h";
-    /// What runs this node's new tasks; those that run go on as they began.
+    /// Container runtime for new tasks on this node; running tasks keep theirs.
     runtime: Runtime, "SHOAL_RUNTIME", "RUNTIME", "auto";
     /// Socket of the Docker Engine.
     docker_socket: PathBuf, "SHOAL_DOCKER_SOCKET", "PATH", "/var/run/docker.sock";
-    /// Socket at which the daemon answers `docker` and other clients of the Docker Engine API.
-    /// Whoever can open it, a user or a task, is as good as root on every node.
+    /// Unix socket on which the daemon serves the Docker Engine API to `docker` and other clients.
+    /// Any user or task that can open it has root access to every node.
     api_socket: PathBuf, "SHOAL_API_SOCKET", "PATH", "";
-    /// Group that may open that socket, by its name or number.
-    api_group: String, "SHOAL_API_GROUP", "GROUP", "root's";
-    /// Address at which the same clients are answered from other machines, with certificates on
-    /// both sides.
+    /// Group, by name or GID, that may open the API socket.
+    api_group: String, "SHOAL_API_GROUP", "GROUP", "root";
+    /// TCP address on which the Docker Engine API is served to remote clients, with mutual TLS.
     api_addr: SocketAddr, "SHOAL_API_ADDR", "IP:PORT", "";
-    /// Directory with ca.pem, cert.pem and key.pem for that address: whom it believes, and what it
-    /// shows.
+    /// Directory with the client CA (ca.pem), server certificate (cert.pem) and key (key.pem) for
+    /// mutual TLS on `--api-addr`.
     api_tls: PathBuf, "SHOAL_API_TLS", "DIR", "/etc/shoal/tls";
-    /// Log filter: error, warn, info, debug, trace, or one per module.
+    /// Log level: error, warn, info, debug or trace; can be set per module.
     log_level: String, "SHOAL_LOG_LEVEL", "FILTER", "info";
-    /// How log lines look.
+    /// Log output format.
     log_format: LogFormat, "SHOAL_LOG_FORMAT", "FORMAT", "text";
 } lists {
-    /// Network whose nodes' packets may come by any interface and from any MAC address, or 'none'.
-    /// Those of other nodes must come the way that leads to them.
+    /// Anti-spoofing exemption: CIDR of nodes whose VXLAN packets may arrive on any interface and
+    /// from any MAC address, or 'none'. Packets of other nodes must arrive on the route to those
+    /// nodes.
     data_path_allow: "data-path-allow", "SHOAL_DATA_PATH_ALLOW", "CIDR|none", "all networks",
         parse::network_or_none;
-    /// Interface that clients come in by and tasks leave by, or several as in 'eth*'.
+    /// Interface for ingress from clients and egress from tasks; accepts a pattern such as 'eth*'.
     uplink: "uplink", "SHOAL_UPLINK", "INTERFACE",
-        "all with an address", parse::interface;
-    /// Uplink by which answers leave straight to their clients, whatever replies says, or several
-    /// as in 'eth*'.
+        "all interfaces with an address", parse::interface;
+    /// Uplink on which responses use direct server return (DSR), regardless of `--replies`; accepts
+    /// a pattern such as 'eth*'.
     dsr_uplink: "dsr-uplink", "SHOAL_DSR_UPLINK", "INTERFACE", "", parse::interface;
-    /// Network whose addresses on this node answer published ports.
-    publish_on: "publish-on", "SHOAL_PUBLISH_ON", "CIDR", "all of the uplinks'", parse::network;
-    /// Registry that may speak plain HTTP or have any certificate, by its name or its network.
-    /// Those on the loopback always may.
+    /// CIDR that selects the addresses of this node on which published ports are served.
+    publish_on: "publish-on", "SHOAL_PUBLISH_ON", "CIDR", "all uplink addresses", parse::network;
+    /// Registry, by name or CIDR, that may use plain HTTP or an unverified certificate. Loopback
+    /// registries always may.
     insecure_registries: "insecure-registry", "SHOAL_INSECURE_REGISTRIES", "HOST[:PORT]|CIDR", "",
         parse::registry;
-    /// Mirror of Docker Hub, which is asked for its images first.
+    /// Docker Hub mirror, which is tried before Docker Hub.
     registry_mirrors: "registry-mirror", "SHOAL_REGISTRY_MIRRORS", "URL", "", parse::mirror;
     /// Label of this host, for constraints on engine.labels.KEY.
     labels: "label", "SHOAL_LABELS", "KEY=VALUE", "", parse::label;
-    /// Generic resource of this host: GPU=UUID1 by name, or SSD=3 by number.
+    /// Generic resource of this host: named (GPU=UUID1) or counted (SSD=3).
     node_generic_resources: "node-generic-resource", "SHOAL_NODE_GENERIC_RESOURCES", "KIND=VALUE", "",
         parse::owned;
 }}

@@ -32,19 +32,19 @@ use super::{instant, say};
 /// Flags of `shoal events`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Begin with what happened since this time, as far as the manager remembers: RFC 3339, a date,
-    /// Unix seconds, or how long ago (10m).
+    /// Show events since this time, as far as the manager retains them: RFC 3339, a date, a Unix
+    /// timestamp, or a relative time (10m).
     #[arg(long, value_name = "TIME")]
     since: Option<String>,
-    /// End at this time.
+    /// Stop at this time.
     #[arg(long, value_name = "TIME")]
     until: Option<String>,
-    /// Show only events with this: type=service|node|network|secret|config|task,
-    /// event=create|update|remove, or start|complete|fail of a task, service, node, network,
-    /// secret, config, task (by id or name), label (of the object) or scope=swarm.
+    /// Filter by type=service|node|network|secret|config|task, event=create|update|remove
+    /// (start|complete|fail for tasks), service, node, network, secret, config, task (ID or name),
+    /// label (of the object) or scope=swarm.
     #[arg(short, long, value_name = "KEY=VALUE", value_parser = Filter::parse)]
     filter: Vec<Filter>,
-    /// How to print each event: json, or a template such as '{{.Type}} {{.Action}} {{.Actor.ID}}'.
+    /// Output format: json, or a Go template such as '{{.Type}} {{.Action}} {{.Actor.ID}}'.
     #[arg(long, value_name = "FORMAT")]
     format: Option<Format>,
 }

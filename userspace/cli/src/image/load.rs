@@ -22,14 +22,14 @@ const PIECE: usize = 256 << 10;
 /// Flags of `shoal image load`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Read from a file, or from the folder of an OCI layout, instead of standard input.
+    /// Read from a file or an OCI layout directory instead of standard input.
     #[arg(short, long, value_name = "PATH")]
     input: Option<PathBuf>,
-    /// Load the images on every node of the cluster: those that are in no registry must be where
-    /// their tasks may run.
+    /// Load the images on every node. An image that is in no registry must be on each node that may
+    /// run its tasks.
     #[arg(long)]
     all_nodes: bool,
-    /// Print nothing but the images.
+    /// Print only the loaded images.
     #[arg(short, long)]
     quiet: bool,
 }

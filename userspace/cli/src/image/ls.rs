@@ -17,18 +17,17 @@ use crate::{Usage, instant, say};
 pub struct Args {
     #[command(flatten)]
     output: Output,
-    /// Show only images with this: reference=PATTERN of a name, where * stands for any text,
-    /// dangling=true|false for those without a name, or with one, label=KEY or label=KEY=VALUE,
-    /// before=IMAGE or since=IMAGE for those made before or after another, or until=TIME.
+    /// Filter by reference=PATTERN (* matches any text), dangling=true|false (untagged or tagged),
+    /// label=KEY or label=KEY=VALUE, before=IMAGE or since=IMAGE (by creation time), or until=TIME.
     #[arg(short, long, value_name = "KEY=VALUE", value_parser = Filter::parse)]
     filter: Vec<Filter>,
-    /// Show the digests that registries know them by.
+    /// Show registry digests.
     #[arg(long)]
     digests: bool,
-    /// Print whole ids.
+    /// Do not truncate IDs.
     #[arg(long)]
     no_trunc: bool,
-    /// Only images of this repository, or with this name.
+    /// Show only images with this repository or name.
     #[arg(value_name = "REPOSITORY[:TAG]")]
     name: Option<String>,
 }

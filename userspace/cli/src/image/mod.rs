@@ -20,26 +20,26 @@ pub enum Verb {
     /// List this host's images.
     #[command(visible_alias = "list")]
     Ls(ls::Args),
-    /// Bring an image from its registry to this host.
+    /// Pull an image from its registry to this host.
     Pull(pull::Args),
-    /// Load images from an archive: what `docker save` writes, or an OCI layout.
+    /// Load images from a `docker save` archive or an OCI layout.
     Load(load::Args),
-    /// Show images in full, as JSON.
+    /// Show details of images, as JSON.
     Inspect {
-        /// How to print each image: json, or a template such as '{{.Id}}'.
+        /// Output format: json, or a Go template such as '{{.Id}}'.
         #[arg(short, long, value_name = "FORMAT")]
         format: Option<Format>,
-        /// Names or ids.
+        /// Names or IDs.
         #[arg(required = true, value_name = "IMAGE")]
         images: Vec<String>,
     },
-    /// Take names from images; an image goes with its last name.
+    /// Untag images; an image is deleted with its last tag.
     #[command(visible_alias = "remove")]
     Rm {
-        /// Also remove images that tasks run from; these keep their files until they end.
+        /// Also remove images that tasks use; those tasks keep their files until they exit.
         #[arg(short, long)]
         force: bool,
-        /// Names or ids.
+        /// Names or IDs.
         #[arg(required = true, value_name = "IMAGE")]
         images: Vec<String>,
     },

@@ -19,16 +19,16 @@ use crate::{Usage, instant, say};
 /// Flags of `shoal image prune`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Remove all images that no task uses, not just those without a name.
+    /// Remove all unused images, not only dangling (untagged) ones.
     #[arg(short, long)]
     all: bool,
-    /// Remove only images made before a time: until=24h or until=2026-01-02.
+    /// Remove only images created before a time: until=24h or until=2026-01-02.
     #[arg(long, value_name = "KEY=VALUE", value_parser = Filter::parse)]
     filter: Vec<Filter>,
-    /// Do not ask for confirmation.
+    /// Do not prompt for confirmation.
     #[arg(short, long)]
     force: bool,
-    /// How to print what was removed: json, or a template such as '{{.SpaceReclaimed}}'.
+    /// Output format: json, or a Go template such as '{{.SpaceReclaimed}}'.
     #[arg(long, value_name = "FORMAT")]
     format: Option<Format>,
 }

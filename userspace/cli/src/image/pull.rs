@@ -17,10 +17,10 @@ use crate::{Usage, login, say};
 /// Flags and argument of `shoal image pull`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Print nothing but the image's name.
+    /// Print only the image's name.
     #[arg(short, long)]
     quiet: bool,
-    /// The image.
+    /// Image reference.
     #[arg(value_name = "NAME[:TAG|@DIGEST]")]
     image: String,
 }

@@ -10,49 +10,49 @@ use crate::{Usage, parse, say};
 /// Flags and arguments of `shoal network create`.
 #[derive(clap::Args)]
 pub struct Create {
-    /// Kind of network: overlay is the only one.
+    /// Network driver; only overlay is supported.
     #[arg(short, long, value_parser = ["overlay"], default_value = "overlay",
         hide_default_value = true, hide_possible_values = true)]
     driver: String,
-    /// Where its addresses are, such as 10.1.0.0/24, and with --ipv6 another one such as
-    /// fd00:1::/64 [default: free ones].
+    /// Subnet in CIDR notation, such as 10.1.0.0/24; with --ipv6, also one such as fd00:1::/64
+    /// [default: allocated automatically].
     #[arg(long, value_name = "CIDR")]
     subnet: Vec<String>,
-    /// Address that stands for the way out of the subnet [default: the first]. That of IPv6 follows
-    /// from the IPv4 one and is best left out.
+    /// Gateway address of the subnet [default: its first address]. The IPv6 gateway is derived from
+    /// the IPv4 one and is best omitted.
     #[arg(long, value_name = "IP")]
     gateway: Vec<String>,
-    /// Give addresses of this part of the subnet only.
+    /// Allocate addresses only from this range of the subnet.
     #[arg(long, value_name = "CIDR")]
     ip_range: Option<String>,
-    /// Give this address of the subnet to nobody.
+    /// Reserve this address of the subnet, so that it is never allocated.
     #[arg(long, value_name = "NAME=IP", value_parser = parse::option)]
     aux_address: Vec<(String, String)>,
-    /// Give everyone on it an IPv6 address beside the IPv4 one, which it ends in.
+    /// Enable dual-stack: every endpoint also gets an IPv6 address, which ends in its IPv4 address.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true",
         value_name = "true|false", default_value = "false", hide_default_value = true,
         value_parser = parse::truth, action = clap::ArgAction::Set)]
     ipv6: bool,
-    /// Set an option of the driver: com.docker.network.driver.mtu=1400 says that the way between
-    /// the nodes carries no larger packets; those of tasks are 50 bytes smaller.
+    /// Set a driver option. com.docker.network.driver.mtu=1400 sets the MTU of the path between
+    /// nodes; the tasks' MTU is 50 bytes less.
     #[arg(short, long, value_name = "KEY=VALUE", value_parser = parse::option)]
     opt: Vec<(String, String)>,
-    /// Keep tasks that are on internal networks alone from reaching the outside.
+    /// Block egress for tasks that are attached only to internal networks.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true",
         value_name = "true|false", default_value = "false", hide_default_value = true,
         value_parser = parse::truth, action = clap::ArgAction::Set)]
     internal: bool,
-    /// Let containers that `docker run` starts on a node join it.
+    /// Allow standalone containers (`docker run`) on a node to attach.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true",
         value_name = "true|false", default_value = "false", hide_default_value = true,
         value_parser = parse::truth, action = clap::ArgAction::Set)]
     attachable: bool,
-    /// Make it the network of the routing mesh, where there is none. It always has IPv6.
+    /// Create the ingress network of the routing mesh, if there is none. It always has IPv6.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true",
         value_name = "true|false", default_value = "false", hide_default_value = true,
         value_parser = parse::truth, action = clap::ArgAction::Set)]
     ingress: bool,
-    /// Set a label of the network.
+    /// Set a label on the network.
     #[arg(short, long, value_name = "KEY[=VALUE]", value_parser = parse::label)]
     label: Vec<(String, String)>,
     /// Name of the network.

@@ -12,13 +12,13 @@ use crate::say;
 /// Flags and arguments of `shoal network inspect`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Show the services, tasks and nodes on it, too.
+    /// Also show the network's services, tasks and nodes.
     #[arg(short, long)]
     verbose: bool,
-    /// How to print each network: json, or a template such as '{{.Name}}'.
+    /// Output format: json, or a Go template such as '{{.Name}}'.
     #[arg(short, long, value_name = "FORMAT")]
     format: Option<Format>,
-    /// Ids or names.
+    /// IDs or names.
     #[arg(required = true, value_name = "NETWORK")]
     networks: Vec<String>,
 }

@@ -19,26 +19,26 @@ mod stats;
 /// Verbs of `shoal network`.
 #[derive(Subcommand)]
 pub enum Verb {
-    /// Create a network that services can be put on.
+    /// Create an overlay network for services.
     Create(create::Create),
     /// List networks.
     #[command(visible_alias = "list")]
     Ls(Ls),
-    /// Show networks in full, as JSON.
+    /// Show details of networks, as JSON.
     Inspect(inspect::Args),
-    /// Compare what every node's kernel holds with what the managers say.
+    /// Check every node's data plane against the managers' state.
     ///
-    /// Ends with 1 if something is wrong.
+    /// Exits with status 1 if it finds a problem.
     Doctor(Output),
-    /// Show how much services and tasks sent and got through this node.
+    /// Show traffic statistics of services and tasks on this node.
     ///
-    /// For a service that publishes ports, what clients sent to it through this node, wherever its
-    /// tasks run; for each task on this node, what its interfaces carried.
+    /// For a service with published ports: client traffic that entered through this node, wherever
+    /// its tasks run. For each task on this node: the traffic on its interfaces.
     Stats(stats::Args),
-    /// Remove networks that no service is on.
+    /// Remove networks that no service uses.
     #[command(visible_alias = "remove")]
     Rm {
-        /// Ids or names.
+        /// IDs or names.
         #[arg(required = true, value_name = "NETWORK")]
         networks: Vec<String>,
     },
@@ -49,8 +49,8 @@ pub enum Verb {
 pub struct Ls {
     #[command(flatten)]
     output: Output,
-    /// Show only networks with this: id, name (parts of them), label, driver=overlay,
-    /// scope=swarm|local, type=builtin|custom, or dangling=true for those that no service is on.
+    /// Filter by id or name (substring), label, driver=overlay, scope=swarm|local,
+    /// type=builtin|custom, or dangling=true (used by no service).
     #[arg(short, long, value_name = "KEY=VALUE", value_parser = Filter::parse)]
     filter: Vec<Filter>,
 }

@@ -23,15 +23,15 @@ use crate::say;
   shoal network stats --interval 10s
   shoal network stats --reasons --format '{{.Name}} {{.Packets}}'")]
 pub struct Args {
-    /// Count by what was decided about packets, and say what each reason means.
+    /// Count packets by verdict reason, and explain each reason.
     #[arg(long, conflicts_with = "services")]
     reasons: bool,
-    /// Count for this long, and not since the beginning.
+    /// Measure over this interval instead of showing totals.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     interval: Option<Duration>,
     #[command(flatten)]
     output: Output,
-    /// Names of services [default: all].
+    /// Service names [default: all].
     #[arg(value_name = "SERVICE")]
     services: Vec<String>,
 }

@@ -14,7 +14,7 @@ use crate::say;
 pub struct Args {
     #[command(flatten)]
     style: Style,
-    /// Ids, names or `self`.
+    /// IDs, names or `self`.
     #[arg(required = true, value_name = "NODE")]
     nodes: Vec<String>,
 }

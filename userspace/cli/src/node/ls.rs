@@ -15,8 +15,8 @@ use crate::say;
 pub struct Args {
     #[command(flatten)]
     output: Output,
-    /// Show only nodes with this: id, name (both by their beginning), label, node.label,
-    /// membership=accepted|pending or role=worker|manager.
+    /// Filter by id or name (prefix), label, node.label, membership=accepted|pending or
+    /// role=worker|manager.
     #[arg(short, long, value_name = "KEY=VALUE", value_parser = Filter::parse)]
     filter: Vec<Filter>,
 }

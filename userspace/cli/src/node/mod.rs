@@ -23,33 +23,33 @@ pub enum Verb {
     Ps {
         #[command(flatten)]
         list: task::List,
-        /// Ids or names [default: this node].
+        /// IDs or names [default: this node].
         #[arg(value_name = "NODE")]
         nodes: Vec<String>,
     },
-    /// Show nodes in full.
+    /// Show details of nodes.
     Inspect(inspect::Args),
-    /// Change what a node is and may do.
+    /// Update a node's availability, role or labels.
     Update(update::Args),
-    /// Make nodes managers.
+    /// Promote nodes to managers.
     Promote {
-        /// Ids, names or `self`.
+        /// IDs, names or `self`.
         #[arg(required = true, value_name = "NODE")]
         nodes: Vec<String>,
     },
-    /// Make managers workers.
+    /// Demote managers to workers.
     Demote {
-        /// Ids, names or `self`.
+        /// IDs, names or `self`.
         #[arg(required = true, value_name = "NODE")]
         nodes: Vec<String>,
     },
-    /// Remove nodes; they are refused from then on.
+    /// Remove nodes; their connections are refused from then on.
     #[command(visible_alias = "remove")]
     Rm {
         /// Also remove a node that is not down.
         #[arg(short, long)]
         force: bool,
-        /// Ids or names.
+        /// IDs or names.
         #[arg(required = true, value_name = "NODE")]
         nodes: Vec<String>,
     },

@@ -10,19 +10,20 @@ use crate::{Usage, say};
 /// Flags and arguments of `shoal node update`.
 #[derive(clap::Args, Default)]
 pub struct Args {
-    /// Whether it takes tasks: drain moves those that it has, pause only takes no new ones.
+    /// Availability of the node: drain reschedules its tasks, pause only stops new ones from being
+    /// scheduled.
     #[arg(long, value_name = "active|pause|drain", value_parser = Availability::parse)]
     availability: Option<Availability>,
-    /// Make it a worker or a manager.
+    /// Role of the node.
     #[arg(long, value_name = "worker|manager", value_parser = role)]
     role: Option<NodeRole>,
-    /// Set a label.
+    /// Add or update a label.
     #[arg(long, value_name = "KEY[=VALUE]")]
     label_add: Vec<String>,
-    /// Take a label away.
+    /// Remove a label.
     #[arg(long, value_name = "KEY")]
     label_rm: Vec<String>,
-    /// Id, name or `self`.
+    /// ID, name or `self`.
     #[arg(value_name = "NODE")]
     node: String,
 }

@@ -7,7 +7,7 @@ use super::markdown::{sentence, table, words};
 
 const BEGIN: &str = "# Commands
 
-What `--help` says of each command. `--socket` and `--help` go with all of them. A command line that is wrong ends with 125, anything else that fails with 1; `shoal task exec` ends as the task's command does.
+The `--help` text of every command. All commands accept `--socket` and `--help`. The exit status is 125 for a usage error and 1 for any other failure; `shoal task exec` exits with the status of the task's command.
 
 ";
 
@@ -17,7 +17,7 @@ pub(super) fn page(shoal: &Command) -> String {
     collect(shoal, &mut commands);
     let rows: Vec<_> = commands.iter().map(|command| row(command)).collect();
     let sections = commands.iter().filter(|command| runs(command)).map(|command| section(command));
-    let commands = table(["Command", "Does"], &rows);
+    let commands = table(["Command", "Description"], &rows);
     format!("{BEGIN}{commands}{}", sections.collect::<String>())
 }
 

@@ -7,9 +7,9 @@ use super::markdown::{sentence, table};
 
 const BEGIN: &str = "# Packet counters
 
-What a node's programs decided about packets. `shoal network stats --reasons` shows the counters, and `shoal trace` the same names for single packets.
+The verdicts of a node's BPF programs. `shoal network stats --reasons` shows the counters, and `shoal trace` shows the same names for single packets.
 
-A run of a program counts one of them, and sometimes another one on top. `ingress_xdp` and `ingress_tc` look at what comes in by an uplink, `mesh_tc` at what comes out of a tunnel between nodes, `task_tc` and `overlay_tc` at what tasks send, and `host_tc` at what the host sends to itself. A frontend is what clients address, a backend the task that serves them, a flow one client's connection to it.
+Each run of a program increments one counter, and sometimes a second. `ingress_xdp` and `ingress_tc` handle packets that arrive on an uplink, `mesh_tc` packets from a tunnel between nodes, `task_tc` and `overlay_tc` packets that tasks send, and `host_tc` packets that the host sends to itself. A frontend is the address that clients connect to, a backend is the task that serves them, and a flow is one client's connection to it.
 
 ";
 

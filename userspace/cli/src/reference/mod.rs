@@ -16,7 +16,7 @@ use clap::Command;
 /// Arguments of `shoal reference`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Folder that is there.
+    /// Output directory; must exist.
     dir: PathBuf,
 }
 

@@ -8,14 +8,14 @@ use crate::config::SETTINGS;
 
 const BEGIN: &str = "# Configuration
 
-`shoal daemon` takes each setting from the first of these that has it:
+`shoal daemon` reads each setting from these sources, in order of precedence:
 
 1. its flag;
-2. its variable in the environment, unless that is empty; lists have commas there;
-3. its key in the configuration file: `/etc/shoal/shoal.toml`, or what `--config` or `SHOAL_CONFIG` names;
+2. its environment variable, unless that is empty; lists are comma-separated;
+3. its key in the configuration file: `/etc/shoal/shoal.toml`, or the file named by `--config` or `SHOAL_CONFIG`;
 4. the default.
 
-A key that is not one of these is an error. [packaging/shoal.toml](../../packaging/shoal.toml) has all of them with their values as TOML wants them. Commands other than `shoal daemon` use `socket` alone.
+An unknown key is an error. [packaging/shoal.toml](../../packaging/shoal.toml) lists every key with its value in TOML syntax. Commands other than `shoal daemon` use only `socket`.
 
 ";
 

@@ -16,15 +16,16 @@ pub struct Args {
     /// Set a label.
     #[arg(short, long, value_name = "KEY[=VALUE]", value_parser = parse::label)]
     label: Vec<(String, String)>,
-    /// Fill in placeholders such as {{.Task.Slot}} for each task; golang is the only driver.
+    /// Template driver that expands placeholders such as {{.Task.Slot}} for each task; only golang
+    /// is supported.
     #[arg(long, value_name = "DRIVER")]
     template_driver: Option<String>,
-    /// Who keeps secrets beside the managers.
+    /// External secret driver.
     #[arg(short, long, hide = true, value_parser = driver)]
     driver: Option<String>,
-    /// Name, by which services refer to it.
+    /// Name by which services refer to it.
     name: String,
-    /// File with the data, - for standard input.
+    /// File with the data, or - for standard input.
     file: String,
 }
 

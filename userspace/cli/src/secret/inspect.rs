@@ -19,7 +19,7 @@ use crate::say;
 pub struct Args {
     #[command(flatten)]
     style: Style,
-    /// Ids or names.
+    /// IDs or names.
     #[arg(required = true, value_name = "NAME")]
     words: Vec<String>,
 }

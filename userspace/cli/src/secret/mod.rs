@@ -27,9 +27,9 @@ pub enum Secret {
     /// List secrets.
     #[command(visible_alias = "list")]
     Ls(List),
-    /// Show secrets in full, but for their data, which nobody is shown.
+    /// Show details of secrets. Their data is never shown.
     Inspect(inspect::Args),
-    /// Remove secrets that no service refers to.
+    /// Remove secrets that no service uses.
     #[command(visible_alias = "remove")]
     Rm(Words),
 }
@@ -42,9 +42,9 @@ pub enum Config {
     /// List configs.
     #[command(visible_alias = "list")]
     Ls(List),
-    /// Show configs in full.
+    /// Show details of configs.
     Inspect(inspect::Args),
-    /// Remove configs that no service refers to.
+    /// Remove configs that no service uses.
     #[command(visible_alias = "remove")]
     Rm(Words),
 }
@@ -54,7 +54,7 @@ pub enum Config {
 pub struct List {
     #[command(flatten)]
     output: Output,
-    /// Show only those with this: id, name (both by their beginning) or label.
+    /// Filter by id or name (prefix), or label.
     #[arg(short, long, value_name = "KEY=VALUE", value_parser = Filter::parse)]
     filter: Vec<Filter>,
 }
@@ -62,7 +62,7 @@ pub struct List {
 /// Arguments of `rm`.
 #[derive(clap::Args)]
 pub struct Words {
-    /// Ids or names.
+    /// IDs or names.
     #[arg(required = true, value_name = "NAME")]
     words: Vec<String>,
 }

@@ -13,10 +13,10 @@ use crate::{login, say};
 /// Flags and arguments of `shoal service create`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Name of the service [default: a random one].
+    /// Name of the service [default: random].
     #[arg(long)]
     name: Option<String>,
-    /// How tasks are counted, and whether they run to an end.
+    /// Service mode: replicated or global, long-running or as a job.
     #[arg(long, value_enum, default_value_t = Mode::Replicated)]
     mode: Mode,
     #[command(flatten)]
@@ -25,11 +25,11 @@ pub struct Args {
     flags: Flags,
     #[command(flatten)]
     given: lists::Given,
-    /// Set the environment variables of this file, one NAME[=VALUE] a line.
+    /// Read environment variables from a file, one NAME[=VALUE] per line.
     #[arg(long, value_name = "FILE")]
     env_file: Vec<std::path::PathBuf>,
-    /// Image, or rootfs:/DIR, and the command that runs in it. All that follows the image is the
-    /// command's, also what begins with a dash.
+    /// Image, or rootfs:/DIR, then the command to run in it. All arguments after the image belong
+    /// to the command, including those that begin with a dash.
     #[arg(required = true, trailing_var_arg = true, value_name = "IMAGE")]
     image_and_command: Vec<String>,
 }

@@ -14,7 +14,7 @@ use crate::say;
 pub struct Args {
     #[command(flatten)]
     style: Style,
-    /// Ids or names.
+    /// IDs or names.
     #[arg(required = true, value_name = "SERVICE")]
     services: Vec<String>,
 }

@@ -16,8 +16,7 @@ use crate::{publish, say, task};
 pub struct Args {
     #[command(flatten)]
     output: Output,
-    /// Show only services with this: id, name (both by their beginning), label or
-    /// mode=replicated|global|replicated-job|global-job.
+    /// Filter by id or name (prefix), label, or mode=replicated|global|replicated-job|global-job.
     #[arg(short, long, value_name = "KEY=VALUE", value_parser = Filter::parse)]
     filter: Vec<Filter>,
 }

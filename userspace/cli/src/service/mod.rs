@@ -44,41 +44,41 @@ pub enum Verb {
     /// Create a service.
     #[command(override_usage = "shoal service create [OPTIONS] IMAGE [COMMAND] [ARG...]")]
     Create(Box<create::Args>),
-    /// Change a service.
+    /// Update a service.
     ///
-    /// What is not given stays as it is; defaults are those of a new service.
+    /// Omitted options keep their values; the defaults shown are those of a new service.
     #[command(override_usage = "shoal service update [OPTIONS] SERVICE")]
     Update(Box<update::Args>),
-    /// Put a service back to what it was before the last change.
+    /// Roll a service back to its previous spec.
     Rollback(update::RollbackArgs),
     /// List services.
     #[command(visible_alias = "list")]
     Ls(ls::Args),
-    /// List the tasks of services, the older ones of a slot under the newest.
+    /// List the tasks of services, with each slot's history under its newest task.
     Ps {
         #[command(flatten)]
         list: task::List,
-        /// Ids or names.
+        /// IDs or names.
         #[arg(required = true, value_name = "SERVICE")]
         services: Vec<String>,
     },
-    /// Show the output of a service's tasks.
+    /// Show the logs of a service's tasks.
     Logs(logs::Args),
-    /// Change how many tasks services have.
+    /// Set the number of replicas of services.
     Scale(scale::Args),
-    /// Spread the tasks of services evenly, after nodes have joined or returned.
+    /// Spread the tasks of services evenly after nodes have joined or returned.
     ///
     /// Moves as few tasks as possible, at most 1,000 at a time, in the order and at the pace of the
-    /// service's updates.
+    /// service's rolling updates.
     Rebalance(rebalance::Args),
     /// Remove services and their tasks.
     #[command(visible_alias = "remove")]
     Rm {
-        /// Ids or names.
+        /// IDs or names.
         #[arg(required = true, value_name = "SERVICE")]
         services: Vec<String>,
     },
-    /// Show services in full.
+    /// Show details of services.
     Inspect(inspect::Args),
 }
 

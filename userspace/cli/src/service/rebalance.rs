@@ -13,7 +13,7 @@ use crate::{say, sentence};
 pub struct Args {
     #[command(flatten)]
     wait: Wait,
-    /// Ids or names.
+    /// IDs or names.
     #[arg(required = true, value_name = "SERVICE")]
     services: Vec<String>,
 }

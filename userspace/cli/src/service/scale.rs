@@ -13,7 +13,7 @@ use crate::{Usage, say, sentence};
 pub struct Args {
     #[command(flatten)]
     wait: Wait,
-    /// Services, each with the number of its tasks.
+    /// Services, each with its number of replicas.
     #[arg(required = true, value_name = "SERVICE=REPLICAS")]
     scales: Vec<String>,
 }

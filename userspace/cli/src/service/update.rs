@@ -15,14 +15,14 @@ use crate::{login, say};
 pub struct Args {
     #[command(flatten)]
     edit: Edit,
-    /// Put the spec back that the service had before the last change.
+    /// Roll back to the service's previous spec.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true",
         value_name = "true|false", default_value = "false", hide_default_value = true,
         value_parser = parse::truth, action = clap::ArgAction::Set)]
     rollback: bool,
     #[command(flatten)]
     wait: Wait,
-    /// Id or name.
+    /// ID or name.
     service: String,
 }
 
@@ -32,13 +32,13 @@ struct Edit {
     /// Image that the tasks run, or rootfs:/DIR.
     #[arg(long, value_name = "IMAGE")]
     image: Option<String>,
-    /// The machines that the image is for, as its registry says.
+    /// Platforms that the image supports, according to its registry.
     #[arg(skip)]
     platforms: Vec<Platform>,
-    /// Arguments of the command, as a shell would split them.
+    /// Command arguments, split as by a shell.
     #[arg(long, value_name = "COMMAND", value_parser = parse::words, allow_hyphen_values = true)]
     args: Option<Words>,
-    /// Replace all tasks though nothing else changes.
+    /// Replace all tasks even if nothing has changed.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true",
         value_name = "true|false", value_parser = parse::truth)]
     force: Option<bool>,
@@ -55,7 +55,7 @@ struct Edit {
 pub struct RollbackArgs {
     #[command(flatten)]
     wait: Wait,
-    /// Id or name.
+    /// ID or name.
     service: String,
 }
 

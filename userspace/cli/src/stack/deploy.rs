@@ -28,36 +28,37 @@ use crate::{login, parse, say, sentence};
 pub struct Args {
     #[command(flatten)]
     files: Files,
-    /// Show what would change, and change nothing.
+    /// Show the changes without applying them.
     #[arg(long)]
     dry_run: bool,
-    /// Remove services, and data of secrets and configs, that the files have no more.
+    /// Remove services, and the data of secrets and configs, that are no longer in the files.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true",
         value_name = "true|false", default_value = "false", hide_default_value = true,
         value_parser = parse::truth, action = clap::ArgAction::Set)]
     prune: bool,
-    /// When to ask registries for the digests of images.
+    /// When to query registries for image digests.
     #[arg(long, value_enum, value_name = "WHEN", default_value_t = Resolve::Always)]
     resolve_image: Resolve,
-    /// Send the nodes what Docker's client knows of the images' registries, so that they can pull.
+    /// Send the Docker client's registry credentials to the nodes, so that they can pull the
+    /// images.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true",
         value_name = "true|false", default_value = "false", hide_default_value = true,
         value_parser = parse::truth, action = clap::ArgAction::Set)]
     with_registry_auth: bool,
     #[command(flatten)]
     wait: Wait,
-    /// Name of the stack, with which the names of its objects begin.
+    /// Name of the stack; it prefixes the names of the stack's objects.
     #[arg(value_name = "STACK", value_parser = load::name)]
     stack: String,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Resolve {
-    /// At each deployment: a tag may mean another image by now.
+    /// On every deployment: a tag may have moved to another image.
     Always,
-    /// When the file names another image.
+    /// Only when the file names a different image.
     Changed,
-    /// At no time: each node runs what the name means there.
+    /// Never: each node resolves the name itself.
     Never,
 }
 

@@ -17,7 +17,7 @@ use crate::{say, service, task};
 pub struct Args {
     #[command(flatten)]
     output: Output,
-    /// Show only stacks with this: name (by its beginning).
+    /// Filter by name (prefix).
     #[arg(short, long, value_name = "KEY=VALUE", value_parser = Filter::parse)]
     filter: Vec<Filter>,
 }

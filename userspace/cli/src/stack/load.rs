@@ -14,7 +14,7 @@ const BYTES_MAX: u64 = (4 << 20) + 1;
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
 pub struct Files {
-    /// A Compose file, - for standard input; of several, each is laid over those before it.
+    /// Compose file, or - for standard input. Repeatable; later files override earlier ones.
     #[arg(
         short,
         long = "compose-file",
@@ -23,7 +23,8 @@ pub struct Files {
         value_delimiter = ','
     )]
     compose_file: Vec<String>,
-    /// Take services with this profile, too, * for all. Also COMPOSE_PROFILES in the environment.
+    /// Also enable services with this profile; * enables all. Environment variable:
+    /// COMPOSE_PROFILES.
     #[arg(long, value_name = "NAME")]
     profile: Vec<String>,
 }

@@ -22,13 +22,13 @@ use crate::{say, service, task};
 /// Verbs of `shoal stack`.
 #[derive(Subcommand)]
 pub enum Verb {
-    /// Bring services, networks, secrets and configs of Compose files to the cluster.
+    /// Deploy or update the services, networks, secrets and configs of Compose files.
     #[command(visible_alias = "up")]
     Deploy(Box<deploy::Args>),
     /// List stacks.
     #[command(visible_alias = "list")]
     Ls(list::Args),
-    /// List the tasks of a stack, the older ones of a slot under the newest.
+    /// List the tasks of a stack, with each slot's history under its newest task.
     Ps {
         #[command(flatten)]
         list: task::List,
@@ -44,10 +44,10 @@ pub enum Verb {
         #[arg(value_name = "STACK", value_parser = load::name)]
         stack: String,
     },
-    /// Remove all that belongs to stacks.
+    /// Remove stacks and all their objects.
     #[command(visible_aliases = ["remove", "down"])]
     Rm(rm::Args),
-    /// Show the Compose files as one, with variables and short forms written out.
+    /// Print the merged Compose files, with variables interpolated and short syntax expanded.
     Config(load::Files),
 }
 

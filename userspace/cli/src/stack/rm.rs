@@ -15,13 +15,13 @@ use crate::{parse, say, sentence};
 /// Flags and arguments of `shoal stack rm`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Return without waiting for tasks to end. Networks that they are on stay until the next
-    /// `shoal stack rm`.
+    /// Exit without waiting for tasks to stop. Their networks remain until the next `shoal stack
+    /// rm`.
     #[arg(short, long, num_args = 0..=1, require_equals = true, default_missing_value = "true",
         value_name = "true|false", default_value = "false", hide_default_value = true,
         value_parser = parse::truth, action = clap::ArgAction::Set)]
     detach: bool,
-    /// Names of stacks.
+    /// Stack names.
     #[arg(required = true, value_name = "STACK", value_parser = load::name)]
     stacks: Vec<String>,
 }

@@ -29,26 +29,26 @@ use super::{Usage, say};
   shoal trace --explain 10.0.0.9:40000 10.0.0.1:8080
   shoal trace --explain 10.0.0.9:40000 10.0.0.1:53/udp")]
 pub struct Args {
-    /// Show only packets from and to this address, port of an address, or network.
+    /// Show only packets from or to this IP address, address and port, or CIDR.
     #[arg(long, value_name = "ADDRESS[:PORT]")]
     client: Option<String>,
-    /// Show only packets to and from this port: a published one, or a task's own.
+    /// Show only packets from or to this port: a published port or a task's own.
     #[arg(short, long, value_name = "PORT")]
     port: Option<u16>,
-    /// Show only packets that are dropped.
+    /// Show only dropped packets.
     #[arg(long)]
     drops: bool,
-    /// Show one packet in N, the same ones at each program and on each node.
+    /// Sample one packet in N; every program and node picks the same packets.
     #[arg(long, value_name = "N")]
     sample: Option<u32>,
-    /// End after N lines.
+    /// Exit after N lines.
     #[arg(short = 'n', long, value_name = "N")]
     count: Option<u64>,
-    /// How to print each packet: table, json, or a template such as '{{.Hook}} {{.Reason}}'.
+    /// Output format: table, json, or a Go template such as '{{.Hook}} {{.Reason}}'.
     #[arg(long, default_value = "table", value_name = "FORMAT")]
     format: Format,
-    /// Tell the way that a client's packet would take by this node, or why it would not be served.
-    /// No packet is needed, and none is sent.
+    /// Explain the path that a client's packet would take through this node, or why it would not be
+    /// served. No traffic is needed, and none is sent.
     #[arg(
         long,
         num_args = 2,
