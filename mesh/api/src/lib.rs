@@ -24,10 +24,12 @@ mod ports;
 mod reference;
 mod secrets;
 mod shared;
+pub mod size;
 pub mod template;
 pub mod text;
 pub mod time;
 pub mod token;
+mod unschedulable;
 pub mod validate;
 mod words;
 

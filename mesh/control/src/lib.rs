@@ -21,13 +21,14 @@
 //! | `manager/allocator` | `allocator`, `pool`, `ports` |
 //! | `manager/resourceapi` | `attached` |
 //! | `manager/scheduler` | `scheduler` |
-//! | `manager/dispatcher` | `dispatcher`, `sessions`, `node_judge`, `assignments` |
+//! | `manager/dispatcher` | `dispatcher`, `sessions`, `node_failure`, `assignments` |
 //! | `ca/reconciler.go` | `root_rotation`, `certificate_policy` |
 
 mod allocator;
 mod answer;
 mod assignments;
 mod attached;
+mod bootstrap;
 mod certificate_policy;
 mod clock;
 mod cluster;
@@ -38,14 +39,13 @@ mod draft;
 mod enforcer;
 mod evictor;
 mod features;
-mod founding;
 mod id;
 mod instances;
 mod log;
 mod membership;
 mod networks;
+mod node_failure;
 mod node_input;
-mod node_judge;
 mod node_liveness;
 mod node_registration;
 mod orchestrator;
@@ -68,11 +68,11 @@ mod store;
 mod taken_numbers;
 
 pub use answer::WriteAnswer;
+pub use bootstrap::Founding;
 pub use certificate_policy::CertificatePolicy;
 pub use clock::cluster_time;
 pub use control::{Control, Input, Step};
 pub use features::check_features;
-pub use founding::Founding;
 pub use id::{ID_BYTES, Id};
 pub use log::LogLine;
 pub use refusal::{Refusal, RefusalKind};

@@ -1,5 +1,5 @@
-//! What the daemon and the command line are told: flags, then `SHOAL_*`, then one TOML file, then
-//! the defaults; the first that says something wins.
+//! Configuration of the daemon and the CLI. In order of precedence: flags, `SHOAL_*` variables, one
+//! TOML file, the defaults.
 //!
 //! The only module that reads the environment. Nothing here touches the network or the kernel:
 //! what has to be found out on the machine (addresses, the cgroup mount) stays `None` and is looked
@@ -7,6 +7,7 @@
 
 mod address;
 mod choices;
+mod duration;
 mod environment;
 mod error;
 mod file;
@@ -15,7 +16,6 @@ mod offers;
 mod setting;
 mod size;
 mod sources;
-mod span;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};

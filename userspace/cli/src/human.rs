@@ -3,8 +3,10 @@
 //! `About a minute` is go-units' `HumanDuration`, `1m30s` is Go's `time.ParseDuration`, and
 //! instants are RFC 3339 with as many digits of a second as they have.
 
-use std::cmp::Ordering;
 use std::time::Duration;
+
+pub use shoal_api::size::format as bytes;
+pub use shoal_api::text::natural;
 
 /// `Less than a second`, `5 seconds`, `About an hour`, `3 weeks`.
 pub fn duration(duration: Duration) -> String {
@@ -100,54 +102,10 @@ fn civil(days: u64) -> (u64, u64, u64) {
     (era * 400 + year + u64::from(january_or_february), month_of_year, day_of_month)
 }
 
-/// `20MiB`, `1.953GiB`: four digits and a binary unit, as go-units' `BytesSize` has it.
-pub fn bytes(bytes: u64) -> String {
-    const UNITS: [&str; 7] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
-    let unit = UNITS.len().min(1 + bytes.max(1).ilog2() as usize / 10) - 1;
-    // Digits of a size to look at, not to count with.
-    #[allow(clippy::cast_precision_loss, reason = "only four digits are shown")]
-    let size = bytes as f64 / 1024f64.powi(i32::try_from(unit).unwrap_or(0));
-    let digits = match size {
-        size if size < 10.0 => 3,
-        size if size < 100.0 => 2,
-        size if size < 1_000.0 => 1,
-        _ => 0,
-    };
-    let text = format!("{size:.digits$}");
-    let text = if text.contains('.') { text.trim_end_matches('0') } else { &text };
-    format!("{}{}", text.trim_end_matches('.'), UNITS[unit])
-}
-
 /// `running` as `Running`.
 pub fn capitalized(word: &str) -> String {
     let mut chars = word.chars();
     chars.next().map(|first| first.to_uppercase().chain(chars).collect()).unwrap_or_default()
-}
-
-/// `n2` before `n10`: runs of digits are compared as numbers, as Docker sorts names.
-pub fn natural(mut a: &str, mut b: &str) -> Ordering {
-    fn digits(text: &str) -> (&str, &str) {
-        text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()))
-    }
-    loop {
-        let ((a_digits, a_rest), (b_digits, b_rest)) = (digits(a), digits(b));
-        if !a_digits.is_empty() && !b_digits.is_empty() {
-            let (a_number, b_number) =
-                (a_digits.trim_start_matches('0'), b_digits.trim_start_matches('0'));
-            let order = a_number.len().cmp(&b_number.len()).then_with(|| a_number.cmp(b_number));
-            if order != Ordering::Equal {
-                return order;
-            }
-            (a, b) = (a_rest, b_rest);
-            continue;
-        }
-        let (mut a_chars, mut b_chars) = (a.chars(), b.chars());
-        match (a_chars.next(), b_chars.next()) {
-            (None, None) => return Ordering::Equal,
-            (a_char, b_char) if a_char != b_char => return a_char.cmp(&b_char),
-            _ => (a, b) = (a_chars.as_str(), b_chars.as_str()),
-        }
-    }
 }
 
 /// The clock, in nanoseconds since the epoch.
@@ -183,30 +141,11 @@ mod tests {
     }
 
     #[test]
-    fn sizes_have_four_digits_and_a_binary_unit() {
-        let check = |size, expected: &str| assert_eq!(bytes(size), expected, "{size}");
-        check(0, "0B");
-        check(1_023, "1023B");
-        check(1_024, "1KiB");
-        check(20 << 20, "20MiB");
-        check(2_097_356_800, "1.953GiB");
-        check(16_500_000_000, "15.37GiB");
-        check(u64::MAX, "16EiB");
-    }
-
-    #[test]
     fn instants_are_rfc_3339() {
         assert_eq!(rfc3339(0), "1970-01-01T00:00:00Z");
         assert_eq!(rfc3339(951_782_400_000_000_000), "2000-02-29T00:00:00Z");
         assert_eq!(rfc3339(1_795_206_632_500_000_000), "2026-11-20T20:30:32.5Z");
         assert_eq!(rfc3339(4_107_542_400_000_000_001), "2100-03-01T00:00:00.000000001Z");
-    }
-
-    #[test]
-    fn hosts_are_sorted_by_their_numbers() {
-        let mut names = ["n10", "n9", "n", "m20", "n09a", "n1-2", "n1-10"];
-        names.sort_by(|a, b| natural(a, b));
-        assert_eq!(names, ["m20", "n", "n1-2", "n1-10", "n9", "n09a", "n10"]);
     }
 
     #[test]

@@ -22,43 +22,43 @@ use super::listing::short;
 use super::resolve::{ResolveError, resolve};
 
 /// How long a cluster may be without a leader while its logs are followed.
-const PATIENCE: Duration = Duration::from_secs(30);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Between two tries to go on.
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Bytes of one line that are held back until the line is whole.
 const LINE_MAX: usize = 1 << 20;
 
 /// Whose output, and how it is shown.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Id or name.
+    /// ID or name.
     #[arg(value_name = "SERVICE|TASK")]
     name: String,
-    /// Go on with what is written from now on.
+    /// Follow the log output.
     #[arg(short, long)]
     follow: bool,
-    /// Lines of each task to begin with, counted from the end.
+    /// Number of lines to show from the end of each task's log.
     #[arg(short = 'n', long, value_name = "NUMBER", default_value = "all", value_parser = tail)]
     tail: Tail,
-    /// Only what was written after this: RFC 3339, a date, Unix seconds, or how long ago (10m).
+    /// Show logs since this time: RFC 3339, a date, a Unix timestamp, or a relative time (10m).
     #[arg(long, value_name = "TIME")]
     since: Option<String>,
-    /// Show when each line was written.
+    /// Show timestamps.
     #[arg(short, long)]
     timestamps: bool,
-    /// Show the ids of node, service and task with each line.
+    /// Show the node, service and task IDs on each line.
     #[arg(long)]
     details: bool,
-    /// Show the lines as they were written, and nothing else.
+    /// Print the lines unformatted.
     #[arg(long)]
     raw: bool,
-    /// Leave task ids out.
+    /// Omit task IDs.
     #[arg(long)]
     no_task_ids: bool,
-    /// Show whole ids.
+    /// Do not truncate IDs.
     #[arg(long)]
     no_trunc: bool,
-    /// Show ids in the place of names.
+    /// Show IDs instead of names.
     #[arg(long)]
     no_resolve: bool,
 }
@@ -109,10 +109,11 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
         }
         match outcome.end {
             Ok(()) => break,
-            Err(status) if args.follow && passes(&status) && answered.elapsed() < PATIENCE => {}
+            Err(status)
+                if args.follow && passes(&status) && answered.elapsed() < LEADER_TIMEOUT => {}
             Err(status) => return Err(status.into()),
         }
-        sleep(RETRY).await;
+        sleep(RETRY_INTERVAL).await;
         // Each task goes on behind its newest line; of one that gave none, all is new.
         if let Some(oldest) = newest.values().min() {
             options.since_ns = options.since_ns.max(*oldest);

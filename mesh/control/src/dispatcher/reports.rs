@@ -1,4 +1,4 @@
-//! What nodes report about their tasks, staged as far as the batch has room.
+//! Task status reports from nodes, staged as far as the batch has room.
 //!
 //! A report that does not fit waits, and is answered when its last status is staged. Reports may
 //! fill half of a batch before the roles have their turns, and the rest of it afterwards, so many
@@ -11,13 +11,13 @@ use std::collections::VecDeque;
 use shoal_api::{Obstacle, TaskState, TaskStatusUpdate};
 
 use crate::answer::WriteAnswer;
-use crate::draft::{Draft, ROOM};
+use crate::draft::{BATCH_OBJECTS, Draft};
 use crate::refusal::Refusal;
 use crate::sessions::Sessions;
 use crate::{node_input, node_registration};
 
 /// Statuses that may be staged before the roles have their turns.
-const SHARE: usize = ROOM / 2;
+const SHARE: usize = BATCH_OBJECTS / 2;
 
 /// One node's report.
 #[derive(Debug)]

@@ -31,16 +31,16 @@ use shoal_api::{Service, ServiceSpec, Task, TaskSpec, TaskState, UpdateOrder};
 use super::restart::{self, OLD_TASK_TIMEOUT};
 use super::service_slots::{Holder, Progress, ServiceSlots};
 use super::slot_key::{SlotKey, SlotState};
-use super::task::{Fate, age_key, goal, is_stopped, is_wanted, new_task};
+use super::task::{Fate, age_key, is_stopped, is_wanted, new_task, target_state};
 use crate::draft::Draft;
 use crate::id::Id;
-use crate::scheduler::{Rooms, Succession, waits_for_its_service};
+use crate::scheduler::{CapacityCache, Succession, waits_for_its_service};
 
 /// When a task looks for a node again if others still stop.
-const SOON: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Tasks that wait for room look for it at the same instants, since each time whole nodes are read.
-const TOGETHER_NS: u64 = 20_000_000_000;
+const RETRY_ALIGNMENT_NS: u64 = 20_000_000_000;
 
 /// One pass over one service.
 pub(crate) struct ServicePass<'t, 'd, K> {
@@ -49,7 +49,7 @@ pub(crate) struct ServicePass<'t, 'd, K> {
     pub(crate) service: Arc<Service>,
     pub(crate) slots: &'t mut ServiceSlots<K>,
     /// Nodes on which new tasks may take over the room of older ones.
-    pub(crate) rooms: Rooms,
+    pub(crate) capacities: CapacityCache,
     /// The batch was full before the pass was done.
     pub(crate) cut: bool,
 }
@@ -223,7 +223,7 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
             return self.look_again(slot, start_after);
         }
         let node_id = old.node_id.clone();
-        match self.rooms.succession(self.draft, &self.service, head, old) {
+        match self.capacities.succession(self.draft, &self.service, head, old) {
             Some(Succession::Beside) => {
                 self.draft.edit_task(&head.id, |task| task.node_id = node_id);
             }
@@ -231,7 +231,7 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
             Some(Succession::After)
                 if self.slots.others_stop(slot) && created(head, now) + OLD_TASK_TIMEOUT > now =>
             {
-                self.look_again(slot, now + SOON);
+                self.look_again(slot, now + RETRY_INTERVAL);
             }
             Some(Succession::After) => {
                 self.want(slot, old, TaskState::Shutdown);
@@ -242,7 +242,7 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
             }
             // Other services may make room without a word to this one.
             None => {
-                let at = (now + OLD_TASK_TIMEOUT).nanos().next_multiple_of(TOGETHER_NS);
+                let at = (now + OLD_TASK_TIMEOUT).nanos().next_multiple_of(RETRY_ALIGNMENT_NS);
                 self.look_again(slot, Timestamp(at));
             }
         }
@@ -262,7 +262,7 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
     /// Replaces a head that has ended, if the restart policy allows it.
     fn follow(&mut self, slot: K, head: &Task, fate: Fate, tasks: &[Arc<Task>]) {
         let now = self.draft.now();
-        if goal(&self.service) == head.state() {
+        if target_state(&self.service) == head.state() {
             // A completed task of a job has done its work.
             return;
         }
@@ -366,8 +366,8 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
         if at > now {
             self.look_again(slot, at);
         } else if self.has_room_at(slot) {
-            let goal = goal(&self.service);
-            self.want(slot, head, goal);
+            let target_state = target_state(&self.service);
+            self.want(slot, head, target_state);
         }
     }
 

@@ -1,4 +1,4 @@
-//! How orchestrators read a task's states, and how a new task begins.
+//! Task states as orchestrators read them, and the creation of new tasks.
 
 use shoal_api::time::Timestamp;
 use shoal_api::{
@@ -99,7 +99,7 @@ impl Fit {
 }
 
 /// The desired state in which a service's tasks should end up.
-pub(crate) fn goal(service: &Service) -> TaskState {
+pub(crate) fn target_state(service: &Service) -> TaskState {
     if service.mode().is_job() { TaskState::Complete } else { TaskState::Running }
 }
 
@@ -138,7 +138,7 @@ pub(crate) fn new_task(
         slot,
         node_id: node_id.to_owned(),
         status: Some(status),
-        desired_state: goal(service).into(),
+        desired_state: target_state(service).into(),
         spec_version: service.spec_version,
         job_iteration: service.job_iteration(),
         per_node: service.mode().is_global(),

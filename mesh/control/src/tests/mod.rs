@@ -3,6 +3,7 @@
 //! `Bed` commits every batch at the next index, as Raft would, and has one session per node.
 
 mod allocator;
+mod bootstrap;
 mod cluster;
 mod cost;
 mod data_path;
@@ -10,11 +11,9 @@ mod dispatcher;
 mod drain;
 mod enforcer;
 mod features;
-mod founding;
 mod global;
 mod jobs;
 mod long_life;
-mod making_room;
 mod membership;
 mod networks;
 mod node_input;
@@ -33,6 +32,7 @@ mod service_status;
 mod sessions;
 mod silence;
 mod start_first;
+mod start_first_capacity;
 mod store;
 mod update;
 

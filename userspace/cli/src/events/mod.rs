@@ -7,7 +7,7 @@
 
 mod filters;
 mod leadership;
-mod places;
+mod reschedules;
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use tonic::{Code, Status, Streaming};
 
 use self::filters::Wanted;
 use self::leadership::Leadership;
-use self::places::Places;
+use self::reschedules::Reschedules;
 use super::client::{Client, NoDaemon};
 use super::filter::Filter;
 use super::human::now_ns;
@@ -32,31 +32,31 @@ use super::{instant, say};
 /// Flags of `shoal events`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Begin with what happened since this time, as far as the manager remembers: RFC 3339, a date,
-    /// Unix seconds, or how long ago (10m).
+    /// Show events since this time, as far as the manager retains them: RFC 3339, a date, a Unix
+    /// timestamp, or a relative time (10m).
     #[arg(long, value_name = "TIME")]
     since: Option<String>,
-    /// End at this time.
+    /// Stop at this time.
     #[arg(long, value_name = "TIME")]
     until: Option<String>,
-    /// Show only events with this: type=service|node|network|secret|config|task,
-    /// event=create|update|remove, or start|complete|fail of a task, service, node, network,
-    /// secret, config, task (by id or name), label (of the object) or scope=swarm.
+    /// Filter by type=service|node|network|secret|config|task, event=create|update|remove
+    /// (start|complete|fail for tasks), service, node, network, secret, config, task (ID or name),
+    /// label (of the object) or scope=swarm.
     #[arg(short, long, value_name = "KEY=VALUE", value_parser = Filter::parse)]
     filter: Vec<Filter>,
-    /// How to print each event: json, or a template such as '{{.Type}} {{.Action}} {{.Actor.ID}}'.
+    /// Output format: json, or a Go template such as '{{.Type}} {{.Action}} {{.Actor.ID}}'.
     #[arg(long, value_name = "FORMAT")]
     format: Option<Format>,
 }
 
 /// How long a daemon may be away before the watch is given up.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Between two tries to reach it.
-const RETRY: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// How often the leader is asked who leads.
-const POLL: Duration = Duration::from_secs(1);
+const LEADER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// What happened before now has come when nothing came for so long.
-const QUIET: Duration = Duration::from_millis(500);
+const REPLAY_IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 
 const KINDS: [Kind; 6] =
     [Kind::Service, Kind::Node, Kind::Network, Kind::Secret, Kind::Config, Kind::Task];
@@ -79,12 +79,12 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
         after: client.status().await?.applied_index,
         oldest: since.is_some(),
         leadership: None,
-        places: Places::default(),
+        reschedules: Reschedules::default(),
     };
     // What is told from the past on, and not from now, shows by itself where tasks were.
     if since.is_none() && watch.wanted.asks_for_tasks() {
         for task in client.tasks().await?.iter().filter(|task| runs(task)) {
-            watch.places.see_task(task);
+            watch.reschedules.see_task(task);
         }
     }
     let end = until.map(|until| {
@@ -104,7 +104,7 @@ struct Watch<'a> {
     oldest: bool,
     /// As the leader said last.
     leadership: Option<Leadership>,
-    places: Places,
+    reschedules: Reschedules,
 }
 
 impl Watch<'_> {
@@ -123,10 +123,10 @@ impl Watch<'_> {
                 }
                 Code::Unavailable | Code::Aborted | Code::Cancelled | Code::Unknown => {
                     let since = *broken.get_or_insert_with(Instant::now);
-                    if since.elapsed() >= PATIENCE {
+                    if since.elapsed() >= RECONNECT_TIMEOUT {
                         bail!(status);
                     }
-                    sleep(RETRY).await;
+                    sleep(RETRY_INTERVAL).await;
                 }
                 _ => bail!(status),
             }
@@ -152,10 +152,10 @@ impl Watch<'_> {
         })?;
         let listed = self.client.list_nodes().await.map(|listed| listed.nodes).unwrap_or_default();
         // How the nodes are now says nothing of what happened before.
-        listed.iter().for_each(|node| self.places.see_node(node, !self.oldest));
+        listed.iter().for_each(|node| self.reschedules.see_node(node, !self.oldest));
         let mut stream = control.watch(request).await?.into_inner();
         *broken = None;
-        let mut ticks = tokio::time::interval(POLL);
+        let mut ticks = tokio::time::interval(LEADER_POLL_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             let ended = Self::ended(end);
@@ -180,7 +180,7 @@ impl Watch<'_> {
     /// Waits for the end. One that lies in the past is there when all of it has come.
     async fn ended(end: Option<(Instant, bool)>) {
         match end {
-            Some((_, true)) => sleep(QUIET).await,
+            Some((_, true)) => sleep(REPLAY_IDLE_TIMEOUT).await,
             Some((at, false)) => sleep_until(at).await,
             None => std::future::pending().await,
         }
@@ -193,7 +193,7 @@ impl Watch<'_> {
         let over = times().any(|time| self.wanted.is_over(time));
         for event in &response.events {
             let mut message = Message::of(event, now);
-            self.places.tell(event, message.as_mut());
+            self.reschedules.tell(event, message.as_mut());
             if let Some(message) = message {
                 self.print(&message);
             }

@@ -1,14 +1,13 @@
 //! `shoal service create|update|rollback|ls|ps|logs|scale|rm|inspect`. One file per verb; the
-//! waiting is in `converge`, what is waited for in `judge`.
+//! waiting is in `rollout`, what is waited for in `convergence`.
 
 mod change;
-mod converge;
+mod convergence;
 mod create;
 mod envfile;
 mod files;
 mod flags;
 mod inspect;
-mod judge;
 mod ls;
 mod mount;
 mod names;
@@ -18,10 +17,10 @@ mod progress;
 mod rebalance;
 mod registry;
 mod rm;
-mod room;
+mod rollout;
 mod scale;
-mod sharing;
-pub mod unfit;
+mod shared_volumes;
+mod unschedulable;
 mod update;
 pub mod warnings;
 
@@ -32,14 +31,12 @@ use crate::resolve::resolve;
 use crate::{logs, say, task};
 
 pub use change::{Change, change};
-pub use converge::{Awaited, wait_all};
 pub use files::identify as find_files;
 pub use flags::{Wait, later::Later, place};
 pub use ls::{Args as List, run as list};
 pub use networks::identify as find_networks;
 pub use registry::pin;
-
-pub use mount::{propagation_word, word as mount_word};
+pub use rollout::{Awaited, wait_all};
 
 /// Verbs of `shoal service`.
 #[derive(Subcommand)]
@@ -47,41 +44,41 @@ pub enum Verb {
     /// Create a service.
     #[command(override_usage = "shoal service create [OPTIONS] IMAGE [COMMAND] [ARG...]")]
     Create(Box<create::Args>),
-    /// Change a service.
+    /// Update a service.
     ///
-    /// What is not given stays as it is; defaults are those of a new service.
+    /// Omitted options keep their values; the defaults shown are those of a new service.
     #[command(override_usage = "shoal service update [OPTIONS] SERVICE")]
     Update(Box<update::Args>),
-    /// Put a service back to what it was before the last change.
+    /// Roll a service back to its previous spec.
     Rollback(update::RollbackArgs),
     /// List services.
     #[command(visible_alias = "list")]
     Ls(ls::Args),
-    /// List the tasks of services, the older ones of a slot under the newest.
+    /// List the tasks of services, with each slot's history under its newest task.
     Ps {
         #[command(flatten)]
         list: task::List,
-        /// Ids or names.
+        /// IDs or names.
         #[arg(required = true, value_name = "SERVICE")]
         services: Vec<String>,
     },
-    /// Show the output of a service's tasks.
+    /// Show the logs of a service's tasks.
     Logs(logs::Args),
-    /// Change how many tasks services have.
+    /// Set the number of replicas of services.
     Scale(scale::Args),
-    /// Spread the tasks of services evenly, after nodes have joined or returned.
+    /// Spread the tasks of services evenly after nodes have joined or returned.
     ///
     /// Moves as few tasks as possible, at most 1,000 at a time, in the order and at the pace of the
-    /// service's updates.
+    /// service's rolling updates.
     Rebalance(rebalance::Args),
     /// Remove services and their tasks.
     #[command(visible_alias = "remove")]
     Rm {
-        /// Ids or names.
+        /// IDs or names.
         #[arg(required = true, value_name = "SERVICE")]
         services: Vec<String>,
     },
-    /// Show services in full.
+    /// Show details of services.
     Inspect(inspect::Args),
 }
 
@@ -105,10 +102,9 @@ pub async fn run(client: &Client, verb: Verb) -> anyhow::Result<()> {
             let found: Vec<_> = words.iter().map(|word| resolve(word, &services)).collect();
             let ids: Vec<&str> = found.iter().flatten().map(|s| s.id.as_str()).collect();
             if !ids.is_empty() {
-                let (mut tasks, nodes) = (client.tasks_of(&ids, &[]).await?, client.nodes().await?);
-                unfit::name_what_is_free(client, &mut tasks, &services, &nodes).await?;
+                let (tasks, nodes) = (client.tasks_of(&ids, &[]).await?, client.nodes().await?);
                 let placeless = |service: &shoal_api::Service| {
-                    let why = unfit::nowhere(service, &nodes)?;
+                    let why = unschedulable::nowhere(service, &nodes)?;
                     let mut own = tasks.iter().filter(|task| task.service_id == service.id);
                     own.all(|task| task.state().is_terminal())
                         .then(|| format!("No node fits service {}: {why}", service.name()))

@@ -3,8 +3,8 @@
 use shoal_api::{Service, ServiceSpec};
 
 use super::change::{self, Change};
-use super::converge::{self, Goal};
 use super::flags::Wait;
+use super::rollout::{self, Operation};
 use crate::client::Client;
 use crate::{Usage, say, sentence};
 
@@ -13,7 +13,7 @@ use crate::{Usage, say, sentence};
 pub struct Args {
     #[command(flatten)]
     wait: Wait,
-    /// Services, each with the number of its tasks.
+    /// Services, each with its number of replicas.
     #[arg(required = true, value_name = "SERVICE=REPLICAS")]
     scales: Vec<String>,
 }
@@ -42,7 +42,7 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     if !args.wait.detach {
         let patience = args.wait.begin();
         for (word, service) in changed {
-            if let Err(error) = converge::wait(client, service, Goal::Change, patience).await {
+            if let Err(error) = rollout::wait(client, service, Operation::Change, patience).await {
                 errors.push(format!("{word}: {}", sentence(&error)));
             }
         }

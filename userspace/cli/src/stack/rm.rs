@@ -15,22 +15,22 @@ use crate::{parse, say, sentence};
 /// Flags and arguments of `shoal stack rm`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Return without waiting for tasks to end. Networks that they are on stay until the next
-    /// `shoal stack rm`.
+    /// Exit without waiting for tasks to stop. Their networks remain until the next `shoal stack
+    /// rm`.
     #[arg(short, long, num_args = 0..=1, require_equals = true, default_missing_value = "true",
         value_name = "true|false", default_value = "false", hide_default_value = true,
         value_parser = parse::truth, action = clap::ArgAction::Set)]
     detach: bool,
-    /// Names of stacks.
+    /// Stack names.
     #[arg(required = true, value_name = "STACK", value_parser = load::name)]
     stacks: Vec<String>,
 }
 
 /// Between two looks whether a network is free.
-const POLL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Beside the time that tasks may take to stop: a node that is lost takes some seconds to be
 /// noticed.
-const PATIENCE: Duration = Duration::from_secs(30);
+const NODE_LOSS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Removes all that belongs to the stacks; goes on after an error.
 ///
@@ -83,7 +83,7 @@ async fn remove(
             note(kind.word(), name, removed);
         }
     }
-    let until = Instant::now() + if detach { Duration::ZERO } else { grace + PATIENCE };
+    let until = Instant::now() + if detach { Duration::ZERO } else { grace + NODE_LOSS_TIMEOUT };
     for network in &present.networks {
         if !network.spec.as_ref().is_some_and(|spec| is_of(stack, &spec.labels)) {
             continue;
@@ -94,7 +94,7 @@ async fn remove(
             match control.remove_network(request).await {
                 // Tasks end in their own time.
                 Err(status) if by_task(&status) && Instant::now() < until => {
-                    tokio::time::sleep(POLL).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
                 outcome => break outcome.map(drop),
             }

@@ -1,19 +1,18 @@
-//! The wait until several services have converged, with a line for each.
+//! Multi-service rollouts: waits until several services have converged, with a line for each.
 //!
-//! All are looked at in one picture, so that fifty services are asked for as often as one, and each
-//! is watched for failure at the same time as the others.
+//! All are looked at in one snapshot, so that fifty services are asked for as often as one, and
+//! each is watched for failure at the same time as the others.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
 
 use shoal_api::Service;
 
-use super::{Goal, Next, PATIENCE, Pace, Watch, passes};
+use super::{LEADER_TIMEOUT, Next, Operation, PollInterval, Watch, passes};
 use crate::client::Client;
+use crate::service::convergence::{Convergence, Snapshot, evaluate};
 use crate::service::flags::Patience;
-use crate::service::judge::{Judgement, Picture, judge};
 use crate::service::progress::{Progress, overall};
-use crate::service::unfit;
 
 /// A service to wait for.
 pub struct Awaited {
@@ -36,18 +35,10 @@ pub async fn wait_all(
     patience: Patience,
 ) -> anyhow::Result<bool> {
     let mut progress = Progress::new(patience.quiet);
-    let mut left = Left::new();
-    let all: Vec<Service> = services.iter().map(|awaited| awaited.service.clone()).collect();
+    let mut left = Unconverged::new();
     let outcome = tokio::select! {
         outcome = follow(client, services, &mut progress, &mut left) => outcome.map(|()| true),
-        over = patience.over() => {
-            for service in &all {
-                if let Some(line) = left.get_mut(service.name()) {
-                    *line = unfit::last_word(client, service, line.clone()).await;
-                }
-            }
-            Err(late(&over, &left))
-        }
+        over = patience.over() => Err(late(&over, &left)),
         signal = tokio::signal::ctrl_c() => signal.map(|()| false).map_err(Into::into),
     };
     progress.stop();
@@ -55,9 +46,9 @@ pub async fn wait_all(
 }
 
 /// What is not there yet: names of services, and how far each is or why it does not come.
-type Left = BTreeMap<String, String>;
+type Unconverged = BTreeMap<String, String>;
 
-fn late(over: &anyhow::Error, left: &Left) -> anyhow::Error {
+fn late(over: &anyhow::Error, left: &Unconverged) -> anyhow::Error {
     let lines = left.iter().map(|(name, line)| format!("\nservice {name}: {line}"));
     anyhow::anyhow!("{over}{}", lines.collect::<String>())
 }
@@ -66,17 +57,17 @@ async fn follow(
     client: &Client,
     services: Vec<Awaited>,
     progress: &mut Progress,
-    left: &mut Left,
+    left: &mut Unconverged,
 ) -> anyhow::Result<()> {
     let watch = |awaited: Awaited| {
-        let watch = Watch::new(Goal::Change, awaited.service.spec_version);
+        let watch = Watch::new(Operation::Change, awaited.service.spec_version);
         (awaited, watch)
     };
     let mut waiting: Vec<(Awaited, Watch)> = services.into_iter().map(watch).collect();
-    let mut pace = Pace::default();
+    let mut interval = PollInterval::default();
     let (mut answered, mut failed) = (Instant::now(), Vec::new());
     while !waiting.is_empty() {
-        pace.rest().await;
+        interval.tick().await;
         let ids: Vec<&str> = waiting.iter().map(|(it, _)| it.service.id.as_str()).collect();
         let asked = async {
             let services = client.services().await?;
@@ -87,29 +78,29 @@ async fn follow(
         };
         let (services, tasks, nodes, status) = match asked.await {
             Ok(answers) => answers,
-            Err(error) if passes(&error) && answered.elapsed() < PATIENCE => continue,
+            Err(error) if passes(&error) && answered.elapsed() < LEADER_TIMEOUT => continue,
             Err(error) => return Err(error),
         };
         answered = Instant::now();
         waiting.retain_mut(|(awaited, watch)| {
             let name = awaited.service.name();
             let found = services.iter().find(|service| service.id == awaited.service.id);
-            let judgement = found.map(|service| {
-                let judgement =
-                    judge(&Picture { service, tasks: &tasks, nodes: &nodes, status: &status });
-                if awaited.until_complete { judgement.until_complete() } else { judgement }
+            let convergence = found.map(|service| {
+                let convergence =
+                    evaluate(&Snapshot { service, tasks: &tasks, nodes: &nodes, status: &status });
+                if awaited.until_complete { convergence.until_complete() } else { convergence }
             });
             let has_flaw =
-                judgement.as_ref().is_some_and(|it| it.lack().is_some() || it.wanted.is_none());
-            let (line, stays) = match judgement {
+                convergence.as_ref().is_some_and(|it| it.lack().is_some() || it.wanted.is_none());
+            let (line, stays) = match convergence {
                 None => (Err("it was removed".to_owned()), false),
-                Some(judgement) if !awaited.changed && judgement.converged() => {
+                Some(convergence) if !awaited.changed && convergence.converged() => {
                     left.remove(name);
                     return false;
                 }
-                Some(judgement) => match watch.next(&judgement, answered) {
+                Some(convergence) => match watch.next(&convergence, answered) {
                     Next::Stop(reason) => (Err(reason), false),
-                    next => tell(&judgement, &next),
+                    next => tell(&convergence, &next),
                 },
             };
             let has_failed = line.is_err();
@@ -119,7 +110,7 @@ async fn follow(
                 false => progress.tell(&format!("{name}: {line}")),
             }
             if has_failed {
-                failed.push((awaited.service.clone(), format!("service {name}: {line}")));
+                failed.push(format!("service {name}: {line}"));
             }
             if stays || has_failed {
                 left.insert(name.to_owned(), line);
@@ -129,31 +120,28 @@ async fn follow(
             stays
         });
     }
-    let mut lines = Vec::new();
-    for (service, line) in failed {
-        lines.push(unfit::last_word(client, &service, line).await);
-    }
     anyhow::ensure!(
-        lines.is_empty(),
+        failed.is_empty(),
         "{}\n`shoal service ps SERVICE` and `shoal service logs SERVICE` show more",
-        lines.join("\n")
+        failed.join("\n")
     );
     Ok(())
 }
 
 /// How far a service is, and whether it is waited for.
-fn tell(judgement: &Judgement, next: &Next) -> (Result<String, String>, bool) {
-    let lines = overall(judgement);
+fn tell(convergence: &Convergence, next: &Next) -> (Result<String, String>, bool) {
+    let lines = overall(convergence);
     let count = lines.first().and_then(|line| line.split_once(": ")).map_or("", |(_, count)| count);
     let line = match next {
-        Next::Done => return (Ok(judgement.verdict()), false),
+        Next::Done => return (Ok(convergence.verdict()), false),
         Next::Nowhere => {
             let line = "no node fits it, and its tasks start as soon as one does";
-            let why = judgement.nowhere.as_ref().map(|why| format!(" ({why})")).unwrap_or_default();
+            let why =
+                convergence.nowhere.as_ref().map(|why| format!(" ({why})")).unwrap_or_default();
             return (Ok(format!("{line}{why}")), false);
         }
         Next::Watch(_) => format!("{count}, which are watched"),
-        _ => match judgement.refusing.as_ref().or(judgement.stuck.as_ref()) {
+        _ => match convergence.refusing.as_ref().or(convergence.stuck.as_ref()) {
             Some(reason) => format!("{count} ({})", reason.replace('\n', " ")),
             None => count.to_owned(),
         },
@@ -168,7 +156,7 @@ mod tests {
     use shoal_api::TaskState;
 
     use super::*;
-    use crate::service::judge::{Place, PlaceState};
+    use crate::service::convergence::{Place, PlaceState};
 
     #[test]
     fn who_waited_too_long_hears_for_what() {
@@ -182,21 +170,21 @@ mod tests {
 
     #[test]
     fn a_line_says_how_far_a_service_is_and_why_it_waits() {
-        let check = |judgement: &Judgement, next: Next, expected: &str, stays| {
-            assert_eq!(tell(judgement, &next), (Ok(expected.to_owned()), stays));
+        let check = |convergence: &Convergence, next: Next, expected: &str, stays| {
+            assert_eq!(tell(convergence, &next), (Ok(expected.to_owned()), stays));
         };
-        let some = Judgement { done: 1, wanted: Some(3), ..Judgement::default() };
+        let some = Convergence { done: 1, wanted: Some(3), ..Convergence::default() };
         check(&some, Next::Wait, "1 out of 3 tasks", true);
         check(&some, Next::Watch(Duration::ZERO), "1 out of 3 tasks, which are watched", true);
         check(&some, Next::Done, "converged", false);
         let err = "nothing listens on port 80".to_owned();
         let places = vec![PlaceState { place: Place::Slot(1), state: TaskState::Running, err }];
-        let deaf = Judgement { places, ..some.clone() };
+        let deaf = Convergence { places, ..some.clone() };
         check(&deaf, Next::Done, "converged, but nothing listens on port 80", false);
-        let nowhere = Judgement { nowhere: Some("n1 is down".into()), ..Judgement::default() };
+        let nowhere = Convergence { nowhere: Some("n1 is down".into()), ..Convergence::default() };
         let told = "no node fits it, and its tasks start as soon as one does (n1 is down)";
         check(&nowhere, Next::Nowhere, told, false);
-        let stuck = Judgement { stuck: Some("no suitable\nnode".into()), ..some };
+        let stuck = Convergence { stuck: Some("no suitable\nnode".into()), ..some };
         check(&stuck, Next::Wait, "1 out of 3 tasks (no suitable node)", true);
     }
 }

@@ -1,4 +1,4 @@
-//! Decides what a node's silence means: its host is down, or only its daemon is away.
+//! Node failure classification: whether a silent node's host is down, or only its daemon is away.
 //!
 //! Missed heartbeats show nothing but that the leader does not hear the daemon. The evidence about
 //! the host comes from the other nodes, which probe its kernel over the data path and report the
@@ -21,10 +21,10 @@ pub(crate) const RECONNECT: Duration = Duration::from_secs(10);
 pub(crate) const RESTART: Duration = Duration::from_secs(15);
 /// How long the leader's own node stays ready. Its agent is part of the process that judges, so its
 /// silence says that the host is busy.
-pub(crate) const OWN_PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const OWN_NODE_TIMEOUT: Duration = Duration::from_secs(30);
 /// While most nodes stay silent for minutes, one is declared down in this time: they may really be
 /// gone.
-pub(crate) const SLOWLY: Duration = Duration::from_secs(30);
+pub(crate) const MASS_FAILURE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The message of a node that is down; Docker's words.
 pub(crate) const UNREACHABLE: &str = "heartbeat failure";
@@ -64,7 +64,7 @@ struct Evidence {
 
 /// What one leader knows about hosts.
 #[derive(Debug)]
-pub(crate) struct NodeJudge {
+pub(crate) struct FailureClassifier {
     /// By node number.
     evidence: HashMap<u32, Evidence, Hasher>,
     /// Nodes whose daemons have announced a restart.
@@ -83,7 +83,7 @@ pub(crate) fn fresh(period: Duration) -> Duration {
     period.saturating_mul(HEARTBEATS_MISSED) / 2
 }
 
-impl NodeJudge {
+impl FailureClassifier {
     /// * `has_nodes` - whether the leader takes over a cluster.
     pub(crate) fn new(now: Timestamp, has_nodes: bool) -> Self {
         Self {
@@ -151,7 +151,7 @@ impl NodeJudge {
         let silence = now.since(seen);
         let was_never_ready = node.state() == NodeState::Unknown && node.silent_since().is_none();
         if is_own {
-            return if silence < OWN_PATIENCE {
+            return if silence < OWN_NODE_TIMEOUT {
                 Verdict::Wait
             } else {
                 Verdict::Unknown(HOST_RESPONDS)
@@ -182,7 +182,7 @@ impl NodeJudge {
             if !waited || now < self.slow_at {
                 return Verdict::Unknown(MOST_SILENT);
             }
-            self.slow_at = now + SLOWLY;
+            self.slow_at = now + MASS_FAILURE_INTERVAL;
         }
         Verdict::Down
     }

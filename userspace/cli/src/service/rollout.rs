@@ -1,40 +1,39 @@
-//! The wait until a service has converged, as `docker service` waits.
+//! Rollout status: waits until a service has converged, as `docker service` does.
 //!
-//! Asks the managers again and again and shows how far they are ([`judge`] says that). What runs is
-//! watched for as long as the update's config says, since a task may fail after its start. An
+//! Asks the managers again and again and shows how far they are ([`evaluate`] says that). What runs
+//! is watched for as long as the update's config says, since a task may fail after its start. An
 //! update that the orchestrator pauses, or takes back by itself, is an error: the exit code says
 //! whether the change is there. So are tasks that end alike again and again, and places that no
 //! task can come to; the service stays. Ctrl-C ends the waiting and not the change.
 
-mod pace;
-mod together;
+mod multi_service;
+mod poll_interval;
 
 use std::time::{Duration, Instant};
 
 use shoal_api::{Service, UpdateState};
 use tonic::Code;
 
-use self::pace::Pace;
+use self::poll_interval::PollInterval;
+use super::convergence::{Convergence, Snapshot, evaluate};
 use super::flags::Patience;
-use super::judge::{Judgement, Picture, judge};
 use super::progress::Progress;
-use super::unfit;
 use crate::client::Client;
 
-pub use together::{Awaited, wait_all};
+pub use multi_service::{Awaited, wait_all};
 
 /// How long the managers may be without an answer, as while they elect a leader.
-const PATIENCE: Duration = Duration::from_secs(15);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a place may be without a task that is on its way to run, for one reason.
-const STUCK: Duration = Duration::from_secs(15);
+const STUCK_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long nodes may refuse tasks for one reason, before all that could be tried were.
-const REFUSED: Duration = Duration::from_secs(45);
+const REJECTED_TIMEOUT: Duration = Duration::from_secs(45);
 /// How long a global service may be without any task: the managers make them within milliseconds.
-const NOWHERE: Duration = Duration::from_secs(2);
+const NO_NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What is waited for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Goal {
+pub enum Operation {
     /// The spec that the user gave.
     Change,
     /// The spec before the last change.
@@ -60,7 +59,7 @@ enum Next {
 
 /// The wait's memory.
 struct Watch {
-    goal: Goal,
+    operation: Operation,
     /// Of the spec that the user asked for.
     spec_version: u64,
     /// Since when all has been well; `None` while it is not.
@@ -72,36 +71,40 @@ struct Watch {
 }
 
 impl Watch {
-    fn new(goal: Goal, spec_version: u64) -> Self {
-        Self { goal, spec_version, since: None, nowhere: None, stuck: None }
+    fn new(operation: Operation, spec_version: u64) -> Self {
+        Self { operation, spec_version, since: None, nowhere: None, stuck: None }
     }
 
     /// Why there is nothing to wait for, if that is so.
-    fn hopeless(&mut self, judgement: &Judgement, now: Instant) -> Option<Next> {
+    fn hopeless(&mut self, convergence: &Convergence, now: Instant) -> Option<Next> {
         // When tasks of an update fail, the orchestrator goes on, pauses or goes back by itself.
-        let updating = judgement.updating();
-        if let Some(reason) = judgement.failing.as_ref().filter(|_| !updating) {
+        let updating = convergence.updating();
+        if let Some(reason) = convergence.failing.as_ref().filter(|_| !updating) {
             return Some(Next::Stop(format!("its tasks keep failing: {reason}")));
         }
-        if judgement.wanted.is_some() || updating {
+        if convergence.wanted.is_some() || updating {
             self.nowhere = None;
-        } else if now.saturating_duration_since(*self.nowhere.get_or_insert(now)) >= NOWHERE {
+        } else if now.saturating_duration_since(*self.nowhere.get_or_insert(now)) >= NO_NODE_TIMEOUT
+        {
             return Some(Next::Nowhere);
         }
-        let refusing = judgement.refusing.as_ref().filter(|_| !updating);
-        let Some(reason) = refusing.or(judgement.stuck.as_ref()) else {
+        let refusing = convergence.refusing.as_ref().filter(|_| !updating);
+        let Some(reason) = refusing.or(convergence.stuck.as_ref()) else {
             self.stuck = None;
             return None;
         };
-        let limit = if refusing.is_some() { REFUSED } else { STUCK };
-        let held = self.stuck.take().filter(|(known, _)| known == reason);
-        let (_, since) = self.stuck.insert(held.unwrap_or_else(|| (reason.clone(), now)));
+        let limit = if refusing.is_some() { REJECTED_TIMEOUT } else { STUCK_TIMEOUT };
+        // The details of the scheduler's reason, such as free memory, may change meanwhile.
+        let typed = convergence.unschedulable.as_ref().filter(|_| refusing.is_none());
+        let cause = typed.map_or_else(|| reason.clone(), ToString::to_string);
+        let same = self.stuck.take().filter(|(known, _)| *known == cause);
+        let (_, since) = self.stuck.insert(same.unwrap_or((cause, now)));
         let is_over = now.saturating_duration_since(*since) >= limit;
         is_over.then(|| Next::Stop(format!("it waits for tasks that do not come: {reason}")))
     }
 
-    fn next(&mut self, judgement: &Judgement, now: Instant) -> Next {
-        let (state, message) = &judgement.update;
+    fn next(&mut self, convergence: &Convergence, now: Instant) -> Next {
+        let (state, message) = &convergence.update;
         match state {
             UpdateState::Paused => return Next::Stop(format!("service update paused: {message}")),
             UpdateState::RollbackPaused => {
@@ -109,27 +112,27 @@ impl Watch {
             }
             _ => {}
         }
-        if !judgement.converged() {
+        if !convergence.converged() {
             // Nodes that have yet to hear of another service's change say nothing of the tasks.
-            if judgement.wanted == Some(judgement.done) && self.since.is_some() {
+            if convergence.wanted == Some(convergence.done) && self.since.is_some() {
                 return Next::Wait;
             }
             if self.since.take().is_some() {
                 return Next::Failed;
             }
-            return self.hopeless(judgement, now).unwrap_or(Next::Wait);
+            return self.hopeless(convergence, now).unwrap_or(Next::Wait);
         }
         // The system went back by itself: what the user asked for is not there.
         let went_back = *state == UpdateState::RollbackCompleted
-            && self.goal != Goal::Rollback
-            && judgement.spec_version != self.spec_version;
+            && self.operation != Operation::Rollback
+            && convergence.spec_version != self.spec_version;
         let since = *self.since.get_or_insert(now);
-        let left = judgement.monitor.saturating_sub(now.saturating_duration_since(since));
+        let left = convergence.monitor.saturating_sub(now.saturating_duration_since(since));
         match () {
             () if went_back => Next::Stop(format!("service rolled back: {message}")),
             // The orchestrator has watched them already.
-            () if judgement.updated() || judgement.mode.is_job() => Next::Done,
-            () if !left.is_zero() || judgement.updating() => Next::Watch(left),
+            () if convergence.updated() || convergence.mode.is_job() => Next::Done,
+            () if !left.is_zero() || convergence.updating() => Next::Watch(left),
             () => Next::Done,
         }
     }
@@ -143,20 +146,19 @@ impl Watch {
 pub async fn wait(
     client: &Client,
     service: Service,
-    goal: Goal,
+    operation: Operation,
     patience: Patience,
 ) -> anyhow::Result<()> {
     let mut progress = Progress::new(patience.quiet);
-    let mut obstacle = None;
+    let mut blocker = None;
     tokio::select! {
-        outcome = follow(client, &service, goal, &mut progress, &mut obstacle) => {
+        outcome = follow(client, &service, operation, &mut progress, &mut blocker) => {
             progress.stop();
             outcome
         }
         over = patience.over() => {
             progress.stop();
-            let why = obstacle.map(|why| format!(". It waits: {why}")).unwrap_or_default();
-            let why = unfit::last_word(client, &service, why).await;
+            let why = blocker.map(|why| format!(". It waits: {why}")).unwrap_or_default();
             Err(anyhow::anyhow!("service {}: {over}{why}", service.name()))
         }
         signal = tokio::signal::ctrl_c() => {
@@ -175,39 +177,38 @@ pub async fn wait(
 async fn follow(
     client: &Client,
     service: &Service,
-    goal: Goal,
+    operation: Operation,
     progress: &mut Progress,
-    obstacle: &mut Option<String>,
+    blocker: &mut Option<String>,
 ) -> anyhow::Result<()> {
-    let mut pace = Pace::default();
+    let mut interval = PollInterval::default();
     let mut answered = Instant::now();
-    let mut watch = Watch::new(goal, service.spec_version);
+    let mut watch = Watch::new(operation, service.spec_version);
     loop {
-        pace.rest().await;
-        let judgement = match ask(client, &service.id).await {
-            Ok(Some(judgement)) => judgement,
+        interval.tick().await;
+        let convergence = match ask(client, &service.id).await {
+            Ok(Some(convergence)) => convergence,
             Ok(None) => anyhow::bail!("service {} was removed", service.name()),
-            Err(error) if passes(&error) && answered.elapsed() < PATIENCE => continue,
+            Err(error) if passes(&error) && answered.elapsed() < LEADER_TIMEOUT => continue,
             Err(error) => return Err(error),
         };
         answered = Instant::now();
-        progress.show(&judgement);
-        *obstacle = judgement.obstacle().map(str::to_owned);
-        match watch.next(&judgement, answered) {
+        progress.show(&convergence);
+        *blocker = convergence.blocker().map(str::to_owned);
+        match watch.next(&convergence, answered) {
             Next::Wait => {}
             Next::Watch(left) => progress.watch(left),
             Next::Failed => progress.failed(),
             Next::Done => {
-                progress.done(&service.id, &judgement);
+                progress.done(&service.id, &convergence);
                 return Ok(());
             }
             Next::Nowhere => {
-                progress.nowhere(&judgement);
+                progress.nowhere(&convergence);
                 return Ok(());
             }
             Next::Stop(reason) => {
-                let (name, reason) =
-                    (service.name(), unfit::last_word(client, service, reason).await);
+                let name = service.name();
                 anyhow::bail!(
                     "service {name}: {reason}\n`shoal service ps {name}` and `shoal service logs {name}` \
                      show more; the service stays"
@@ -227,7 +228,7 @@ fn passes(error: &anyhow::Error) -> bool {
     })
 }
 
-async fn ask(client: &Client, service_id: &str) -> anyhow::Result<Option<Judgement>> {
+async fn ask(client: &Client, service_id: &str) -> anyhow::Result<Option<Convergence>> {
     let services = client.services().await?;
     let Some(service) = services.iter().find(|service| service.id == service_id) else {
         return Ok(None);
@@ -236,7 +237,7 @@ async fn ask(client: &Client, service_id: &str) -> anyhow::Result<Option<Judgeme
     let nodes = client.nodes().await?;
     // Last, so that it is not older than the tasks that it is compared with.
     let status = client.status().await?;
-    Ok(Some(judge(&Picture { service, tasks: &tasks, nodes: &nodes, status: &status })))
+    Ok(Some(evaluate(&Snapshot { service, tasks: &tasks, nodes: &nodes, status: &status })))
 }
 
 #[cfg(test)]
@@ -245,14 +246,14 @@ mod tests {
 
     use super::*;
 
-    fn judgement(done: u64, state: UpdateState, spec_version: u64) -> Judgement {
-        Judgement {
+    fn convergence(done: u64, state: UpdateState, spec_version: u64) -> Convergence {
+        Convergence {
             done,
             wanted: Some(2),
             update: (state, "why".into()),
             spec_version,
             monitor: Duration::from_secs(5),
-            ..Judgement::default()
+            ..Convergence::default()
         }
     }
 
@@ -262,15 +263,15 @@ mod tests {
     }
 
     impl Case {
-        fn new(goal: Goal) -> Self {
-            let watch = Watch::new(goal, 7);
+        fn new(operation: Operation) -> Self {
+            let watch = Watch::new(operation, 7);
             Self { watch, start: Instant::now() }
         }
 
         /// One look, so many seconds after the beginning.
-        fn look(&mut self, seconds: u64, judgement: &Judgement, expected: Next) {
+        fn look(&mut self, seconds: u64, convergence: &Convergence, expected: Next) {
             let now = self.start + Duration::from_secs(seconds);
-            assert_eq!(self.watch.next(judgement, now), expected, "after {seconds} s");
+            assert_eq!(self.watch.next(convergence, now), expected, "after {seconds} s");
         }
     }
 
@@ -279,86 +280,92 @@ mod tests {
 
     #[test]
     fn tasks_are_watched_before_the_last_word() {
-        let mut case = Case::new(Goal::Change);
-        case.look(0, &judgement(1, Never, 7), Next::Wait);
-        case.look(1, &judgement(2, Never, 7), Next::Watch(Duration::from_secs(5)));
-        case.look(4, &judgement(2, Never, 7), Next::Watch(Duration::from_secs(2)));
-        case.look(5, &judgement(1, Never, 7), Next::Failed);
-        case.look(6, &judgement(1, Never, 7), Next::Wait);
-        case.look(7, &judgement(2, Never, 7), Next::Watch(Duration::from_secs(5)));
-        case.look(12, &judgement(2, Never, 7), Next::Done);
+        let mut case = Case::new(Operation::Change);
+        case.look(0, &convergence(1, Never, 7), Next::Wait);
+        case.look(1, &convergence(2, Never, 7), Next::Watch(Duration::from_secs(5)));
+        case.look(4, &convergence(2, Never, 7), Next::Watch(Duration::from_secs(2)));
+        case.look(5, &convergence(1, Never, 7), Next::Failed);
+        case.look(6, &convergence(1, Never, 7), Next::Wait);
+        case.look(7, &convergence(2, Never, 7), Next::Watch(Duration::from_secs(5)));
+        case.look(12, &convergence(2, Never, 7), Next::Done);
     }
 
     #[test]
     fn an_update_has_ended_when_the_orchestrator_says_so() {
-        let mut case = Case::new(Goal::Change);
-        case.look(0, &judgement(2, Updating, 7), Next::Watch(Duration::from_secs(5)));
-        case.look(9, &judgement(2, Updating, 7), Next::Watch(Duration::ZERO));
-        case.look(10, &judgement(2, Completed, 7), Next::Done);
-        Case::new(Goal::Change).look(0, &judgement(2, Completed, 7), Next::Done);
+        let mut case = Case::new(Operation::Change);
+        case.look(0, &convergence(2, Updating, 7), Next::Watch(Duration::from_secs(5)));
+        case.look(9, &convergence(2, Updating, 7), Next::Watch(Duration::ZERO));
+        case.look(10, &convergence(2, Completed, 7), Next::Done);
+        Case::new(Operation::Change).look(0, &convergence(2, Completed, 7), Next::Done);
     }
 
     #[test]
     fn an_update_that_stops_is_an_error_with_its_reason() {
         let stop = |text: &str| Next::Stop(text.to_owned());
-        let mut case = Case::new(Goal::Change);
-        case.look(0, &judgement(1, Paused, 7), stop("service update paused: why"));
-        case.look(0, &judgement(1, RollbackPaused, 8), stop("service rollback paused: why"));
-        case.look(0, &judgement(1, RollbackStarted, 8), Next::Wait);
-        case.look(0, &judgement(2, RollbackCompleted, 8), stop("service rolled back: why"));
-        let mut case = Case::new(Goal::Change);
-        case.look(0, &judgement(2, RollbackCompleted, 7), Next::Done);
-        let mut case = Case::new(Goal::Rollback);
-        case.look(0, &judgement(2, RollbackCompleted, 8), Next::Done);
+        let mut case = Case::new(Operation::Change);
+        case.look(0, &convergence(1, Paused, 7), stop("service update paused: why"));
+        case.look(0, &convergence(1, RollbackPaused, 8), stop("service rollback paused: why"));
+        case.look(0, &convergence(1, RollbackStarted, 8), Next::Wait);
+        case.look(0, &convergence(2, RollbackCompleted, 8), stop("service rolled back: why"));
+        let mut case = Case::new(Operation::Change);
+        case.look(0, &convergence(2, RollbackCompleted, 7), Next::Done);
+        let mut case = Case::new(Operation::Rollback);
+        case.look(0, &convergence(2, RollbackCompleted, 8), Next::Done);
     }
 
     #[test]
     fn nodes_that_hear_of_other_changes_are_no_failure_of_tasks() {
-        let mut case = Case::new(Goal::Change);
-        let behind = Judgement { behind: 1, ..judgement(2, Never, 7) };
+        let mut case = Case::new(Operation::Change);
+        let behind = Convergence { behind: 1, ..convergence(2, Never, 7) };
         case.look(0, &behind, Next::Wait);
-        case.look(1, &judgement(2, Never, 7), Next::Watch(Duration::from_secs(5)));
+        case.look(1, &convergence(2, Never, 7), Next::Watch(Duration::from_secs(5)));
         case.look(3, &behind, Next::Wait);
-        case.look(6, &judgement(2, Never, 7), Next::Done);
+        case.look(6, &convergence(2, Never, 7), Next::Done);
     }
 
     #[test]
     fn nobody_waits_for_what_does_not_come() {
         let stop = |text: &str| Next::Stop(text.to_owned());
-        let failing = Judgement { failing: Some("exit 1".into()), ..judgement(0, Never, 7) };
+        let failing = Convergence { failing: Some("exit 1".into()), ..convergence(0, Never, 7) };
         let said = "its tasks keep failing: exit 1";
-        Case::new(Goal::Change).look(0, &failing, stop(said));
-        let updating = Judgement { update: (Updating, String::new()), ..failing };
-        Case::new(Goal::Change).look(0, &updating, Next::Wait);
+        Case::new(Operation::Change).look(0, &failing, stop(said));
+        let updating = Convergence { update: (Updating, String::new()), ..failing };
+        Case::new(Operation::Change).look(0, &updating, Next::Wait);
 
-        let stuck = |why: &str| Judgement { stuck: Some(why.into()), ..judgement(0, Never, 7) };
-        let mut case = Case::new(Goal::Change);
+        let stuck = |why: &str| Convergence { stuck: Some(why.into()), ..convergence(0, Never, 7) };
+        let mut case = Case::new(Operation::Change);
         case.look(0, &stuck("no room"), Next::Wait);
         case.look(10, &stuck("no node"), Next::Wait);
         case.look(20, &stuck("no node"), Next::Wait);
         case.look(25, &stuck("no node"), stop("it waits for tasks that do not come: no node"));
 
+        let short = |free| Convergence { unschedulable: Some(<_>::default()), ..stuck(free) };
+        let mut case = Case::new(Operation::Change);
+        case.look(0, &short("1GiB free"), Next::Wait);
+        case.look(15, &short("2GiB free"), stop("it waits for tasks that do not come: 2GiB free"));
+
         // The old tasks of an update serve meanwhile.
-        let mut case = Case::new(Goal::Change);
-        let updating = Judgement { update: (Updating, String::new()), ..stuck("no node") };
+        let mut case = Case::new(Operation::Change);
+        let updating = Convergence { update: (Updating, String::new()), ..stuck("no node") };
         case.look(0, &updating, Next::Wait);
         case.look(15, &updating, stop("it waits for tasks that do not come: no node"));
 
-        let refusing = Judgement { refusing: Some("no image".into()), ..judgement(0, Never, 7) };
-        let mut case = Case::new(Goal::Change);
+        let refusing =
+            Convergence { refusing: Some("no image".into()), ..convergence(0, Never, 7) };
+        let mut case = Case::new(Operation::Change);
         case.look(0, &refusing, Next::Wait);
         case.look(44, &refusing, Next::Wait);
         case.look(45, &refusing, stop("it waits for tasks that do not come: no image"));
 
-        let nowhere = Judgement { wanted: None, ..judgement(0, Never, 7) };
-        let mut case = Case::new(Goal::Change);
+        let nowhere = Convergence { wanted: None, ..convergence(0, Never, 7) };
+        let mut case = Case::new(Operation::Change);
         case.look(0, &nowhere, Next::Wait);
         case.look(2, &nowhere, Next::Nowhere);
     }
 
     #[test]
     fn a_job_is_not_watched() {
-        let job = Judgement { mode: ServiceMode::ReplicatedJob, ..judgement(2, Never, 7) };
-        Case::new(Goal::Change).look(0, &job, Next::Done);
+        let job = Convergence { mode: ServiceMode::ReplicatedJob, ..convergence(2, Never, 7) };
+        Case::new(Operation::Change).look(0, &job, Next::Done);
     }
 }

@@ -1,5 +1,5 @@
-//! Whether a service is as its spec wants it, on every node: a plain function of what the managers
-//! answered.
+//! Convergence of a service: whether it matches its spec on every node. A pure function of the
+//! managers' responses.
 //!
 //! Converged is more than "all tasks run": every ready node's kernel must hold the endpoints of
 //! those tasks, so that a client may ask any node from then on. A job has converged when each of
@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use shoal_api::{
     Node, NodeState, Obstacle, RestartCondition, Service, ServiceMode, StatusResponse, Task,
-    TaskState, UpdateState,
+    TaskState, Unschedulable, UpdateState,
 };
 
-use super::unfit;
+use super::unschedulable;
 use crate::task::runs;
 
 /// What a task and its replacement have in common.
@@ -37,7 +37,7 @@ pub struct PlaceState {
 }
 
 /// What the managers answered, together.
-pub struct Picture<'a> {
+pub struct Snapshot<'a> {
     /// The service as it is now.
     pub service: &'a Service,
     /// All tasks of it.
@@ -49,8 +49,8 @@ pub struct Picture<'a> {
 }
 
 /// How far a service is.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Judgement {
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Convergence {
     /// How its tasks are counted.
     pub mode: ServiceMode,
     /// Tasks that run; of a job, places that are done.
@@ -73,6 +73,8 @@ pub struct Judgement {
     pub refusing: Option<String>,
     /// Why a place has no task that is on its way to run: no node fits, or none is to come.
     pub stuck: Option<String>,
+    /// The scheduler's typed form of that reason, if no node fits.
+    pub unschedulable: Option<Unschedulable>,
     /// Why a global service has no place at all.
     pub nowhere: Option<String>,
     /// What the orchestrator says of the update, and why.
@@ -83,7 +85,7 @@ pub struct Judgement {
     pub monitor: Duration,
 }
 
-impl Judgement {
+impl Convergence {
     /// Tasks run and every ready node knows; a job has ended.
     pub fn converged(&self) -> bool {
         self.wanted == Some(self.done) && (self.mode.is_job() || self.behind == 0)
@@ -108,7 +110,7 @@ impl Judgement {
     }
 
     /// What keeps it from converging, as far as anybody knows.
-    pub fn obstacle(&self) -> Option<&str> {
+    pub fn blocker(&self) -> Option<&str> {
         let known =
             [&self.failing, &self.refusing, &self.stuck, &self.nowhere].into_iter().flatten();
         let told = self.places.iter().map(|place| &place.err).filter(|err| !err.is_empty());
@@ -144,9 +146,9 @@ const ALIKE: usize = 3;
 /// Tasks of each place, the newest first.
 type ByPlace<'a> = BTreeMap<Place, Vec<&'a Task>>;
 
-/// Judges one picture.
-pub fn judge(picture: &Picture<'_>) -> Judgement {
-    let Picture { service, tasks, nodes, .. } = picture;
+/// Evaluates one snapshot.
+pub fn evaluate(snapshot: &Snapshot<'_>) -> Convergence {
+    let Snapshot { service, tasks, nodes, .. } = snapshot;
     let (mode, iteration) = (service.mode(), service.job_iteration());
     let down: BTreeSet<&str> = nodes
         .iter()
@@ -170,29 +172,31 @@ pub fn judge(picture: &Picture<'_>) -> Judgement {
     let counted = count(service, &places, &down);
     let spec = service.spec.clone().unwrap_or_default();
     let status = service.update_status.clone().unwrap_or_default();
-    let mut judgement = Judgement {
+    let stuck = places
+        .values()
+        .filter(|_| !is_updating(service) || !places.values().flatten().any(|it| stops(it)))
+        .find_map(|tasks| stuck(service, tasks).filter(|task| !err(task).is_empty()));
+    let mut convergence = Convergence {
         mode,
         completed: places.values().filter(|tasks| has_completed(service, tasks)).count() as u64,
-        behind: behind(picture),
+        behind: behind(snapshot),
         failing: places
             .values()
             .find_map(|tasks| alike(service, tasks, false))
-            .or_else(|| refused(picture, &places)),
+            .or_else(|| refused(snapshot, &places)),
         refusing: places.values().find_map(|tasks| alike(service, tasks, true)),
-        stuck: places
-            .values()
-            .filter(|_| !is_updating(service) || !places.values().flatten().any(|it| stops(it)))
-            .find_map(|tasks| stuck(service, tasks, nodes))
-            .map(|reason| unfit::explain(&reason, service, nodes)),
-        nowhere: counted.wanted.is_none().then(|| unfit::nowhere(service, nodes)).flatten(),
+        stuck: stuck.map(|task| err(task).to_owned()),
+        unschedulable: stuck.and_then(Task::unschedulable).cloned(),
+        nowhere: counted.wanted.is_none().then(|| unschedulable::nowhere(service, nodes)).flatten(),
         places: shown(mode, &places),
         spec_version: service.spec_version,
         update: (status.state(), status.message),
         ..counted
     };
-    let config = if judgement.rolls_back() { spec.rollback_config() } else { spec.update_config() };
-    judgement.monitor = if mode.is_job() { Duration::ZERO } else { config.monitor() };
-    judgement
+    let config =
+        if convergence.rolls_back() { spec.rollback_config() } else { spec.update_config() };
+    convergence.monitor = if mode.is_job() { Duration::ZERO } else { config.monitor() };
+    convergence
 }
 
 fn place(mode: ServiceMode, task: &Task) -> Place {
@@ -220,7 +224,7 @@ fn has_completed(service: &Service, tasks: &[&Task]) -> bool {
 }
 
 /// How many tasks there are of those that there should be.
-fn count(service: &Service, places: &ByPlace<'_>, down: &BTreeSet<&str>) -> Judgement {
+fn count(service: &Service, places: &ByPlace<'_>, down: &BTreeSet<&str>) -> Convergence {
     let spec = service.spec.clone().unwrap_or_default();
     let mode = service.mode();
     let number = |test: &dyn Fn(&[&Task]) -> bool| {
@@ -237,7 +241,7 @@ fn count(service: &Service, places: &ByPlace<'_>, down: &BTreeSet<&str>) -> Judg
             ServiceMode::GlobalJob => ((all != 0).then_some(all), all),
             _ => (Some(spec.replicas), spec.tasks_at_once()),
         };
-        return Judgement { done, wanted, active, at_once, ..Judgement::default() };
+        return Convergence { done, wanted, active, at_once, ..Convergence::default() };
     }
     // Tasks of an older version that stand for the spec as it is, as after a rollback to theirs,
     // stay as they are: when the orchestrator has ended its update, no other is to come.
@@ -260,12 +264,12 @@ fn count(service: &Service, places: &ByPlace<'_>, down: &BTreeSet<&str>) -> Judg
             |tasks: &[&Task]| is_final(tasks[0]) && tasks[0].state() == TaskState::Failed;
         let all = number(&|tasks| is_live(tasks) || is_over(tasks) || has_failed(tasks));
         let wanted = (all != 0).then_some(all);
-        return Judgement { done: running, wanted, at_once: u64::MAX, ..Judgement::default() };
+        return Convergence { done: running, wanted, at_once: u64::MAX, ..Convergence::default() };
     }
     let wanted = spec.replicas;
     // More than wanted is not there yet either.
     let done = if live > wanted { running.min(wanted.saturating_sub(1)) } else { running };
-    Judgement { done, wanted: Some(wanted), at_once: u64::MAX, ..Judgement::default() }
+    Convergence { done, wanted: Some(wanted), at_once: u64::MAX, ..Convergence::default() }
 }
 
 fn shown(mode: ServiceMode, places: &ByPlace<'_>) -> Vec<PlaceState> {
@@ -289,8 +293,8 @@ fn shown(mode: ServiceMode, places: &ByPlace<'_>) -> Vec<PlaceState> {
 ///
 /// A node is done when it holds that index, or, where nothing of the change concerned it, all that
 /// does concern it.
-fn behind(picture: &Picture<'_>) -> usize {
-    let Picture { service, tasks, nodes, status } = picture;
+fn behind(snapshot: &Snapshot<'_>) -> usize {
+    let Snapshot { service, tasks, nodes, status } = snapshot;
     let versions = tasks.iter().filter(|task| task.service_id == service.id).map(Task::version);
     let index = versions.chain([service.version()]).max().unwrap_or(0);
     let ready = nodes.iter().filter(|node| node.state() == NodeState::Ready);
@@ -325,15 +329,15 @@ fn alike(service: &Service, tasks: &[&Task], refused: bool) -> Option<String> {
 }
 
 /// Why no node can even prepare a task, where all have tried.
-fn refused(picture: &Picture<'_>, places: &ByPlace<'_>) -> Option<String> {
-    let current = |task: &&&Task| task.spec_version == picture.service.spec_version;
+fn refused(snapshot: &Snapshot<'_>, places: &ByPlace<'_>) -> Option<String> {
+    let current = |task: &&&Task| task.spec_version == snapshot.service.spec_version;
     let tasks: Vec<&Task> = places.values().flatten().filter(current).copied().collect();
     let refused = |task: &&&Task| task.state() == TaskState::Rejected;
     let by: BTreeSet<&str> =
         tasks.iter().filter(refused).map(|task| task.node_id.as_str()).collect();
     let tries =
         |node: &&Node| node.state() == NodeState::Ready && node.obstacle() == Obstacle::None;
-    let mut ready = picture.nodes.iter().filter(tries);
+    let mut ready = snapshot.nodes.iter().filter(tries);
     let started = |task: &&Task| task.state() >= TaskState::Starting && !refused(&task);
     if by.is_empty()
         || !ready.all(|node| by.contains(node.id.as_str()))
@@ -344,22 +348,22 @@ fn refused(picture: &Picture<'_>, places: &ByPlace<'_>) -> Option<String> {
     tasks.iter().find(refused).map(|task| err(task).to_owned())
 }
 
-/// Why nothing is on its way to run in a place.
-fn stuck(service: &Service, tasks: &[&Task], nodes: &[Node]) -> Option<String> {
-    // Jobs may wait for each other's room.
-    let may_wait =
-        |task: &Task| service.mode().is_job() && unfit::lacks_only_room(err(task), service, nodes);
+/// The task that tells why nothing is on its way to run in a place.
+fn stuck<'t>(service: &Service, tasks: &[&'t Task]) -> Option<&'t Task> {
+    // A job may wait for other tasks to end. Older managers give no typed reason: it waits, too.
+    let may_wait = |task: &Task| {
+        service.mode().is_job() && task.unschedulable().is_none_or(|it| it.awaits_capacity)
+    };
     let waits = |task: &Task| task.state() <= TaskState::Pending && !may_wait(task);
-    let why = |task: &Task| Some(err(task).to_owned()).filter(|why| !why.is_empty());
     if is_updating(service) {
         // The old task may serve for as long as it takes. What becomes of tasks that fail, the
         // orchestrator says itself.
-        return newest(tasks).filter(|task| waits(task)).and_then(why);
+        return newest(tasks).filter(|task| waits(task));
     }
-    let newest = tasks.first()?;
+    let newest = *tasks.first()?;
     let is_over = matches!(newest.state(), TaskState::Failed | TaskState::Rejected);
     let serves = tasks.iter().any(|task| runs(task)) || has_completed(service, tasks);
-    ((waits(newest) || is_over) && !serves).then(|| why(newest)).flatten()
+    ((waits(newest) || is_over) && !serves).then_some(newest)
 }
 
 /// The newest task of a place that is to run.
@@ -383,5 +387,5 @@ fn created_at(task: &Task) -> u64 {
 }
 
 #[cfg(test)]
-#[path = "judge_tests.rs"]
+#[path = "convergence_tests.rs"]
 mod tests;
