@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use crate::native::Terminal;
+use crate::terminal::Terminal;
 use crate::time;
 
 /// Commands that are remembered: clients ask for the exit code of one that has ended.

@@ -20,6 +20,7 @@ mod execs;
 mod filters;
 mod find;
 mod gone;
+mod logs;
 mod native;
 mod object;
 mod rest;
@@ -28,6 +29,7 @@ mod server;
 mod shown;
 mod spec;
 mod stall;
+mod terminal;
 #[cfg(test)]
 mod tests;
 mod time;

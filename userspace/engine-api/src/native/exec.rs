@@ -26,11 +26,10 @@ use crate::daemon::Daemon;
 use crate::error::Error;
 use crate::execs::{Exec, Here, Kept};
 use crate::gone::Gone;
+use crate::logs::frame;
 use crate::object::object;
-use crate::routes::logs::frame;
 use crate::stall::IsStream;
-
-use super::terminal::{Sides, Terminal};
+use crate::terminal::{Sides, Terminal};
 
 /// Exit code of one that was killed.
 const KILLED: i32 = 137;

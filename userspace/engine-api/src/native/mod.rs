@@ -8,14 +8,12 @@ pub mod events;
 pub mod exec;
 pub mod images;
 mod stats;
-mod terminal;
 
 use axum::Router;
 use axum::routing::{get, post};
 
 use crate::daemon::Daemon;
-use crate::routes::logs;
-pub use terminal::Terminal;
+use crate::logs;
 
 pub fn routes() -> Router<Daemon> {
     Router::new()

@@ -6,7 +6,6 @@ mod events;
 mod execs;
 mod files;
 mod images;
-pub mod logs;
 mod networks;
 mod nodes;
 mod services;

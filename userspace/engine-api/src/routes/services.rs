@@ -11,13 +11,14 @@ use shoal_api::{
     RemoveServiceRequest, Service, ServiceSpec, UpdateServiceRequest,
 };
 
-use super::{images, logs};
+use super::images;
 use crate::ask::{Login, Query, Word};
 use crate::body::{Json, json, ok};
 use crate::daemon::Daemon;
 use crate::error::Error;
 use crate::filters::Filters;
 use crate::find::place;
+use crate::logs;
 use crate::version::Version;
 use crate::{shown, spec};
 
