@@ -9,7 +9,7 @@
 //!
 //! [`server`] reads requests and bounds what a client can hold; `version` finds out what a client
 //! speaks; `routes` has the endpoints; `spec` reads and writes what users send and get back;
-//! `shown` writes what they only read.
+//! `response` writes what they only read.
 
 mod ask;
 mod body;
@@ -23,10 +23,10 @@ mod gone;
 mod logs;
 mod native;
 mod object;
+mod response;
 mod rest;
 mod routes;
 mod server;
-mod shown;
 mod spec;
 mod stall;
 mod terminal;

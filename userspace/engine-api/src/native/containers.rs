@@ -15,7 +15,7 @@ use crate::error::Error;
 use crate::filters::Filters;
 use crate::find::find;
 use crate::spec::Texts;
-use crate::{shown, time};
+use crate::{response, time};
 
 /// What a list of containers is filtered by.
 const FILTERS: [&str; 4] = ["id", "name", "label", "status"];
@@ -160,7 +160,7 @@ pub fn shown(task: &Task) -> Response {
         },
         "NetworkSettings": { "Networks": {} },
     });
-    let mut all = shown::task(task, &BTreeMap::new());
+    let mut all = response::task(task, &BTreeMap::new());
     if let (Value::Object(all), Value::Object(container)) = (&mut all, container) {
         all.extend(container);
     }

@@ -21,7 +21,7 @@ use crate::body::{Json, json, ok};
 use crate::daemon::Daemon;
 use crate::error::Error;
 use crate::filters::Filters;
-use crate::shown;
+use crate::response;
 use crate::spec::FileSpec;
 
 pub fn routes() -> Router<Daemon> {
@@ -83,8 +83,8 @@ impl File {
             && filters.labels("label", &self.spec.labels)
     }
 
-    fn show(&self) -> shown::File {
-        shown::File::of(&self.id, self.meta.as_ref(), &self.spec)
+    fn show(&self) -> response::File {
+        response::File::of(&self.id, self.meta.as_ref(), &self.spec)
     }
 }
 

@@ -20,7 +20,7 @@ use crate::error::Error;
 use crate::filters::Filters;
 use crate::spec::NetworkRequest;
 use crate::version::Version;
-use crate::{shown, time};
+use crate::{response, time};
 
 pub fn routes() -> Router<Daemon> {
     Router::new()
@@ -85,7 +85,7 @@ async fn list(
     let is_shown = |network: &&Network| others.is_none() || network.predefined().is_none();
     let wanted = networks.iter().filter(|network| is_wanted(network, &filters)).filter(is_shown);
     let mut listed: Vec<Value> =
-        wanted.map(|network| json!(shown::Network::of(network, version))).collect();
+        wanted.map(|network| json!(response::Network::of(network, version))).collect();
     if let Some(Value::Array(others)) = others {
         listed.extend(others);
     }
@@ -150,7 +150,7 @@ async fn inspect(
         Ok(network) => network,
         Err(response) => return Ok(response),
     };
-    let mut shown = json!(shown::Network::of(&network, version));
+    let mut shown = json!(response::Network::of(&network, version));
     if query.says("verbose") {
         let tasks = daemon.tasks(Vec::new(), Vec::new()).await?;
         let (services, nodes) = (daemon.services().await?.services, daemon.nodes().await?.nodes);

@@ -13,7 +13,7 @@ use crate::daemon::Daemon;
 use crate::error::Error;
 use crate::filters::Filters;
 use crate::find::find;
-use crate::shown::{self, Managers, Roots};
+use crate::response::{self, Managers, Roots};
 use crate::spec::{NodeSpec, ROLE};
 
 pub fn routes() -> Router<Daemon> {
@@ -43,7 +43,7 @@ async fn list(State(daemon): State<Daemon>, query: Query) -> Result<Response, Er
     let (cluster, listed) = tokio::try_join!(daemon.cluster(), daemon.nodes())?;
     let (managers, roots) = (Managers::of(&listed), Roots::of(&cluster));
     let nodes = listed.nodes.iter().filter(|node| is_wanted(node, &filters));
-    Ok(ok(&nodes.map(|node| shown::node(node, &managers, &roots)).collect::<Vec<_>>()))
+    Ok(ok(&nodes.map(|node| response::node(node, &managers, &roots)).collect::<Vec<_>>()))
 }
 
 async fn inspect(State(daemon): State<Daemon>, Word(id): Word) -> Result<Response, Error> {
@@ -51,7 +51,7 @@ async fn inspect(State(daemon): State<Daemon>, Word(id): Word) -> Result<Respons
     let (cluster, listed) = tokio::try_join!(daemon.cluster(), daemon.nodes())?;
     let managers = Managers::of(&listed);
     let node = find(&id, listed.nodes)?;
-    Ok(ok(&shown::node(&node, &managers, &Roots::of(&cluster))))
+    Ok(ok(&response::node(&node, &managers, &Roots::of(&cluster))))
 }
 
 async fn remove(

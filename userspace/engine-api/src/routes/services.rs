@@ -20,7 +20,7 @@ use crate::filters::Filters;
 use crate::find::place;
 use crate::logs;
 use crate::version::Version;
-use crate::{shown, spec};
+use crate::{response, spec};
 
 pub fn routes() -> Router<Daemon> {
     Router::new()
@@ -61,9 +61,9 @@ async fn list(
     let both = listed.services.iter().zip(&listed.statuses);
     let shown =
         both.filter(|(service, _)| is_wanted(service, &filters)).map(|(service, status)| {
-            let mut shown = shown::service(service, false);
+            let mut shown = response::service(service, false);
             if counts {
-                shown["ServiceStatus"] = shown::status(status);
+                shown["ServiceStatus"] = response::status(status);
             }
             shown
         });
@@ -76,7 +76,7 @@ async fn inspect(
     query: Query,
 ) -> Result<Response, Error> {
     let defaults = query.flag("insertDefaults")?;
-    Ok(ok(&shown::service(&daemon.find(&id).await?, defaults)))
+    Ok(ok(&response::service(&daemon.find(&id).await?, defaults)))
 }
 
 async fn remove(State(daemon): State<Daemon>, Word(id): Word) -> Result<StatusCode, Error> {

@@ -16,7 +16,7 @@ use crate::body::{Json, ok};
 use crate::daemon::Daemon;
 use crate::error::Error;
 use crate::object::object;
-use crate::shown;
+use crate::response;
 use crate::spec::{AVAILABILITY, ClusterSpec, root};
 use crate::version::Version;
 
@@ -69,8 +69,8 @@ fn listen(addr: String) -> String {
 
 async fn inspect(State(daemon): State<Daemon>) -> Result<Response, Error> {
     let (cluster, listed) = tokio::try_join!(daemon.cluster(), daemon.nodes())?;
-    let mut shown = shown::cluster(&cluster, &listed.nodes);
-    shown["JoinTokens"] = shown::tokens(&cluster);
+    let mut shown = response::cluster(&cluster, &listed.nodes);
+    shown["JoinTokens"] = response::tokens(&cluster);
     Ok(ok(&shown))
 }
 

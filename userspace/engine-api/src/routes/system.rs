@@ -12,7 +12,7 @@ use crate::body::ok;
 use crate::daemon::{Daemon, is_manager};
 use crate::error::{Error, in_dockers_words};
 use crate::version::{NEWEST, OLDEST, Version};
-use crate::{shown, time};
+use crate::{response, time};
 
 pub fn routes() -> Router<Daemon> {
     Router::new()
@@ -208,7 +208,7 @@ async fn swarm(daemon: &Daemon, info: &InfoResponse) -> (Value, Vec<TaskState>) 
     swarm["Nodes"] = listed.nodes.len().into();
     swarm["Managers"] = managers.len().into();
     swarm["RemoteManagers"] = managers.into();
-    swarm["Cluster"] = shown::cluster(&cluster, &listed.nodes);
+    swarm["Cluster"] = response::cluster(&cluster, &listed.nodes);
     // What is about to start or has ended is no container.
     let began = |state: &TaskState| *state >= TaskState::Running;
     (swarm, tasks.iter().map(shoal_api::Task::state).filter(began).collect())

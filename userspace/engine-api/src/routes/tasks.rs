@@ -16,7 +16,7 @@ use crate::error::Error;
 use crate::filters::Filters;
 use crate::find::{Named, place};
 use crate::logs;
-use crate::shown;
+use crate::response;
 
 pub fn routes() -> Router<Daemon> {
     Router::new()
@@ -101,13 +101,13 @@ async fn list(State(daemon): State<Daemon>, query: Query) -> Result<Response, Er
     };
     let tasks: Vec<Task> = tasks.into_iter().filter(|task| is_wanted(task)).collect();
     let networks = networks(&daemon, &tasks).await?;
-    Ok(ok(&tasks.iter().map(|task| shown::task(task, &networks)).collect::<Vec<_>>()))
+    Ok(ok(&tasks.iter().map(|task| response::task(task, &networks)).collect::<Vec<_>>()))
 }
 
 async fn inspect(State(daemon): State<Daemon>, Word(id): Word) -> Result<Response, Error> {
     let task: Task = daemon.find(&id).await?;
     let networks = networks(&daemon, std::slice::from_ref(&task)).await?;
-    Ok(ok(&shown::task(&task, &networks)))
+    Ok(ok(&response::task(&task, &networks)))
 }
 
 #[cfg(test)]

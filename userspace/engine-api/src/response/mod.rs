@@ -1,4 +1,4 @@
-//! Objects of the cluster as Docker shows them.
+//! Response bodies: the cluster's objects in Docker's JSON.
 
 mod cluster;
 mod file;
