@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use crate::ask::Query;
 use crate::error::Error;
+use crate::request::Query;
 
 /// What is wanted, by name.
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -11,7 +11,6 @@
 //! speaks; `routes` has the endpoints; `spec` reads and writes what users send and get back;
 //! `response` writes what they only read.
 
-mod ask;
 mod body;
 mod daemon;
 mod engine;
@@ -23,6 +22,7 @@ mod gone;
 mod logs;
 mod native;
 mod object;
+mod request;
 mod response;
 mod rest;
 mod routes;

@@ -18,9 +18,9 @@ use shoal_api::{
 };
 use tonic::{Code, Status, Streaming};
 
-use crate::ask::{Query, Word};
 use crate::daemon::Daemon;
 use crate::error::Error;
+use crate::request::{Query, Word};
 use crate::stall::IsStream;
 use crate::time;
 use crate::version::Version;

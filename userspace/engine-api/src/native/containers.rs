@@ -8,12 +8,12 @@ use axum::response::Response;
 use serde_json::{Value, json};
 use shoal_api::{ListOwnTasksRequest, Task, TaskState};
 
-use crate::ask::{Query, Word};
 use crate::body::ok;
 use crate::daemon::Daemon;
 use crate::error::Error;
 use crate::filters::Filters;
 use crate::find::find;
+use crate::request::{Query, Word};
 use crate::spec::Texts;
 use crate::{response, time};
 

@@ -16,11 +16,11 @@ use shoal_api::{
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::ask::{Login, Query, Word};
 use crate::body::ok;
 use crate::daemon::Daemon;
 use crate::error::Error;
 use crate::filters::Filters;
+use crate::request::{Login, Query, Word};
 use crate::stall::IsStream;
 use crate::time;
 

@@ -13,10 +13,10 @@ use serde_json::{Map, Value, json};
 use shoal_api::Task;
 
 use super::containers::one;
-use crate::ask::{Query, Word};
 use crate::body::ok;
 use crate::daemon::Daemon;
 use crate::error::Error;
+use crate::request::{Query, Word};
 use crate::stall::IsStream;
 use crate::time;
 

@@ -22,12 +22,12 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Code;
 
 use super::absent::absent;
-use crate::ask::Word;
 use crate::body::whole;
 use crate::daemon::Daemon;
 use crate::engine::Engine;
 use crate::error::Error;
 use crate::object::Says as _;
+use crate::request::Word;
 use crate::version::Version;
 
 pub fn routes() -> Router<Daemon> {

@@ -18,11 +18,11 @@ use shoal_api::events::Message;
 use shoal_api::{Kind, WatchRequest, WatchResponse};
 use tonic::{Code, Status, Streaming};
 
-use crate::ask::Query;
 use crate::daemon::Daemon;
 use crate::error::Error;
 use crate::filters::Filters;
 use crate::native::events::{self as native, CONTAINER};
+use crate::request::Query;
 use crate::stall::IsStream;
 use crate::time;
 use crate::version::Version;

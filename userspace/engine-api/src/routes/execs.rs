@@ -17,13 +17,13 @@ use shoal_api::{FindTaskRequest, FindTaskResponse, Task};
 use shoal_proxy::target::{is_engine_id, task_in_container, task_named};
 
 use super::absent::absent;
-use crate::ask::{Query, Word};
 use crate::body::{json, ok, whole};
 use crate::daemon::{Daemon, is_manager};
 use crate::engine::Engine;
 use crate::error::Error;
 use crate::execs::Kept;
 use crate::native::{containers, exec};
+use crate::request::{Query, Word};
 use crate::version::Version;
 use crate::worker::Worker;
 

@@ -16,11 +16,11 @@ use shoal_api::{
     UpdateSecretRequest,
 };
 
-use crate::ask::{Query, Word};
 use crate::body::{Json, json, ok};
 use crate::daemon::Daemon;
 use crate::error::Error;
 use crate::filters::Filters;
+use crate::request::{Query, Word};
 use crate::response;
 use crate::spec::FileSpec;
 

@@ -7,11 +7,11 @@ use axum::routing::get;
 use serde_json::{Value, json};
 use shoal_api::{Platform, Reference, ResolveImageRequest, ResolveImageResponse};
 
-use crate::ask::{Login, Word};
 use crate::body::ok;
 use crate::daemon::Daemon;
 use crate::error::Error;
 use crate::native;
+use crate::request::{Login, Word};
 
 pub fn routes() -> Router<Daemon> {
     // A name has slashes.

@@ -12,12 +12,12 @@ use shoal_api::{CreateNetworkRequest, Everybody, Network, Predefined, RemoveNetw
 use tokio::time::Instant;
 use tracing::debug;
 
-use crate::ask::{Query, Word};
 use crate::body::{Json, json, ok};
 use crate::daemon::Daemon;
 use crate::engine::object;
 use crate::error::Error;
 use crate::filters::Filters;
+use crate::request::{Query, Word};
 use crate::spec::NetworkRequest;
 use crate::version::Version;
 use crate::{response, time};

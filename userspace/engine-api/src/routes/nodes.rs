@@ -7,12 +7,12 @@ use axum::response::Response;
 use axum::routing::{get, post};
 use shoal_api::{Node, RemoveNodeRequest, UpdateNodeRequest};
 
-use crate::ask::{Query, Word};
 use crate::body::{Json, ok};
 use crate::daemon::Daemon;
 use crate::error::Error;
 use crate::filters::Filters;
 use crate::find::find;
+use crate::request::{Query, Word};
 use crate::response::{self, Managers, Roots};
 use crate::spec::{NodeSpec, ROLE};
 

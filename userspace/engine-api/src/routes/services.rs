@@ -12,13 +12,13 @@ use shoal_api::{
 };
 
 use super::images;
-use crate::ask::{Login, Query, Word};
 use crate::body::{Json, json, ok};
 use crate::daemon::Daemon;
 use crate::error::Error;
 use crate::filters::Filters;
 use crate::find::place;
 use crate::logs;
+use crate::request::{Login, Query, Word};
 use crate::version::Version;
 use crate::{response, spec};
 

@@ -11,11 +11,11 @@ use shoal_api::{
     UpdateClusterRequest,
 };
 
-use crate::ask::Query;
 use crate::body::{Json, ok};
 use crate::daemon::Daemon;
 use crate::error::Error;
 use crate::object::object;
+use crate::request::Query;
 use crate::response;
 use crate::spec::{AVAILABILITY, ClusterSpec, root};
 use crate::version::Version;

@@ -9,13 +9,13 @@ use axum::response::Response;
 use axum::routing::get;
 use shoal_api::{Network, Node, Service, Task, TaskState, UpdateState, UpdateStatus};
 
-use crate::ask::{Query, Word};
 use crate::body::ok;
 use crate::daemon::Daemon;
 use crate::error::Error;
 use crate::filters::Filters;
 use crate::find::{Named, place};
 use crate::logs;
+use crate::request::{Query, Word};
 use crate::response;
 
 pub fn routes() -> Router<Daemon> {

@@ -1,4 +1,4 @@
-//! What a request says beside its body: the object in its path, its query, its version.
+//! Request extractors: the object in the path, the query, the API version and the registry login.
 
 use std::convert::Infallible;
 
