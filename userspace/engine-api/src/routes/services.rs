@@ -125,7 +125,7 @@ async fn complete(
         warnings.push(NO_STDIN.to_owned());
     }
     let mut spec = sent.into_cluster(stored)?;
-    spec::fit(&mut spec, stored, version);
+    spec::keep_newer_fields(&mut spec, stored, version);
     let Some(task) = spec.task.as_deref_mut() else { return Ok((spec, warnings)) };
     identify(daemon, &mut task.networks).await?;
     let Some(container) = &mut task.container else { return Ok((spec, warnings)) };

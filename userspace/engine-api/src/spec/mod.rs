@@ -9,23 +9,23 @@ mod cluster;
 mod container;
 mod endpoint;
 mod files;
-mod fit;
 mod mount;
 mod network;
 mod node;
 mod service;
 mod task;
+mod version_compat;
 
 use std::collections::BTreeMap;
 
 pub use cluster::{ClusterSpec, root};
 pub use endpoint::ports;
 pub use files::FileSpec;
-pub use fit::fit;
 pub use network::{Ipam, NetworkRequest, ipam};
 pub use node::{AVAILABILITY, NodeSpec, ROLE};
 pub use service::ServiceSpec;
 pub use task::{TaskSpec, generic};
+pub use version_compat::keep_newer_fields;
 
 use crate::error::Error;
 use crate::object::{Rest, Says as _};

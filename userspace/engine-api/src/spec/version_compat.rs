@@ -1,5 +1,5 @@
-//! What a client's version of the API has no field for cannot be its wish: a new service does
-//! without it, and an update leaves it as it is.
+//! Compatibility with older API versions. A field that a client's version lacks is unset in a new
+//! service, and keeps its value in an update.
 
 use shoal_api::{ContainerSpec, ServiceSpec, TaskSpec};
 
@@ -11,17 +11,17 @@ use crate::version::Version;
 /// * `stored` - what an update replaces.
 ///
 /// Source: moby, daemon/server/router/swarm, `adjustForAPIVersion`; docs/api/version-history.md.
-pub fn fit(spec: &mut ServiceSpec, stored: Option<&ServiceSpec>, version: Version) {
+pub fn keep_newer_fields(spec: &mut ServiceSpec, stored: Option<&ServiceSpec>, version: Version) {
     let stored = stored.and_then(|stored| stored.task.as_deref().cloned()).unwrap_or_default();
     let Some(task) = spec.task.as_deref_mut() else { return };
     let before = stored.container.clone().unwrap_or_default();
     if let Some(container) = &mut task.container {
-        fit_container(container, before, version);
+        keep_in_container(container, before, version);
     }
-    fit_task(task, stored, version);
+    keep_in_task(task, stored, version);
 }
 
-fn fit_container(new: &mut ContainerSpec, stored: ContainerSpec, version: Version) {
+fn keep_in_container(new: &mut ContainerSpec, stored: ContainerSpec, version: Version) {
     if version < Version(46) {
         new.oom_score_adj = stored.oom_score_adj;
     }
@@ -46,7 +46,7 @@ fn fit_container(new: &mut ContainerSpec, stored: ContainerSpec, version: Versio
     }
 }
 
-fn fit_task(new: &mut TaskSpec, stored: TaskSpec, version: Version) {
+fn keep_in_task(new: &mut TaskSpec, stored: TaskSpec, version: Version) {
     let before = stored.resources.unwrap_or_default();
     if version < Version(52) {
         let mut resources = new.resources.take().unwrap_or_default();
@@ -94,7 +94,7 @@ mod tests {
     }
 
     fn fitted(mut sent: ServiceSpec, stored: Option<&ServiceSpec>, version: u32) -> TaskSpec {
-        fit(&mut sent, stored, Version(version));
+        keep_newer_fields(&mut sent, stored, Version(version));
         sent.task.unwrap().into_inner()
     }
 
