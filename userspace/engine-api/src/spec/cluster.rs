@@ -3,7 +3,7 @@
 use shoal_api as cluster;
 use shoal_api::{ExternalCa, RaftSpec, SigningCa};
 
-use super::{Texts, refuse, said, unless};
+use super::{Texts, non_default, refuse, unless};
 use crate::error::Error;
 use crate::object::object;
 
@@ -139,10 +139,11 @@ impl ClusterSpec {
             }
             Ok(ExternalCa { url: it.url, cacert_pem: it.cacert })
         };
-        let number = |value: u64, default: u64| said(value).and_then(|it| unless(it, default));
+        let number =
+            |value: u64, default: u64| non_default(value).and_then(|it| unless(it, default));
         let raft = RaftSpec {
             snapshot_interval: number(self.raft.snapshot_interval, SNAPSHOT_INTERVAL),
-            max_snapshots: self.raft.snapshots.and_then(said),
+            max_snapshots: self.raft.snapshots.and_then(non_default),
             log_entries_for_slow_followers: number(self.raft.slow, SLOW_FOLLOWERS),
             heartbeat_ns: time_ns(self.raft.heartbeat, stored.heartbeat_ns),
             election_timeout_ns: time_ns(self.raft.election, stored.election_timeout_ns),
@@ -157,8 +158,8 @@ impl ClusterSpec {
             labels: self.labels,
             task_history_limit: self.orchestration.history.and_then(|it| unless(it, HISTORY)),
             dispatcher_heartbeat_ns: number(self.dispatcher.heartbeat, heartbeat()),
-            raft: said(raft),
-            ca: said(ca),
+            raft: non_default(raft),
+            ca: non_default(ca),
             autolock: self.encryption.autolock,
             health_port: 0,
         })
@@ -167,7 +168,7 @@ impl ClusterSpec {
 
 /// The root that a request brings; `None` lets the cluster keep or make one.
 pub fn root(spec: &ClusterSpec) -> Option<SigningCa> {
-    said(SigningCa { cert_pem: spec.ca.cert.clone(), key_pem: spec.ca.key.clone() })
+    non_default(SigningCa { cert_pem: spec.ca.cert.clone(), key_pem: spec.ca.key.clone() })
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use shoal_api as cluster;
 
 use super::mount::Mount;
-use super::{Texts, refuse, said, unless};
+use super::{Texts, non_default, refuse, unless};
 use crate::error::Error;
 use crate::object::{Rest, object};
 
@@ -189,7 +189,7 @@ impl ContainerSpec {
             mounts: self.mounts.into_iter().map(Mount::into_cluster).collect::<Result<_, _>>()?,
             stop_signal: self.stop_signal,
             hosts: self.hosts,
-            dns: said(dns),
+            dns: non_default(dns),
             tty: self.tty,
             read_only: self.read_only,
             init: self.init,
@@ -201,7 +201,7 @@ impl ContainerSpec {
             secrets: secrets.map(files("secret")).collect::<Result<_, _>>()?,
             configs: configs.map(files("config")).collect::<Result<_, _>>()?,
             pull_options: None,
-            healthcheck: self.healthcheck.map(HealthConfig::into_cluster).and_then(said),
+            healthcheck: self.healthcheck.map(HealthConfig::into_cluster).and_then(non_default),
         })
     }
 }

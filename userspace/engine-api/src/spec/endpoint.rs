@@ -3,7 +3,7 @@
 use shoal_api as cluster;
 use shoal_api::{Affinity, EndpointMode, Protocol, PublishMode};
 
-use super::{Words, said};
+use super::{Words, non_default};
 use crate::error::Error;
 use crate::object::object;
 
@@ -72,7 +72,7 @@ impl EndpointSpec {
             None => stored.map_or(Affinity::None, cluster::EndpointSpec::affinity),
         };
         let allow_from = self.allow_from.or_else(|| Some(stored?.allow_from.clone()));
-        Ok(said(cluster::EndpointSpec {
+        Ok(non_default(cluster::EndpointSpec {
             ports: self.ports.into_iter().map(Port::into_cluster).collect::<Result<_, _>>()?,
             mode: MODE.read(&self.mode)?.into(),
             affinity: affinity.into(),

@@ -35,7 +35,7 @@ impl FileSpec {
             name: spec.name.clone(),
             labels: spec.labels.clone(),
             data: GeneralPurpose::new(&STANDARD, EASY).encode(&spec.data),
-            templating: super::said(templating),
+            templating: super::non_default(templating),
             ..Self::default()
         }
     }

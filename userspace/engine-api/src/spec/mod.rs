@@ -73,7 +73,7 @@ impl<E: Copy + PartialEq> Words<E> {
 }
 
 /// `None` for a message in which nothing is said: that is how the cluster keeps it.
-fn said<T: Default + PartialEq>(message: T) -> Option<T> {
+fn non_default<T: Default + PartialEq>(message: T) -> Option<T> {
     (message != T::default()).then_some(message)
 }
 

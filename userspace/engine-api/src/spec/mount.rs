@@ -3,7 +3,7 @@
 use shoal_api as cluster;
 use shoal_api::{BindPropagation, MountType};
 
-use super::{Texts, Words, refuse, said};
+use super::{Texts, Words, non_default, refuse};
 use crate::error::Error;
 use crate::object::object;
 
@@ -83,7 +83,7 @@ impl Mount {
         let volume = VolumeOptions {
             no_copy: mount.no_copy,
             labels: mount.labels.clone(),
-            driver: said(driver),
+            driver: non_default(driver),
             subpath: mount.subpath.clone(),
             ..VolumeOptions::default()
         };
@@ -97,9 +97,9 @@ impl Mount {
             source: mount.source.clone(),
             target: mount.target.clone(),
             read_only: mount.read_only,
-            bind: said(bind),
-            volume: said(volume),
-            tmpfs: said(tmpfs),
+            bind: non_default(bind),
+            volume: non_default(volume),
+            tmpfs: non_default(tmpfs),
             ..Self::default()
         }
     }

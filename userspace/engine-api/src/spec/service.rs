@@ -6,7 +6,7 @@ use shoal_api::{FailureAction, ServiceMode, UpdateOrder};
 
 use super::endpoint::EndpointSpec;
 use super::task::{Attachment, TaskSpec};
-use super::{Texts, Words, said, unless};
+use super::{Texts, Words, non_default, unless};
 use crate::error::Error;
 use crate::object::{Says, object};
 
@@ -204,7 +204,7 @@ impl UpdateConfig {
             parallelism: unless(self.parallelism, cluster::defaults::UPDATE_PARALLELISM),
             delay_ns: self.delay,
             failure_action: ACTION.read(&self.action)?.into(),
-            monitor_ns: said(self.monitor),
+            monitor_ns: non_default(self.monitor),
             max_failure_ratio: self.ratio.0,
             order: ORDER.read(&self.order)?.into(),
         })

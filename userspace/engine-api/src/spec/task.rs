@@ -5,7 +5,7 @@ use shoal_api::generic_resource::Value as Of;
 use shoal_api::{GenericResource, RestartCondition};
 
 use super::container::ContainerSpec;
-use super::{Texts, Words, refuse, said};
+use super::{Texts, Words, non_default, refuse};
 use crate::error::Error;
 use crate::object::object;
 
@@ -150,11 +150,19 @@ impl TaskSpec {
         let networks = self.networks.into_iter().map(Attachment::into_cluster);
         Ok(cluster::TaskSpec {
             container: Some(container.into_cluster()?),
-            restart: self.restart.map(RestartPolicy::into_cluster).transpose()?.and_then(said),
+            restart: self
+                .restart
+                .map(RestartPolicy::into_cluster)
+                .transpose()?
+                .and_then(non_default),
             force_update: self.force_update,
-            resources: self.resources.map(Resources::into_cluster).transpose()?.and_then(said),
-            placement: self.placement.map(Placement::into_cluster).and_then(said),
-            log_driver: said(cluster::LogDriver {
+            resources: self
+                .resources
+                .map(Resources::into_cluster)
+                .transpose()?
+                .and_then(non_default),
+            placement: self.placement.map(Placement::into_cluster).and_then(non_default),
+            log_driver: non_default(cluster::LogDriver {
                 name: log_driver.name,
                 options: log_driver.options,
             }),
@@ -264,12 +272,12 @@ impl Resources {
         let reservations = self.reservations.unwrap_or_default();
         let generic = reservations.generic.into_iter().map(Generic::into_cluster);
         Ok(cluster::ResourceRequirements {
-            limits: said(cluster::ResourceLimits {
+            limits: non_default(cluster::ResourceLimits {
                 nano_cpus: limits.cpus,
                 memory_bytes: limits.memory,
                 pids: limits.pids,
             }),
-            reservations: said(cluster::ResourceReservations {
+            reservations: non_default(cluster::ResourceReservations {
                 nano_cpus: reservations.cpus,
                 memory_bytes: reservations.memory,
                 generic: generic.collect::<Result<_, _>>()?,

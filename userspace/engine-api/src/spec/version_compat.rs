@@ -56,14 +56,14 @@ fn keep_in_task(new: &mut TaskSpec, stored: TaskSpec, version: Version) {
             let pids = before.limits.map_or(0, |limits| limits.pids);
             let mut limits = resources.limits.unwrap_or_default();
             limits.pids = pids;
-            resources.limits = super::said(limits);
+            resources.limits = super::non_default(limits);
         }
-        new.resources = super::said(resources);
+        new.resources = super::non_default(resources);
     }
     if version < Version(40) {
         let mut placement = new.placement.take().unwrap_or_default();
         placement.max_replicas = stored.placement.map_or(0, |before| before.max_replicas);
-        new.placement = super::said(placement);
+        new.placement = super::non_default(placement);
     }
 }
 
