@@ -60,7 +60,7 @@ pub async fn of_task(
 
 fn options(query: &Query) -> Result<LogOptions, Error> {
     let wished = [("stdout", LogStream::Stdout), ("stderr", LogStream::Stderr)];
-    let streams = wished.into_iter().filter(|(name, _)| query.says(name));
+    let streams = wished.into_iter().filter(|(name, _)| query.is_true(name));
     let streams: Vec<i32> = streams.map(|(_, stream)| stream.into()).collect();
     if streams.is_empty() {
         return Err(Error::bad("Bad parameters: you must choose at least one stream"));
@@ -74,7 +74,7 @@ fn options(query: &Query) -> Result<LogOptions, Error> {
         ),
     };
     let since_ns = time::parse(query.get("since"))?.unwrap_or_default();
-    Ok(LogOptions { streams, follow: query.says("follow"), tail, since_ns })
+    Ok(LogOptions { streams, follow: query.is_true("follow"), tail, since_ns })
 }
 
 async fn read(
@@ -87,8 +87,8 @@ async fn read(
 ) -> Result<Response, Error> {
     let request = SubscribeLogsRequest { selector: Some(selector), options: Some(options(query)?) };
     let style = Style {
-        timestamps: query.says("timestamps"),
-        details: query.says("details"),
+        timestamps: query.is_true("timestamps"),
+        details: query.is_true("details"),
         framed: !task.container.as_ref().is_some_and(|container| container.tty),
         service_id,
     };

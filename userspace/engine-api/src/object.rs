@@ -9,45 +9,45 @@ use serde_json::{Map, Value};
 pub type Rest = Map<String, Value>;
 
 /// Whether a value says anything; what does not is left out, as Go's `omitempty` has it.
-pub trait Says {
+pub trait IsSet {
     /// Whether it does.
-    fn says(&self) -> bool;
+    fn is_set(&self) -> bool;
 }
 
-impl Says for String {
-    fn says(&self) -> bool {
+impl IsSet for String {
+    fn is_set(&self) -> bool {
         !self.is_empty()
     }
 }
 
-impl Says for bool {
-    fn says(&self) -> bool {
+impl IsSet for bool {
+    fn is_set(&self) -> bool {
         *self
     }
 }
 
-impl<T> Says for Option<T> {
-    fn says(&self) -> bool {
+impl<T> IsSet for Option<T> {
+    fn is_set(&self) -> bool {
         self.is_some()
     }
 }
 
-impl<T> Says for Vec<T> {
-    fn says(&self) -> bool {
+impl<T> IsSet for Vec<T> {
+    fn is_set(&self) -> bool {
         !self.is_empty()
     }
 }
 
-impl<K, V> Says for BTreeMap<K, V> {
-    fn says(&self) -> bool {
+impl<K, V> IsSet for BTreeMap<K, V> {
+    fn is_set(&self) -> bool {
         !self.is_empty()
     }
 }
 
 macro_rules! numbers {
     ($($number:ident)*) => {$(
-        impl Says for $number {
-            fn says(&self) -> bool {
+        impl IsSet for $number {
+            fn is_set(&self) -> bool {
                 *self != 0
             }
         }
@@ -55,15 +55,15 @@ macro_rules! numbers {
 }
 numbers!(u32 u64 i32 i64);
 
-impl Says for Value {
+impl IsSet for Value {
     /// Looks inside: clients send objects in which nothing is set.
-    fn says(&self) -> bool {
+    fn is_set(&self) -> bool {
         match self {
             Self::Null | Self::Bool(false) => false,
             Self::Number(number) => number.as_f64() != Some(0.0),
             Self::String(text) => !text.is_empty(),
             Self::Array(items) => !items.is_empty(),
-            Self::Object(fields) => fields.values().any(Says::says),
+            Self::Object(fields) => fields.values().any(IsSet::is_set),
             Self::Bool(true) => true,
         }
     }
@@ -72,8 +72,8 @@ impl Says for Value {
 /// Whether a field is shown.
 ///
 /// * `always` - is not empty where it is shown though it says nothing.
-pub fn shows(always: &[&str], value: &impl Says) -> bool {
-    !always.is_empty() || value.says()
+pub fn shows(always: &[&str], value: &impl IsSet) -> bool {
+    !always.is_empty() || value.is_set()
 }
 
 /// Makes types of the API. Each field has its name in JSON; `always` shows it though it is empty.
@@ -144,8 +144,8 @@ macro_rules! object {
             }
         }
 
-        impl $crate::object::Says for $name {
-            fn says(&self) -> bool {
+        impl $crate::object::IsSet for $name {
+            fn is_set(&self) -> bool {
                 true
             }
         }
@@ -198,7 +198,7 @@ mod tests {
 
     #[test]
     fn an_object_of_empty_things_says_nothing() {
-        assert!(!json!({ "CredentialSpec": null, "Seccomp": { "Mode": "" } }).says());
-        assert!(json!({ "NoNewPrivileges": true }).says());
+        assert!(!json!({ "CredentialSpec": null, "Seccomp": { "Mode": "" } }).is_set());
+        assert!(json!({ "NoNewPrivileges": true }).is_set());
     }
 }

@@ -32,7 +32,7 @@ impl Query {
     }
 
     /// Whether a field says yes, by Docker's rule: any word that is not one for no.
-    pub fn says(&self, name: &str) -> bool {
+    pub fn is_true(&self, name: &str) -> bool {
         let word = self.get(name).trim().to_ascii_lowercase();
         !matches!(word.as_str(), "" | "0" | "no" | "false" | "none")
     }
@@ -107,7 +107,7 @@ mod tests {
     fn any_word_but_a_no_is_a_yes() {
         let query = Query::from("a=1&b=true&c=0&d=False&e=&f&g=Yes");
         let yes: Vec<_> =
-            ["a", "b", "c", "d", "e", "f", "g", "h"].map(|name| query.says(name)).into();
+            ["a", "b", "c", "d", "e", "f", "g", "h"].map(|name| query.is_true(name)).into();
         assert_eq!(yes, [true, true, false, false, false, false, true, false]);
     }
 

@@ -88,7 +88,7 @@ fn status(task: &Task) -> String {
 
 pub async fn list(State(daemon): State<Daemon>, query: Query) -> Result<Response, Error> {
     let filters = Filters::read(&query, &FILTERS)?;
-    let all = query.says("all") || filters.has("status");
+    let all = query.is_true("all") || filters.has("status");
     let is_wanted = |task: &&Task| {
         (all || task.state() == TaskState::Running)
             && filters.begins("id", &task.id)

@@ -91,7 +91,7 @@ pub async fn remove(
     Word(image): Word,
     query: Query,
 ) -> Result<Response, Error> {
-    let request = RemoveImageRequest { image, force: query.says("force") };
+    let request = RemoveImageRequest { image, force: query.is_true("force") };
     let removed = daemon.images().remove(request).await?.into_inner();
     let mut shown: Vec<Value> =
         removed.untagged.iter().map(|name| json!({ "Untagged": name })).collect();

@@ -30,8 +30,8 @@ pub async fn stats(
 ) -> Result<Response, Error> {
     let task = one(&daemon, &id).await?;
     let first = read(&task);
-    if !query.get("stream").is_empty() && !query.says("stream") {
-        if query.says("one-shot") {
+    if !query.get("stream").is_empty() && !query.is_true("stream") {
+        if query.is_true("one-shot") {
             return Ok(ok(&with(first, &Value::Null)));
         }
         tokio::time::sleep(PERIOD).await;

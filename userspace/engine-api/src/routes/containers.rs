@@ -26,7 +26,7 @@ use crate::body::whole;
 use crate::daemon::Daemon;
 use crate::engine::Engine;
 use crate::error::Error;
-use crate::object::Says as _;
+use crate::object::IsSet as _;
 use crate::request::Word;
 use crate::version::Version;
 
@@ -157,7 +157,7 @@ fn attachment(network: &str, endpoint: &Value) -> NetworkAttachmentConfig {
 /// Clients that want no certain address may send an empty one.
 fn refuse_address(network: &str, endpoint: &Value) -> Result<(), Error> {
     let address = &endpoint["IPAMConfig"];
-    if address["IPv4Address"].says() || address["IPv6Address"].says() {
+    if address["IPv4Address"].is_set() || address["IPv6Address"].is_set() {
         let why = "the cluster gives its addresses itself: leave --ip out";
         return Err(Error::missing(format!("network {network}: {why}")));
     }

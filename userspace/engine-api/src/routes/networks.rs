@@ -151,7 +151,7 @@ async fn inspect(
         Err(response) => return Ok(response),
     };
     let mut shown = json!(response::Network::of(&network, version));
-    if query.says("verbose") {
+    if query.is_true("verbose") {
         let tasks = daemon.tasks(Vec::new(), Vec::new()).await?;
         let (services, nodes) = (daemon.services().await?.services, daemon.nodes().await?.nodes);
         let everybody = Everybody::new(services, tasks, nodes);

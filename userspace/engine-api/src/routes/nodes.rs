@@ -60,7 +60,7 @@ async fn remove(
     query: Query,
 ) -> Result<StatusCode, Error> {
     let node: Node = daemon.find(&id).await?;
-    let request = RemoveNodeRequest { node_id: node.id, force: query.says("force") };
+    let request = RemoveNodeRequest { node_id: node.id, force: query.is_true("force") };
     daemon.control().remove_node(request).await?;
     Ok(StatusCode::OK)
 }

@@ -118,7 +118,7 @@ async fn join(State(daemon): State<Daemon>, Json(join): Json<Join>) -> Result<St
 }
 
 async fn leave(State(daemon): State<Daemon>, query: Query) -> Result<StatusCode, Error> {
-    daemon.local().leave(LeaveRequest { force: query.says("force") }).await?;
+    daemon.local().leave(LeaveRequest { force: query.is_true("force") }).await?;
     Ok(StatusCode::OK)
 }
 

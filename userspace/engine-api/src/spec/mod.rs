@@ -28,7 +28,7 @@ pub use task::{TaskSpec, generic};
 pub use version_compat::keep_newer_fields;
 
 use crate::error::Error;
-use crate::object::{Rest, Says as _};
+use crate::object::{IsSet as _, Rest};
 
 /// Labels, options and the like.
 pub type Texts = BTreeMap<String, String>;
@@ -87,7 +87,7 @@ fn unless<T: PartialEq>(value: T, default: T) -> Option<T> {
 /// * `of` - the object that it is a part of.
 fn refuse(rest: &Rest, of: &str, missing: &[&str]) -> Result<(), Error> {
     let known = |name: &str| missing.iter().any(|missing| missing.eq_ignore_ascii_case(name));
-    match rest.iter().find(|(name, value)| known(name) && value.says()) {
+    match rest.iter().find(|(name, value)| known(name) && value.is_set()) {
         None => Ok(()),
         Some((name, _)) => Err(Error::missing(format!("{of}.{name} is not supported by Shoal"))),
     }

@@ -4,7 +4,7 @@ use shoal_api::{Network, NetworkSpec};
 
 use super::Texts;
 use crate::error::Error;
-use crate::object::{Says, object};
+use crate::object::{IsSet, object};
 
 object! {
     /// A request for a network.
@@ -56,7 +56,10 @@ impl NetworkRequest {
         }
         let missing = [
             (self.config_only, "networks that are a configuration only"),
-            (self.rest.get("ConfigFrom").is_some_and(Says::says), "networks from a configuration"),
+            (
+                self.rest.get("ConfigFrom").is_some_and(IsSet::is_set),
+                "networks from a configuration",
+            ),
             (self.scope == "local" || self.scope == "global", "overlay networks of one node"),
             (self.ipv4 == Some(false), "networks without IPv4"),
         ];
@@ -65,7 +68,7 @@ impl NetworkRequest {
         }
         let ipam = self.ipam.unwrap_or_default();
         if !matches!(ipam.driver.as_str(), "" | "default")
-            || ipam.options.is_some_and(|it| it.says())
+            || ipam.options.is_some_and(|it| it.is_set())
         {
             return Err(Error::missing(
                 "IPAM drivers and their options are not supported by Shoal",

@@ -8,7 +8,7 @@ use super::endpoint::EndpointSpec;
 use super::task::{Attachment, TaskSpec};
 use super::{Texts, Words, non_default, unless};
 use crate::error::Error;
-use crate::object::{Says, object};
+use crate::object::{IsSet, object};
 
 const ACTION: Words<FailureAction> = Words {
     what: "failure action",
@@ -89,8 +89,8 @@ impl<'de> Deserialize<'de> for Ratio {
     }
 }
 
-impl Says for Ratio {
-    fn says(&self) -> bool {
+impl IsSet for Ratio {
+    fn is_set(&self) -> bool {
         self.0 != 0.0
     }
 }
