@@ -10,7 +10,7 @@ use crate::error::Error;
 const NEVER: &str = "0001-01-01T00:00:00Z";
 
 /// `2026-11-20T20:30:32.5Z`: RFC 3339 with as many digits as there are.
-pub fn shown(ns: u64) -> String {
+pub fn rfc3339(ns: u64) -> String {
     if ns == 0 {
         return NEVER.to_owned();
     }
@@ -87,10 +87,10 @@ mod tests {
 
     #[test]
     fn instants_have_the_digits_that_they_need() {
-        assert_eq!(shown(1_795_206_632_500_000_000), "2026-11-20T20:30:32.5Z");
-        assert_eq!(shown(1_000_000_000), "1970-01-01T00:00:01Z");
+        assert_eq!(rfc3339(1_795_206_632_500_000_000), "2026-11-20T20:30:32.5Z");
+        assert_eq!(rfc3339(1_000_000_000), "1970-01-01T00:00:01Z");
         assert_eq!(fixed(1_000_000_001), "1970-01-01T00:00:01.000000001Z");
-        assert_eq!(shown(0), NEVER);
+        assert_eq!(rfc3339(0), NEVER);
     }
 
     #[test]

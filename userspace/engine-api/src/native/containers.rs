@@ -133,10 +133,10 @@ pub fn shown(task: &Task) -> Response {
     let (path, args) = (words.next().unwrap_or_default(), words.collect::<Vec<_>>());
     let is_running = task.state() == TaskState::Running;
     let [started, finished] =
-        [is_running, !is_running].map(|it| time::shown(if it { status.timestamp_ns } else { 0 }));
+        [is_running, !is_running].map(|it| time::rfc3339(if it { status.timestamp_ns } else { 0 }));
     let container = json!({
         "Id": task.id,
-        "Created": time::shown(created(task)),
+        "Created": time::rfc3339(created(task)),
         "Path": path,
         "Args": args,
         "State": {

@@ -74,7 +74,7 @@ pub async fn inspect(State(daemon): State<Daemon>, Word(path): Word) -> Result<R
     let image = answer.image.ok_or_else(|| Error::unexpected("image"))?;
     let config: Value = serde_json::from_slice(&image.config).unwrap_or_default();
     let mut shown = shown(&image);
-    shown["Created"] = time::shown(image.created_at_ns).into();
+    shown["Created"] = time::rfc3339(image.created_at_ns).into();
     shown["Architecture"] = config["architecture"].clone();
     shown["Os"] = config["os"].clone();
     shown["Config"] = config["config"].clone();

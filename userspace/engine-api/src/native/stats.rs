@@ -83,7 +83,7 @@ fn read(task: &Task) -> Value {
     let limit = resources.limits.map_or(0, |limits| limits.memory_bytes);
     let total = fs::read_to_string("/proc/meminfo").ok().and_then(|it| field(&it, "MemTotal:"));
     json!({
-        "read": time::shown(time::now()),
+        "read": time::rfc3339(time::now()),
         "name": format!("/{}.{}", task.name(), task.id),
         "id": task.id,
         "num_procs": 0,

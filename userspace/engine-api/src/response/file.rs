@@ -27,8 +27,8 @@ impl File {
         Self {
             id: id.to_owned(),
             version: Version { index: meta.version, ..Version::default() },
-            created: time::shown(meta.created_at_ns),
-            updated: time::shown(meta.updated_at_ns),
+            created: time::rfc3339(meta.created_at_ns),
+            updated: time::rfc3339(meta.updated_at_ns),
             spec: FileSpec::of(spec),
             ..Self::default()
         }

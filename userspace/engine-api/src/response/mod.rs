@@ -26,8 +26,8 @@ fn object(id: &str, meta: Option<&Meta>, rest: Value) -> Value {
     let mut document = json!({
         "ID": id,
         "Version": { "Index": meta.version },
-        "CreatedAt": time::shown(meta.created_at_ns),
-        "UpdatedAt": time::shown(meta.updated_at_ns),
+        "CreatedAt": time::rfc3339(meta.created_at_ns),
+        "UpdatedAt": time::rfc3339(meta.updated_at_ns),
     });
     if let (Some(document), Value::Object(rest)) = (document.as_object_mut(), rest) {
         document.extend(rest);

@@ -48,7 +48,7 @@ impl Network {
         Self {
             name: spec.name,
             id: network.id.clone(),
-            created: time::shown(network.meta.unwrap_or_default().created_at_ns),
+            created: time::rfc3339(network.meta.unwrap_or_default().created_at_ns),
             scope: network.scope().into(),
             driver: network.driver().into(),
             ipv4: version >= IPV4,

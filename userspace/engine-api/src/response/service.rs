@@ -33,7 +33,7 @@ pub fn service(service: &Service, defaults: bool) -> Value {
     if let Some(job) = &service.job_status {
         rest["JobStatus"] = json!({
             "JobIteration": iteration(job.iteration),
-            "LastExecution": time::shown(job.started_at_ns),
+            "LastExecution": time::rfc3339(job.started_at_ns),
         });
     }
     object(&service.id, service.meta.as_ref(), rest)
@@ -61,7 +61,7 @@ fn update(status: &UpdateStatus) -> Option<Value> {
     let mut shown = json!({ "State": status.state().word()? });
     let times = [("StartedAt", status.started_at_ns), ("CompletedAt", status.completed_at_ns)];
     for (name, at) in times.into_iter().filter(|(_, at)| *at != 0) {
-        shown[name] = time::shown(at).into();
+        shown[name] = time::rfc3339(at).into();
     }
     if !status.message.is_empty() {
         shown["Message"] = status.message.as_str().into();

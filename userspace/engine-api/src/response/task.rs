@@ -17,7 +17,7 @@ pub fn task(task: &Task, networks: &BTreeMap<String, Network>) -> Value {
     let status = task.status.clone().unwrap_or_default();
     let own: Vec<PortConfig> = task.ports.iter().filter(|port| port.is_host()).copied().collect();
     let mut shown = json!({
-        "Timestamp": time::shown(status.timestamp_ns),
+        "Timestamp": time::rfc3339(status.timestamp_ns),
         "State": status.state().word(),
         "Message": status.message,
         "PortStatus": if own.is_empty() { json!({}) } else { json!({ "Ports": ports(&own) }) },

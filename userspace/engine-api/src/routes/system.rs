@@ -135,7 +135,7 @@ async fn info(State(daemon): State<Daemon>, version: Version) -> Result<Response
         "Architecture": std::env::consts::ARCH,
         "NCPU": host.cpus,
         "MemTotal": host.memory,
-        "SystemTime": time::shown(time::now()),
+        "SystemTime": time::rfc3339(time::now()),
         "OomKillDisable": false,
         "Debug": false,
         "ExperimentalBuild": false,
