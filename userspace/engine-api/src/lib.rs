@@ -13,12 +13,12 @@
 
 mod body;
 mod daemon;
+mod disconnect;
 mod engine;
 mod error;
 mod execs;
 mod filters;
 mod find;
-mod gone;
 mod logs;
 mod native;
 mod object;

@@ -27,10 +27,10 @@ use tower::{BoxError, Service as _};
 use tracing::{debug, warn};
 
 use crate::daemon::Daemon;
+use crate::disconnect::Disconnect;
 use crate::engine::Engine;
 use crate::error::Error;
 use crate::execs::{Enter, Execs};
-use crate::gone::Gone;
 use crate::rest::ReadToEnd;
 use crate::stall::{IsStream, Watched};
 use crate::{routes, version};
@@ -131,7 +131,7 @@ impl ForOthers {
         user: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
         gone: CancellationToken,
     ) {
-        let router = self.0.layer(Extension(Gone(gone)));
+        let router = self.0.layer(Extension(Disconnect(gone)));
         converse(router, user, CancellationToken::new()).await;
     }
 }

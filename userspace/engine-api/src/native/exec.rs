@@ -23,9 +23,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::body::{Json, json, ok};
 use crate::daemon::Daemon;
+use crate::disconnect::Disconnect;
 use crate::error::Error;
 use crate::execs::{Exec, Here, Kept};
-use crate::gone::Gone;
 use crate::logs::frame;
 use crate::object::object;
 use crate::stall::IsStream;
@@ -91,7 +91,7 @@ pub async fn start(
     mut request: Request,
 ) -> Result<Response, Error> {
     let client = hyper::upgrade::on(&mut request);
-    let gone = request.extensions().get().map(|Gone(gone)| gone.clone()).unwrap_or_default();
+    let gone = request.extensions().get().map(|Disconnect(gone)| gone.clone()).unwrap_or_default();
     let wants = request.headers().get(UPGRADE).cloned();
     let Json(start) = Json::<Start>::from_request(request, &()).await?;
     if !start.detach && wants.is_none() {
