@@ -14,6 +14,7 @@
 mod body;
 mod daemon;
 mod disconnect;
+mod drain;
 mod engine;
 mod error;
 mod execs;
@@ -24,7 +25,6 @@ mod native;
 mod object;
 mod request;
 mod response;
-mod rest;
 mod routes;
 mod server;
 mod spec;

@@ -28,10 +28,10 @@ use tracing::{debug, warn};
 
 use crate::daemon::Daemon;
 use crate::disconnect::Disconnect;
+use crate::drain::ReadToEnd;
 use crate::engine::Engine;
 use crate::error::Error;
 use crate::execs::{Enter, Execs};
-use crate::rest::ReadToEnd;
 use crate::stall::{IsStream, Watched};
 use crate::{routes, version};
 

@@ -1,5 +1,5 @@
-//! What nobody reads of a request's body is read here: clients send it after the head, and one that
-//! still writes when the server closes hears of a broken pipe, and not the answer.
+//! Draining of unread request bodies. A client that is still writing when the server closes the
+//! connection gets a broken pipe instead of the response.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
