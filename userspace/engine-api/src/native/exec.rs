@@ -38,7 +38,7 @@ const PIECE: usize = 32 << 10;
 
 object! {
     /// What a client wants to run.
-    Wish {
+    ExecConfig {
         argv: Vec<String> = "Cmd",
         env: Vec<String> = "Env",
         dir: String = "WorkingDir",
@@ -65,19 +65,19 @@ pub async fn create(
     task_dir: String,
     request: Request,
 ) -> Result<Response, Error> {
-    let Json(wish) = Json::<Wish>::from_request(request, &()).await?;
-    if wish.argv.is_empty() {
+    let Json(config) = Json::<ExecConfig>::from_request(request, &()).await?;
+    if config.argv.is_empty() {
         return Err(Error::bad("No exec command specified"));
     }
     let exec = Exec {
         task_dir,
-        argv: wish.argv,
-        env: wish.env,
-        dir: wish.dir,
-        user: wish.user,
-        terminal: wish.terminal,
-        size: wish.size,
-        stdin: wish.stdin,
+        argv: config.argv,
+        env: config.env,
+        dir: config.dir,
+        user: config.user,
+        terminal: config.terminal,
+        size: config.size,
+        stdin: config.stdin,
     };
     let id = daemon.execs.add(Kept::Here(Here { container, exec, ..Here::default() }));
     Ok(json(StatusCode::CREATED, &json!({ "Id": id })))

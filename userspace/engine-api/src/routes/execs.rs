@@ -83,14 +83,14 @@ async fn find(daemon: &Daemon, word: &str) -> Result<FindTaskResponse, Error> {
 }
 
 /// A request for a command, which may go to several in turn.
-struct Wish {
+struct CreateRequest {
     parts: Parts,
     body: Bytes,
     /// What the client calls the container.
     id: String,
 }
 
-impl Wish {
+impl CreateRequest {
     async fn read(id: String, request: Request) -> Result<Self, Error> {
         let (parts, body) = request.into_parts();
         let body = whole(&parts.headers, body).await?;
@@ -116,10 +116,10 @@ async fn create(
     Word(id): Word,
     request: Request,
 ) -> Result<Response, Error> {
-    let wish = Wish::read(id, request).await?;
+    let create = CreateRequest::read(id, request).await?;
     // First a container of the host's engine: the beginning of an id may also be that of a task.
     let engines = match &daemon.engine {
-        Some(engine) => engine.pass(wish.of(wish.word())?).await,
+        Some(engine) => engine.pass(create.of(create.word())?).await,
         None => None,
     };
     if let Some(answer) = engines
@@ -127,12 +127,12 @@ async fn create(
     {
         return Ok(answer);
     }
-    let missing = match create_here(&daemon, &wish).await {
+    let missing = match create_here(&daemon, &create).await {
         Err(error) if error.status == StatusCode::NOT_FOUND => error,
         made => return made,
     };
-    match running(&daemon, wish.word()).await {
-        Ok(Some(task)) => create_there(&daemon, &wish, task).await,
+    match running(&daemon, create.word()).await {
+        Ok(Some(task)) => create_there(&daemon, &create, task).await,
         _ => Err(missing),
     }
 }
@@ -142,17 +142,17 @@ async fn create_for_others(
     Word(id): Word,
     request: Request,
 ) -> Result<Response, Error> {
-    create_here(&daemon, &Wish::read(id, request).await?).await
+    create_here(&daemon, &CreateRequest::read(id, request).await?).await
 }
 
 /// Makes a command in a task of this node.
-async fn create_here(daemon: &Daemon, wish: &Wish) -> Result<Response, Error> {
-    let task = find(daemon, wish.word()).await?;
+async fn create_here(daemon: &Daemon, create: &CreateRequest) -> Result<Response, Error> {
+    let task = find(daemon, create.word()).await?;
     if task.container_id.is_empty() {
-        return exec::create(daemon, wish.id.clone(), task.dir, wish.of(wish.word())?).await;
+        return exec::create(daemon, create.id.clone(), task.dir, create.of(create.word())?).await;
     }
     let engine = Engine::new(task.engine_socket.into());
-    let made = engine.pass(wish.of(&task.container_id)?).await;
+    let made = engine.pass(create.of(&task.container_id)?).await;
     let made = made.ok_or_else(|| Error::missing("the task's Docker Engine does not answer"))?;
     remember(daemon, made).await
 }
@@ -168,9 +168,13 @@ async fn running(daemon: &Daemon, word: &str) -> Result<Option<Task>, Error> {
 }
 
 /// Makes a command in a task of another node.
-async fn create_there(daemon: &Daemon, wish: &Wish, task: Task) -> Result<Response, Error> {
+async fn create_there(
+    daemon: &Daemon,
+    create: &CreateRequest,
+    task: Task,
+) -> Result<Response, Error> {
     let worker = Worker { daemon, node_id: &task.node_id };
-    let made = worker.call(wish.of(&task.id)?).await?;
+    let made = worker.call(create.of(&task.id)?).await?;
     let exec_id = made["Id"].as_str().filter(|id| is_engine_id(id)).map(str::to_owned);
     let exec_id = exec_id.ok_or_else(|| worker.failed("no valid exec id: check its daemon"))?;
     let id = daemon.execs.add(Kept::There { node_id: task.node_id, exec_id });
