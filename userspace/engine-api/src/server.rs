@@ -44,7 +44,7 @@ const IDLE_MAX: Duration = Duration::from_secs(60);
 /// What is held of a request's headers or of an answer that is written: a login may be long.
 const BUFFER: usize = 64 << 10;
 /// How long a client may take nothing of an answer that is held for it.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a connection keeps its place in any case.
 const GREETING: Duration = Duration::from_secs(1);
 /// After a connection that could not be taken, as when no file descriptor is free.
@@ -145,7 +145,7 @@ async fn converse(
     crowded: CancellationToken,
 ) {
     let is_stream = Arc::new(AtomicBool::new(false));
-    let stream = TokioIo::new(Watched::new(client, PATIENCE, is_stream.clone()));
+    let stream = TokioIo::new(Watched::new(client, WRITE_TIMEOUT, is_stream.clone()));
     let service = service_fn(move |request| {
         let (router, is_stream) = (router.clone(), is_stream.clone());
         async move {

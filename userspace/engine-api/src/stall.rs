@@ -20,7 +20,7 @@ pub struct IsStream;
 pub struct Watched<T> {
     stream: T,
     /// How long a client may take nothing of an answer.
-    patience: Duration,
+    timeout: Duration,
     /// Set while a stream is written.
     is_stream: Arc<AtomicBool>,
     /// Runs while the client takes nothing.
@@ -30,10 +30,10 @@ pub struct Watched<T> {
 impl<T> Watched<T> {
     /// Watches a connection.
     ///
-    /// * `patience` - how long a client may take nothing of an answer.
+    /// * `timeout` - how long a client may take nothing of an answer.
     /// * `is_stream` - says that it may take its time.
-    pub fn new(stream: T, patience: Duration, is_stream: Arc<AtomicBool>) -> Self {
-        Self { stream, patience, is_stream, late: None }
+    pub fn new(stream: T, timeout: Duration, is_stream: Arc<AtomicBool>) -> Self {
+        Self { stream, timeout, is_stream, late: None }
     }
 
     fn watch<R>(&mut self, cx: &mut Context<'_>, written: Poll<R>) -> Poll<Result<R, io::Error>> {
@@ -45,7 +45,7 @@ impl<T> Watched<T> {
             self.late = None;
             return Poll::Pending;
         }
-        let end = Instant::now() + self.patience;
+        let end = Instant::now() + self.timeout;
         let late = self.late.get_or_insert_with(|| Box::pin(sleep_until(end)));
         ready!(late.as_mut().poll(cx));
         Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client does not read")))
@@ -104,10 +104,10 @@ mod tests {
 
     #[tokio::test]
     async fn who_reads_nothing_of_an_answer_is_let_go_and_who_reads_nothing_of_a_stream_is_not() {
-        let patience = Duration::from_millis(20);
-        for (is_stream, most) in [(false, Duration::from_secs(20)), (true, patience * 10)] {
+        let timeout = Duration::from_millis(20);
+        for (is_stream, most) in [(false, Duration::from_secs(20)), (true, timeout * 10)] {
             let (ours, _theirs) = tokio::io::duplex(8);
-            let mut ours = Watched::new(ours, patience, Arc::new(AtomicBool::new(is_stream)));
+            let mut ours = Watched::new(ours, timeout, Arc::new(AtomicBool::new(is_stream)));
             match tokio::time::timeout(most, ours.write_all(&[0; 16])).await {
                 Ok(written) => {
                     assert!(!is_stream);

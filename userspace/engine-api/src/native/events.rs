@@ -17,14 +17,14 @@ use crate::time;
 /// The kind of these events.
 pub const CONTAINER: &str = "container";
 /// Between two lists.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Tasks whose program has been started, by id.
 type Started = BTreeMap<String, Task>;
 
 /// What each look finds, from the oldest task on, until a time if there is one.
 pub fn follow(daemon: Daemon, until: Option<u64>) -> impl Stream<Item = Vec<Message>> {
-    let looks = tokio::time::interval(LOOK);
+    let looks = tokio::time::interval(POLL_INTERVAL);
     futures::stream::unfold(Some((daemon, looks, Started::new())), move |state| async move {
         let (daemon, mut looks, before) = state?;
         looks.tick().await;

@@ -216,7 +216,7 @@ fn is_prunable(network: &Network, filters: &Filters, until: Option<u64>) -> bool
 
 /// How long a network's last tasks may take to end, and how often they are looked at.
 const ENDING: Duration = Duration::from_secs(30);
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Waits for tasks that end: clients such as `docker stack rm` remove a service and, at once, its
 /// network. One that a service is on is refused at once.
@@ -236,7 +236,7 @@ async fn remove(
         match daemon.control().remove_network(request).await {
             Ok(_) => return Ok(StatusCode::NO_CONTENT.into_response()),
             Err(status) if is_ending(&status) && Instant::now() < late => {
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             Err(status) => return Err(status.into()),
         }
