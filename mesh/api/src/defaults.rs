@@ -92,17 +92,6 @@ impl ServiceMode {
     pub fn is_global(self) -> bool {
         matches!(self, Self::Global | Self::GlobalJob)
     }
-
-    /// The mode's name in `--mode`.
-    #[must_use]
-    pub fn word(self) -> &'static str {
-        match self {
-            Self::Replicated => "replicated",
-            Self::Global => "global",
-            Self::ReplicatedJob => "replicated-job",
-            Self::GlobalJob => "global-job",
-        }
-    }
 }
 
 impl TaskSpec {

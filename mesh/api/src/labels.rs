@@ -6,7 +6,7 @@
 
 use crate::duration::nanos_or_never;
 use crate::validate::client_network;
-use crate::{Affinity, ServiceSpec, escape};
+use crate::{Affinity, ServiceSpec, Words as _, escape};
 
 /// Names the stack of a service, container, network, secret, config or volume.
 pub const STACK: &str = "com.docker.stack.namespace";
@@ -72,11 +72,7 @@ pub fn apply(spec: &mut ServiceSpec, stored: Option<&ServiceSpec>) -> Result<(),
 /// # Errors
 /// Another word.
 pub fn affinity(word: &str) -> Result<Affinity, String> {
-    match word.to_ascii_lowercase().as_str() {
-        "none" => Ok(Affinity::None),
-        "client-ip" => Ok(Affinity::ClientIp),
-        _ => Err("use client-ip or none".to_owned()),
-    }
+    Affinity::from_word(word).ok_or_else(|| "use client-ip or none".to_owned())
 }
 
 /// An empty list is refused: a variable that is not set must not open a port to everybody.

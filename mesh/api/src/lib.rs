@@ -55,3 +55,4 @@ pub use ports::single_ports;
 pub use reference::{InvalidReference, Reference};
 pub use shared::Shared;
 pub use v1::*;
+pub use words::Words;

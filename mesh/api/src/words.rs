@@ -1,40 +1,65 @@
-//! Docker's words for what a node and an update may be.
+//! Docker's names for the values of enums: one table for flags, Compose files and JSON.
 
-use crate::{NodeAvailability, NodeRole, NodeState, UpdateState};
+use crate::{
+    Affinity, BindPropagation, EndpointMode, FailureAction, MountType, NodeAvailability, NodeRole,
+    NodeState, Protocol, PublishMode, RestartCondition, ServiceMode, UpdateOrder, UpdateState,
+};
 
-impl NodeRole {
-    /// `worker` or `manager`.
+/// An enum whose values have names.
+pub trait Words: Copy + Default + Into<i32> + Send + Sync + 'static {
+    /// What an error message calls the enum.
+    const NAME: &str;
+    /// Each name with its value, in the order in which messages list them.
+    const WORDS: &[(&str, Self)];
+
+    /// The value of a name, in upper or lower case.
     #[must_use]
-    pub fn word(self) -> &'static str {
-        match self {
-            Self::Worker => "worker",
-            Self::Manager => "manager",
-        }
+    fn from_word(word: &str) -> Option<Self> {
+        let found = Self::WORDS.iter().find(|(known, _)| known.eq_ignore_ascii_case(word));
+        found.map(|(_, value)| *value)
     }
 }
 
-impl NodeAvailability {
-    /// `active`, `pause` or `drain`.
-    #[must_use]
-    pub fn word(self) -> &'static str {
-        match self {
-            Self::Active => "active",
-            Self::Pause => "pause",
-            Self::Drain => "drain",
+macro_rules! words {
+    ($($type:ident $name:literal { $($value:ident = $word:literal),* $(,)? })*) => {$(
+        impl $type {
+            /// Docker's name for the value.
+            #[must_use]
+            pub fn word(self) -> &'static str {
+                match self {
+                    $(Self::$value => $word,)*
+                }
+            }
         }
-    }
+
+        impl Words for $type {
+            const NAME: &str = $name;
+            const WORDS: &[(&str, Self)] = &[$(($word, Self::$value)),*];
+        }
+    )*};
 }
 
-impl NodeState {
-    /// `unknown`, `down` or `ready`.
-    #[must_use]
-    pub fn word(self) -> &'static str {
-        match self {
-            Self::Unknown => "unknown",
-            Self::Down => "down",
-            Self::Ready => "ready",
-        }
+words! {
+    Affinity "affinity" { None = "none", ClientIp = "client-ip" }
+    BindPropagation "bind propagation" {
+        Rprivate = "rprivate", Private = "private",
+        Rshared = "rshared", Shared = "shared",
+        Rslave = "rslave", Slave = "slave",
     }
+    EndpointMode "endpoint mode" { Vip = "vip", Dnsrr = "dnsrr" }
+    FailureAction "failure action" { Pause = "pause", Continue = "continue", Rollback = "rollback" }
+    MountType "mount type" { Volume = "volume", Bind = "bind", Tmpfs = "tmpfs" }
+    NodeAvailability "Availability" { Active = "active", Pause = "pause", Drain = "drain" }
+    NodeRole "Role" { Worker = "worker", Manager = "manager" }
+    NodeState "State" { Unknown = "unknown", Down = "down", Ready = "ready" }
+    Protocol "protocol" { Tcp = "tcp", Udp = "udp" }
+    PublishMode "publish mode" { Ingress = "ingress", Host = "host" }
+    RestartCondition "RestartCondition" { Any = "any", OnFailure = "on-failure", None = "none" }
+    ServiceMode "mode" {
+        Replicated = "replicated", Global = "global",
+        ReplicatedJob = "replicated-job", GlobalJob = "global-job",
+    }
+    UpdateOrder "update order" { StopFirst = "stop-first", StartFirst = "start-first" }
 }
 
 impl UpdateState {

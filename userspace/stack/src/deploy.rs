@@ -5,20 +5,13 @@
 use shoal_api::{
     EndpointMode, EndpointSpec, FailureAction, GenericResource, Placement, PlacementPreference,
     ResourceLimits, ResourceRequirements, ResourceReservations, RestartCondition, RestartPolicy,
-    ServiceMode, ServiceSpec, TaskSpec, UpdateConfig, UpdateOrder, generic_resource,
+    ServiceMode, ServiceSpec, TaskSpec, UpdateConfig, UpdateOrder, Words as _, generic_resource,
 };
 
 use crate::at::Error;
 use crate::fields::Fields;
 use crate::node::Node;
 use crate::units;
-
-const MODES: [(&str, ServiceMode); 4] = [
-    ("replicated", ServiceMode::Replicated),
-    ("global", ServiceMode::Global),
-    ("replicated-job", ServiceMode::ReplicatedJob),
-    ("global-job", ServiceMode::GlobalJob),
-];
 
 /// Reads `deploy`, and `restart` where that says nothing of it.
 pub(crate) fn read(
@@ -31,7 +24,7 @@ pub(crate) fn read(
     spec.replicas = 1;
     task.restart = restart.map(|(what, node)| legacy(what, node)).transpose()?.flatten();
     let Some(mut deploy) = deploy else { return Ok(()) };
-    let mode = deploy.word("mode", &MODES)?.unwrap_or_default();
+    let mode = deploy.word("mode", ServiceMode::WORDS)?.unwrap_or_default();
     spec.mode = mode.into();
     let replicas = deploy.number("replicas")?;
     if mode.is_global() && replicas.is_some() {
@@ -43,8 +36,7 @@ pub(crate) fn read(
     spec.labels = deploy.pairs("labels")?;
     spec.update = deploy.part("update_config")?.map(update).transpose()?;
     spec.rollback = deploy.part("rollback_config")?.map(update).transpose()?;
-    let modes = [("vip", EndpointMode::Vip), ("dnsrr", EndpointMode::Dnsrr)];
-    endpoint.mode = deploy.word("endpoint_mode", &modes)?.unwrap_or_default().into();
+    endpoint.mode = deploy.word("endpoint_mode", EndpointMode::WORDS)?.unwrap_or_default().into();
     if let Some(policy) = deploy.part("restart_policy")? {
         task.restart = Some(restarts(policy)?);
     }
@@ -77,13 +69,8 @@ fn legacy(what: &str, node: &Node) -> Result<Option<RestartPolicy>, Error> {
 }
 
 fn restarts(mut fields: Fields<'_>) -> Result<RestartPolicy, Error> {
-    let conditions = [
-        ("any", RestartCondition::Any),
-        ("on-failure", RestartCondition::OnFailure),
-        ("none", RestartCondition::None),
-    ];
     let policy = RestartPolicy {
-        condition: fields.word("condition", &conditions)?.unwrap_or_default().into(),
+        condition: fields.word("condition", RestartCondition::WORDS)?.unwrap_or_default().into(),
         delay_ns: fields.nanos("delay")?,
         max_attempts: fields.number("max_attempts")?.unwrap_or_default(),
         window_ns: fields.nanos("window")?.unwrap_or_default(),
@@ -93,19 +80,13 @@ fn restarts(mut fields: Fields<'_>) -> Result<RestartPolicy, Error> {
 }
 
 fn update(mut fields: Fields<'_>) -> Result<UpdateConfig, Error> {
-    let actions = [
-        ("pause", FailureAction::Pause),
-        ("continue", FailureAction::Continue),
-        ("rollback", FailureAction::Rollback),
-    ];
-    let orders = [("stop-first", UpdateOrder::StopFirst), ("start-first", UpdateOrder::StartFirst)];
     let config = UpdateConfig {
         parallelism: fields.number("parallelism")?,
         delay_ns: fields.nanos("delay")?.unwrap_or_default(),
-        failure_action: fields.word("failure_action", &actions)?.unwrap_or_default().into(),
+        failure_action: fields.word("failure_action", FailureAction::WORDS)?.unwrap_or_default().into(),
         monitor_ns: fields.nanos("monitor")?,
         max_failure_ratio: fields.number("max_failure_ratio")?.unwrap_or_default(),
-        order: fields.word("order", &orders)?.unwrap_or_default().into(),
+        order: fields.word("order", UpdateOrder::WORDS)?.unwrap_or_default().into(),
     };
     fields.end()?;
     Ok(config)

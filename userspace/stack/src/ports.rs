@@ -4,7 +4,7 @@
 
 use std::ops::RangeInclusive;
 
-use shoal_api::{PortConfig, Protocol, PublishMode};
+use shoal_api::{PortConfig, Protocol, PublishMode, Words as _};
 
 use crate::at::{Error, Note};
 use crate::budget::Budget;
@@ -102,10 +102,8 @@ pub(crate) fn port(node: &Node, what: &str, notes: &mut Vec<Note>) -> Result<Por
         }
         text => number(text),
     })?;
-    let protocols = [("tcp", Protocol::Tcp), ("udp", Protocol::Udp)];
-    let protocol = fields.word("protocol", &protocols)?.unwrap_or_default();
-    let modes = [("ingress", PublishMode::Ingress), ("host", PublishMode::Host)];
-    let mode = fields.word("mode", &modes)?.unwrap_or_default();
+    let protocol = fields.word("protocol", Protocol::WORDS)?.unwrap_or_default();
+    let mode = fields.word("mode", PublishMode::WORDS)?.unwrap_or_default();
     fields.read("host_ip", every)?;
     fields.ignore(&[("app_protocol", "Shoal does not look into connections")], notes);
     // For people.

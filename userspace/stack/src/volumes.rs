@@ -4,25 +4,13 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use shoal_api::{BindPropagation, Mount, MountType};
+use shoal_api::{BindPropagation, Mount, MountType, Words as _};
 
 use crate::at::{Error, Note};
 use crate::fields::Fields;
 use crate::node::{Map, Node};
 use crate::objects;
 use crate::units;
-
-const PROPAGATIONS: [(&str, BindPropagation); 6] = [
-    ("rprivate", BindPropagation::Rprivate),
-    ("private", BindPropagation::Private),
-    ("rshared", BindPropagation::Rshared),
-    ("shared", BindPropagation::Shared),
-    ("rslave", BindPropagation::Rslave),
-    ("slave", BindPropagation::Slave),
-];
-
-const TYPES: [(&str, MountType); 3] =
-    [("volume", MountType::Volume), ("bind", MountType::Bind), ("tmpfs", MountType::Tmpfs)];
 
 /// The short form as the long one.
 ///
@@ -48,7 +36,7 @@ pub(crate) fn long(node: &Node, text: &str) -> Result<Node, String> {
             "nocopy" => no_copy = "true",
             // They mean something with SELinux, or on other systems' disks.
             "z" | "Z" | "cached" | "delegated" | "consistent" => {}
-            option if PROPAGATIONS.iter().any(|(word, _)| *word == option) => propagation = option,
+            option if BindPropagation::WORDS.iter().any(|(word, _)| *word == option) => propagation = option,
             _ => return Err(format!("'{option}' is no option of a volume: use ro or rw")),
         }
     }
@@ -112,7 +100,7 @@ pub(crate) fn mount(
 ) -> Result<Mount, Error> {
     let what = format!("{what}: volumes");
     let mut fields = Fields::of(node, &what)?;
-    let kind = fields.word("type", &TYPES)?.unwrap_or(MountType::Volume);
+    let kind = fields.word("type", MountType::WORDS)?.unwrap_or(MountType::Volume);
     let source = fields.text("source")?.unwrap_or_default();
     let target = fields.text("target")?.unwrap_or_default();
     if target.is_empty() {
@@ -127,7 +115,7 @@ pub(crate) fn mount(
     // Of other systems' disks.
     fields.text("consistency")?;
     if let Some(mut bind) = fields.part("bind")? {
-        mount.propagation = bind.word("propagation", &PROPAGATIONS)?.unwrap_or_default().into();
+        mount.propagation = bind.word("propagation", BindPropagation::WORDS)?.unwrap_or_default().into();
         let recursive = [("enabled", false), ("disabled", true)];
         mount.non_recursive = bind.word("recursive", &recursive)?.unwrap_or_default();
         bind.ignore(&[("create_host_path", "the folder must exist on the task's node")], notes);

@@ -128,17 +128,6 @@ fn known<T: TryFrom<i32>>(what: &'static str, number: i32) -> Result<T, InvalidE
     T::try_from(number).map_err(|_| InvalidEndpoint::Unknown { what, number })
 }
 
-impl Protocol {
-    /// `tcp` or `udp`.
-    #[must_use]
-    pub fn word(self) -> &'static str {
-        match self {
-            Self::Tcp => "tcp",
-            Self::Udp => "udp",
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

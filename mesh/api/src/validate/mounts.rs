@@ -160,18 +160,6 @@ fn volume(mount: &Mount) -> Result<(), InvalidMount> {
     if leads_out || mount.subpath.starts_with('/') { Err(InvalidMount::Subpath) } else { Ok(()) }
 }
 
-impl MountType {
-    /// The type's name in `--mount type=`.
-    #[must_use]
-    pub fn word(self) -> &'static str {
-        match self {
-            Self::Bind => "bind",
-            Self::Volume => "volume",
-            Self::Tmpfs => "tmpfs",
-        }
-    }
-}
-
 /// Whether the path is absolute, or may be once its placeholders are filled in.
 fn is_absolute(path: &str) -> bool {
     path.starts_with('/') || path.starts_with("{{")

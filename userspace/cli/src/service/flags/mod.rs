@@ -16,7 +16,7 @@ pub mod resources;
 use std::time::Duration;
 
 use shoal_api::{
-    Affinity, ContainerSpec, EndpointMode, Platform, ServiceMode, ServiceSpec, TaskSpec,
+    Affinity, ContainerSpec, EndpointMode, Platform, ServiceMode, ServiceSpec, TaskSpec, Words as _,
 };
 use tokio::time::Instant;
 
@@ -123,11 +123,7 @@ impl Patience {
 }
 
 fn endpoint_mode(word: &str) -> Result<EndpointMode, String> {
-    match word.to_ascii_lowercase().as_str() {
-        "vip" => Ok(EndpointMode::Vip),
-        "dnsrr" => Ok(EndpointMode::Dnsrr),
-        _ => Err("use vip or dnsrr".to_owned()),
-    }
+    EndpointMode::from_word(word).ok_or_else(|| "use vip or dnsrr".to_owned())
 }
 
 /// `None` stands for the default.

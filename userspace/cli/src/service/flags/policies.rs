@@ -1,8 +1,8 @@
 //! Flags about when tasks are restarted (S7), and how they are replaced in updates and rollbacks
 //! (S8, S9).
 
-use clap::ValueEnum;
-use shoal_api::{FailureAction, RestartCondition, TaskSpec, UpdateConfig, UpdateOrder};
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use shoal_api::{FailureAction, RestartCondition, TaskSpec, UpdateConfig, UpdateOrder, Words};
 
 use crate::parse;
 
@@ -11,8 +11,8 @@ use crate::parse;
 #[group(skip)]
 pub struct Restart {
     /// When a task that ended is replaced [default: any].
-    #[arg(long, value_enum, value_name = "CONDITION")]
-    restart_condition: Option<Condition>,
+    #[arg(long, value_name = "CONDITION", value_parser = one_of(RestartCondition::WORDS))]
+    restart_condition: Option<RestartCondition>,
     /// How long after its end a task is replaced [default: 5s].
     #[arg(long, value_name = "DURATION", value_parser = parse::nanos)]
     restart_delay: Option<u64>,
@@ -24,13 +24,6 @@ pub struct Restart {
     restart_window: Option<u64>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Condition {
-    Any,
-    OnFailure,
-    None,
-}
-
 impl Restart {
     /// Writes what was given into a spec.
     pub fn apply(&self, task: &mut TaskSpec) {
@@ -39,11 +32,6 @@ impl Restart {
         }
         let policy = task.restart.get_or_insert_default();
         if let Some(condition) = self.restart_condition {
-            let condition = match condition {
-                Condition::Any => RestartCondition::Any,
-                Condition::OnFailure => RestartCondition::OnFailure,
-                Condition::None => RestartCondition::None,
-            };
             policy.condition = condition.into();
         }
         policy.delay_ns = self.restart_delay.or(policy.delay_ns);
@@ -52,43 +40,16 @@ impl Restart {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum OnUpdateFailure {
-    Pause,
-    Continue,
-    Rollback,
+/// Accepts these words, and lists them in the help.
+fn one_of<E: Words>(words: &[(&'static str, E)]) -> impl TypedValueParser<Value = E> + use<E> {
+    let parser = PossibleValuesParser::new(words.iter().map(|(word, _)| *word));
+    parser.map(|word| E::from_word(&word).expect("clap accepts only words of the table"))
 }
 
-/// Never roll back a rollback.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum OnRollbackFailure {
-    Pause,
-    Continue,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Order {
-    StopFirst,
-    StartFirst,
-}
-
-impl From<OnUpdateFailure> for FailureAction {
-    fn from(action: OnUpdateFailure) -> Self {
-        match action {
-            OnUpdateFailure::Pause => Self::Pause,
-            OnUpdateFailure::Continue => Self::Continue,
-            OnUpdateFailure::Rollback => Self::Rollback,
-        }
-    }
-}
-
-impl From<OnRollbackFailure> for FailureAction {
-    fn from(action: OnRollbackFailure) -> Self {
-        match action {
-            OnRollbackFailure::Pause => Self::Pause,
-            OnRollbackFailure::Continue => Self::Continue,
-        }
-    }
+/// A rollback is never rolled back.
+fn rollback_actions() -> Vec<(&'static str, FailureAction)> {
+    let all = FailureAction::WORDS.iter().copied();
+    all.filter(|(_, action)| *action != FailureAction::Rollback).collect()
 }
 
 /// 0 to 1.
@@ -98,7 +59,7 @@ fn ratio(text: &str) -> Result<f64, String> {
 }
 
 macro_rules! policy {
-    ($(#[$doc:meta])* $name:ident, $what:literal, $action:ty, $prefix:literal) => {
+    ($(#[$doc:meta])* $name:ident, $what:literal, $actions:expr, $prefix:literal) => {
         $(#[$doc])*
         #[derive(clap::Args, Clone, Debug, Default, PartialEq)]
         #[group(skip)]
@@ -116,17 +77,17 @@ macro_rules! policy {
                 value_name = "DURATION", value_parser = parse::nanos)]
             monitor: Option<u64>,
             #[arg(help = concat!("What happens when ", $what, " fails [default: pause]"),
-                id = concat!($prefix, "-failure-action"), value_enum,
+                id = concat!($prefix, "-failure-action"), value_parser = one_of($actions),
                 long = concat!($prefix, "-failure-action"), value_name = "ACTION")]
-            failure_action: Option<$action>,
+            failure_action: Option<FailureAction>,
             #[arg(help = concat!("Which share of tasks may fail in ", $what, ", 0 to 1 [default: 0]"),
                 id = concat!($prefix, "-max-failure-ratio"), value_parser = ratio,
                 long = concat!($prefix, "-max-failure-ratio"), value_name = "RATIO")]
             max_failure_ratio: Option<f64>,
             /// Whether the old or the new task goes first [default: stop-first].
-            #[arg(id = concat!($prefix, "-order"), value_enum,
+            #[arg(id = concat!($prefix, "-order"), value_parser = one_of(UpdateOrder::WORDS),
                 long = concat!($prefix, "-order"), value_name = "ORDER")]
-            order: Option<Order>,
+            order: Option<UpdateOrder>,
         }
 
         impl $name {
@@ -142,13 +103,9 @@ macro_rules! policy {
                 config.max_failure_ratio =
                     self.max_failure_ratio.unwrap_or(config.max_failure_ratio);
                 if let Some(action) = self.failure_action {
-                    config.failure_action = FailureAction::from(action).into();
+                    config.failure_action = action.into();
                 }
                 if let Some(order) = self.order {
-                    let order = match order {
-                        Order::StopFirst => UpdateOrder::StopFirst,
-                        Order::StartFirst => UpdateOrder::StartFirst,
-                    };
                     config.order = order.into();
                 }
             }
@@ -158,11 +115,11 @@ macro_rules! policy {
 
 policy!(
     /// How tasks are replaced in an update.
-    Update, "an update", OnUpdateFailure, "update"
+    Update, "an update", FailureAction::WORDS, "update"
 );
 policy!(
     /// How tasks are replaced in a rollback.
-    Rollback, "a rollback", OnRollbackFailure, "rollback"
+    Rollback, "a rollback", &rollback_actions(), "rollback"
 );
 
 #[cfg(test)]
@@ -176,12 +133,12 @@ mod tests {
         assert_eq!(config, None);
         let update = Update {
             parallelism: Some(0),
-            failure_action: Some(OnUpdateFailure::Rollback),
+            failure_action: Some(FailureAction::Rollback),
             max_failure_ratio: Some(0.25),
             ..Update::default()
         };
         update.apply(&mut config);
-        Update { order: Some(Order::StartFirst), ..Update::default() }.apply(&mut config);
+        Update { order: Some(UpdateOrder::StartFirst), ..Update::default() }.apply(&mut config);
         let config = config.unwrap();
         assert_eq!((config.parallelism, config.monitor_ns), (Some(0), None));
         assert_eq!(config.failure_action(), FailureAction::Rollback);
