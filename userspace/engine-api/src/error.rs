@@ -101,6 +101,15 @@ impl From<tonic::Status> for Error {
     }
 }
 
+impl From<shoal_docker_model::Error> for Error {
+    fn from(error: shoal_docker_model::Error) -> Self {
+        match error {
+            shoal_docker_model::Error::Invalid(why) => Self::bad(why),
+            shoal_docker_model::Error::Unsupported(why) => Self::missing(why),
+        }
+    }
+}
+
 impl IntoResponse for Error {
     fn into_response(self) -> Response {
         // With a line feed, as Go ends it.
@@ -130,6 +139,16 @@ mod tests {
         let key = "swarm could not be unlocked: invalid key provided";
         check(Status::failed_precondition(key), 401, key);
         check(Status::failed_precondition("swarm is not locked"), 409, "swarm is not locked");
+    }
+
+    #[test]
+    fn an_invalid_spec_is_a_bad_request_and_an_unsupported_one_not_implemented() {
+        use shoal_docker_model::Error::{Invalid, Unsupported};
+        let errors = [Invalid("a".into()), Unsupported("b".into())].map(Error::from);
+        assert_eq!(
+            errors.map(|it| (it.status.as_u16(), it.message)),
+            [(400, "a".into()), (501, "b".into())]
+        );
     }
 
     #[test]

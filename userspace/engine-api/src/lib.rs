@@ -8,8 +8,8 @@
 //! node's tasks and images, and the rest says that it is missing.
 //!
 //! [`server`] reads requests and bounds what a client can hold; `version` finds out what a client
-//! speaks; `routes` has the endpoints; `spec` reads and writes what users send and get back;
-//! `response` writes what they only read.
+//! speaks; `routes` has the endpoints; `response` writes the objects that clients read.
+//! The specs in them are those of `shoal-docker-model`.
 
 mod body;
 mod daemon;
@@ -22,12 +22,10 @@ mod filters;
 mod find;
 mod logs;
 mod native;
-mod object;
 mod request;
 mod response;
 mod routes;
 mod server;
-mod spec;
 mod stall;
 mod terminal;
 #[cfg(test)]

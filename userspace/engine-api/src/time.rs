@@ -58,7 +58,7 @@ const LOCAL: [&str; 3] = ["%Y-%m-%dT%H:%M:%S%.f", "%Y-%m-%dT%H:%M", "%Y-%m-%dT%H
 /// # Errors
 /// It is none of these.
 pub fn past(text: &str) -> Result<u64, Error> {
-    if let Ok(ago) = shoal_stack::units::nanos(text) {
+    if let Ok(ago) = shoal_api::duration::nanos(text) {
         return Ok(now().saturating_sub(ago));
     }
     let day =

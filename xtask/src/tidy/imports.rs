@@ -6,7 +6,7 @@ use super::File;
 
 /// Each crate and the crates of the workspace it may use. A crate that is not here is a problem:
 /// whoever adds one decides where it stands.
-const TABLE: [(&str, &[&str]); 26] = [
+const TABLE: [(&str, &[&str]); 27] = [
     ("base2histogram", &[]),
     ("shoal-datapath", &[]),
     ("shoal-programs", &["shoal-datapath"]),
@@ -40,12 +40,14 @@ const TABLE: [(&str, &[&str]); 26] = [
         ],
     ),
     ("shoal-stack", &["shoal-api"]),
+    ("shoal-docker-model", &["shoal-api"]),
     // It asks daemons and holds nothing of theirs. The shim runs commands in tasks; of the datapath
     // it has the names of what is counted.
     (
         "shoal-cli",
         &[
             "shoal-stack",
+            "shoal-docker-model",
             "shoal-shim",
             "shoal-proxy",
             "shoal-identity",
@@ -53,8 +55,7 @@ const TABLE: [(&str, &[&str]); 26] = [
             "shoal-api",
         ],
     ),
-    // Of stacks it has how people write durations.
-    ("shoal-engine-api", &["shoal-stack", "shoal-proxy", "shoal-api"]),
+    ("shoal-engine-api", &["shoal-docker-model", "shoal-proxy", "shoal-api"]),
     (
         "shoal-node",
         &[

@@ -7,6 +7,7 @@ use axum::extract::State;
 use axum::response::Response;
 use serde_json::{Value, json};
 use shoal_api::{ListOwnTasksRequest, Task, TaskState};
+use shoal_docker_model::Texts;
 
 use crate::body::ok;
 use crate::daemon::Daemon;
@@ -14,7 +15,6 @@ use crate::error::Error;
 use crate::filters::Filters;
 use crate::find::find;
 use crate::request::{Query, Word};
-use crate::spec::Texts;
 use crate::{response, time};
 
 /// What a list of containers is filtered by.

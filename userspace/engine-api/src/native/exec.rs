@@ -15,6 +15,7 @@ use axum::response::{IntoResponse as _, Response};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use serde_json::json;
+use shoal_docker_model::object;
 use tokio::io::{
     AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadHalf, WriteHalf, split,
 };
@@ -27,7 +28,6 @@ use crate::disconnect::Disconnect;
 use crate::error::Error;
 use crate::execs::{Exec, Here, Kept};
 use crate::logs::frame;
-use crate::object::object;
 use crate::stall::IsStream;
 use crate::terminal::{Sides, Terminal};
 

@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 use shoal_api::{ADDRESS_POOL, Cluster, DATA_PATH_PORT, Node, SUBNET_SIZE};
+use shoal_docker_model::ClusterSpec;
 
 use super::{Roots, object};
-use crate::spec::ClusterSpec;
 
 /// All but the join tokens.
 ///

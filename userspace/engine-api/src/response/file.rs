@@ -1,9 +1,8 @@
 //! A secret or a config.
 
 use shoal_api::Meta;
+use shoal_docker_model::{FileSpec, object};
 
-use crate::object::object;
-use crate::spec::FileSpec;
 use crate::time;
 
 object! {

@@ -1,9 +1,8 @@
 //! A network, as `docker network inspect` shows it.
 
 use shoal_api::Network as Stored;
+use shoal_docker_model::{Ipam, Texts, ipam, object};
 
-use crate::object::object;
-use crate::spec::{Ipam, Texts, ipam};
 use crate::time;
 use crate::version::Version;
 

@@ -1,10 +1,10 @@
 //! What Docker shows of a node.
 
 use serde_json::{Value, json};
-use shoal_api::{ListNodesResponse, Node, NodeState};
+use shoal_api::{ListNodesResponse, Node};
+use shoal_docker_model::{NodeSpec, generic};
 
 use super::{Roots, object};
-use crate::spec::{NodeSpec, generic};
 
 /// What nodes have by Docker's kinds of plugins; clients look there for drivers.
 const PLUGINS: [(&str, &str); 5] = [
@@ -48,18 +48,13 @@ impl Managers {
 
 /// The node.
 pub fn node(node: &Node, managers: &Managers, roots: &Roots) -> Value {
-    let mut wish = NodeSpec::of(&node.spec.clone().unwrap_or_default());
+    let mut spec = NodeSpec::from(node.spec.clone().unwrap_or_default());
     // Docker's nodes have a name of their own only where somebody gave it.
-    if wish.name == node.hostname() {
-        wish.name.clear();
+    if spec.name == node.hostname() {
+        spec.name.clear();
     }
     let description = node.description.clone().unwrap_or_default();
     let status = node.status.clone().unwrap_or_default();
-    let state = match node.state() {
-        NodeState::Unknown => "unknown",
-        NodeState::Down => "down",
-        NodeState::Ready => "ready",
-    };
     let mut resources =
         json!({ "NanoCPUs": description.nano_cpus, "MemoryBytes": description.memory_bytes });
     if !description.generic.is_empty() {
@@ -72,7 +67,7 @@ pub fn node(node: &Node, managers: &Managers, roots: &Roots) -> Value {
         engine["Labels"] = json!(description.labels);
     }
     let mut shown = json!({
-        "State": state,
+        "State": node.state().word(),
         "Addr": if status.addr.is_empty() { &node.data_path_addr } else { &status.addr },
     });
     let obstacle = status.obstacle().sentence();
@@ -81,7 +76,7 @@ pub fn node(node: &Node, managers: &Managers, roots: &Roots) -> Value {
         shown["Message"] = message.into();
     }
     let mut rest = json!({
-        "Spec": wish,
+        "Spec": spec,
         "Description": {
             "Hostname": description.hostname,
             "Platform": { "Architecture": description.arch, "OS": description.os },

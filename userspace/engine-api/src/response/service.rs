@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 use shoal_api::{Service, ServiceStatus, UpdateStatus, VirtualIp};
+use shoal_docker_model::{ServiceSpec, ports};
 
 use super::object;
-use crate::spec::{ServiceSpec, ports};
 use crate::time;
 
 /// The service.
@@ -12,7 +12,7 @@ use crate::time;
 /// * `defaults` - shows what holds where the user said nothing.
 pub fn service(service: &Service, defaults: bool) -> Value {
     let spec = service.spec.clone().unwrap_or_default();
-    let spec = ServiceSpec::of(&if defaults { spec.with_defaults() } else { spec });
+    let spec = ServiceSpec::from(if defaults { spec.with_defaults() } else { spec });
     // Without an address there is nothing to reach, as Docker sees it.
     let is_reached = !service.ports.is_empty() || !service.virtual_ips.is_empty();
     let mut endpoint = json!({ "Spec": if is_reached { json!(spec.endpoint) } else { json!({}) } });
@@ -25,7 +25,7 @@ pub fn service(service: &Service, defaults: bool) -> Value {
     }
     let mut rest = json!({ "Spec": spec, "Endpoint": endpoint });
     if let Some(previous) = &service.previous_spec {
-        rest["PreviousSpec"] = json!(ServiceSpec::of(previous));
+        rest["PreviousSpec"] = json!(ServiceSpec::from(previous.clone()));
     }
     if let Some(update) = service.update_status.as_ref().and_then(update) {
         rest["UpdateStatus"] = update;

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use shoal_api::{Attachment, Network, PortConfig, Task};
+use shoal_docker_model::{TaskSpec, generic, ipam, ports};
 
 use super::object;
 use super::service::iteration;
-use crate::spec::{TaskSpec, generic, ipam, ports};
 use crate::time;
 
 /// The task.
@@ -32,7 +32,7 @@ pub fn task(task: &Task, networks: &BTreeMap<String, Network>) -> Value {
             "ExitCode": status.exit_code.unwrap_or(0),
         });
     }
-    let spec = task.spec.as_deref().map(TaskSpec::of).unwrap_or_default();
+    let spec = task.spec.as_deref().cloned().map(TaskSpec::from).unwrap_or_default();
     let mut rest = json!({
         "Labels": {},
         "Spec": spec,

@@ -18,6 +18,7 @@ use shoal_api::{
     ConnectContainerRequest, DnsConfig, Mount, Network, NetworkAttachmentConfig,
     PrepareContainerRequest, PrepareContainerResponse,
 };
+use shoal_docker_model::IsSet as _;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Code;
 
@@ -26,7 +27,6 @@ use crate::body::whole;
 use crate::daemon::Daemon;
 use crate::engine::Engine;
 use crate::error::Error;
-use crate::object::IsSet as _;
 use crate::request::Word;
 use crate::version::Version;
 

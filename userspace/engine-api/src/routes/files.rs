@@ -15,6 +15,7 @@ use shoal_api::{
     Meta, RemoveConfigRequest, RemoveSecretRequest, Secret, UpdateConfigRequest,
     UpdateSecretRequest,
 };
+use shoal_docker_model::FileSpec;
 
 use crate::body::{Json, json, ok};
 use crate::daemon::Daemon;
@@ -22,7 +23,6 @@ use crate::error::Error;
 use crate::filters::Filters;
 use crate::request::{Query, Word};
 use crate::response;
-use crate::spec::FileSpec;
 
 pub fn routes() -> Router<Daemon> {
     ["/secrets", "/configs"].into_iter().fold(Router::new(), |router, path| {

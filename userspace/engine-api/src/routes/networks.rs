@@ -9,6 +9,7 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
 use serde_json::{Value, json};
 use shoal_api::{CreateNetworkRequest, Everybody, Network, Predefined, RemoveNetworkRequest};
+use shoal_docker_model::NetworkRequest;
 use tokio::time::Instant;
 use tracing::debug;
 
@@ -18,7 +19,6 @@ use crate::engine::object;
 use crate::error::Error;
 use crate::filters::Filters;
 use crate::request::{Query, Word};
-use crate::spec::NetworkRequest;
 use crate::version::Version;
 use crate::{response, time};
 

@@ -6,6 +6,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use axum::routing::{get, post};
 use shoal_api::{Node, RemoveNodeRequest, UpdateNodeRequest};
+use shoal_docker_model::NodeSpec;
 
 use crate::body::{Json, ok};
 use crate::daemon::Daemon;
@@ -14,7 +15,6 @@ use crate::filters::Filters;
 use crate::find::find;
 use crate::request::{Query, Word};
 use crate::response::{self, Managers, Roots};
-use crate::spec::{NodeSpec, ROLE};
 
 pub fn routes() -> Router<Daemon> {
     Router::new()
@@ -35,7 +35,7 @@ fn is_wanted(node: &Node, filters: &Filters) -> bool {
         && filters.labels("label", &description.labels)
         && filters.labels("node.label", &spec.labels)
         && filters.is("membership", "accepted")
-        && filters.is("role", &ROLE.of(spec.role()))
+        && filters.is("role", spec.role().word())
 }
 
 async fn list(State(daemon): State<Daemon>, query: Query) -> Result<Response, Error> {
@@ -72,7 +72,7 @@ async fn update(
     Json(spec): Json<NodeSpec>,
 ) -> Result<StatusCode, Error> {
     let version = query.version("node")?;
-    let mut spec = spec.into_cluster()?;
+    let mut spec = shoal_api::NodeSpec::try_from(spec)?;
     let node: Node = daemon.find(&id).await?;
     if spec.name.is_empty() {
         spec.name = node.spec.map(|stored| stored.name).unwrap_or_default();

@@ -10,6 +10,7 @@ use shoal_api::{
     CreateServiceRequest, Network, NetworkAttachmentConfig, Platform, PullOptions, Reference,
     RemoveServiceRequest, Service, ServiceSpec, UpdateServiceRequest,
 };
+use shoal_docker_model as docker;
 
 use super::images;
 use crate::body::{Json, json, ok};
@@ -19,8 +20,8 @@ use crate::filters::Filters;
 use crate::find::place;
 use crate::logs;
 use crate::request::{Login, Query, Word};
+use crate::response;
 use crate::version::Version;
-use crate::{response, spec};
 
 pub fn routes() -> Router<Daemon> {
     Router::new()
@@ -117,7 +118,7 @@ async fn complete(
     daemon: &Daemon,
     version: Version,
     login: String,
-    sent: spec::ServiceSpec,
+    sent: docker::ServiceSpec,
     stored: Option<&ServiceSpec>,
 ) -> Result<(ServiceSpec, Vec<String>), Error> {
     let mut warnings = Vec::new();
@@ -125,7 +126,7 @@ async fn complete(
         warnings.push(NO_STDIN.to_owned());
     }
     let mut spec = sent.into_cluster(stored)?;
-    spec::keep_newer_fields(&mut spec, stored, version);
+    docker::keep_newer_fields(&mut spec, stored, version.0);
     let Some(task) = spec.task.as_deref_mut() else { return Ok((spec, warnings)) };
     identify(daemon, &mut task.networks).await?;
     let Some(container) = &mut task.container else { return Ok((spec, warnings)) };
@@ -166,7 +167,7 @@ async fn create(
     State(daemon): State<Daemon>,
     version: Version,
     Login(login): Login,
-    Json(sent): Json<spec::ServiceSpec>,
+    Json(sent): Json<docker::ServiceSpec>,
 ) -> Result<Response, Error> {
     let (spec, warnings) = complete(&daemon, version, login, sent, None).await?;
     let answer = daemon.control().create_service(CreateServiceRequest { spec: Some(spec) }).await?;
@@ -184,7 +185,7 @@ async fn update(
     Word(id): Word,
     Login(login): Login,
     query: Query,
-    Json(sent): Json<spec::ServiceSpec>,
+    Json(sent): Json<docker::ServiceSpec>,
 ) -> Result<Response, Error> {
     let rollback = match query.get("rollback") {
         "" => false,

@@ -7,17 +7,16 @@ use axum::response::Response;
 use axum::routing::{get, post};
 use serde_json::json;
 use shoal_api::{
-    GetUnlockKeyRequest, InitRequest, JoinClusterRequest, LeaveRequest, RaftSpec, UnlockRequest,
-    UpdateClusterRequest,
+    GetUnlockKeyRequest, InitRequest, JoinClusterRequest, LeaveRequest, NodeAvailability, RaftSpec,
+    UnlockRequest, UpdateClusterRequest,
 };
+use shoal_docker_model::{ClusterSpec, object, root, word_or_default};
 
 use crate::body::{Json, ok};
 use crate::daemon::Daemon;
 use crate::error::Error;
-use crate::object::object;
 use crate::request::Query;
 use crate::response;
-use crate::spec::{AVAILABILITY, ClusterSpec, root};
 use crate::version::Version;
 
 pub fn routes() -> Router<Daemon> {
@@ -96,7 +95,7 @@ async fn init(
         data_path_port: init.data_path_port,
         address_pools: init.pools,
         subnet_size: init.subnet_size,
-        availability: AVAILABILITY.read(&init.availability)?.into(),
+        availability: word_or_default::<NodeAvailability>(&init.availability)?.into(),
         spec: Some(spec),
         force_new_cluster: init.force,
         root,
@@ -111,7 +110,7 @@ async fn join(State(daemon): State<Daemon>, Json(join): Json<Join>) -> Result<St
         advertise_addr: join.advertise,
         listen_addr: listen(join.listen),
         data_path_addr: join.data_path,
-        availability: AVAILABILITY.read(&join.availability)?.into(),
+        availability: word_or_default::<NodeAvailability>(&join.availability)?.into(),
     };
     daemon.local().join(request).await?;
     Ok(StatusCode::OK)

@@ -1,13 +1,13 @@
-//! What a secret or a config is made of.
+//! The spec of a secret or a config.
 
 use base64::Engine as _;
 use base64::alphabet::{STANDARD, URL_SAFE};
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use shoal_api as cluster;
 
-use super::{Texts, refuse};
-use crate::error::Error;
-use crate::object::object;
+use crate::convert::non_default;
+use crate::error::{Error, refuse};
+use crate::{Rest, Texts, object};
 
 object! {
     /// A secret or a config.
@@ -24,32 +24,34 @@ object! {
 }
 
 /// Clients pad as they like.
-const EASY: GeneralPurposeConfig =
+const ANY_PADDING: GeneralPurposeConfig =
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent);
 
 impl FileSpec {
-    /// As Docker shows it, with what data there is.
+    /// Docker's form of a stored spec, with its data if it has any.
+    #[must_use]
     pub fn of(spec: &cluster::FileSpec) -> Self {
-        let templating = Driver { name: spec.template_driver.clone(), ..Driver::default() };
+        let cluster::FileSpec { name, labels, data, template_driver } = spec.clone();
         Self {
-            name: spec.name.clone(),
-            labels: spec.labels.clone(),
-            data: GeneralPurpose::new(&STANDARD, EASY).encode(&spec.data),
-            templating: super::non_default(templating),
-            ..Self::default()
+            name,
+            labels,
+            data: GeneralPurpose::new(&STANDARD, ANY_PADDING).encode(data),
+            templating: non_default(Driver { name: template_driver, rest: Rest::new() }),
+            rest: Rest::new(),
         }
     }
 
-    /// As the cluster keeps it.
+    /// The spec to store.
     ///
     /// # Errors
-    /// The data is no base64, or it asks for what Shoal has not.
+    /// The data is not base64, or the spec names a secret driver.
     pub fn into_cluster(self) -> Result<cluster::FileSpec, Error> {
         refuse(&self.rest, "Spec", &["Driver"])?;
-        let plain = GeneralPurpose::new(&STANDARD, EASY).decode(&self.data);
+        let plain = GeneralPurpose::new(&STANDARD, ANY_PADDING).decode(&self.data);
         // Docker's own documentation names this alphabet.
-        let data = plain.or_else(|_| GeneralPurpose::new(&URL_SAFE, EASY).decode(&self.data));
-        let data = data.map_err(|error| Error::bad(format!("invalid JSON: Data: {error}")))?;
+        let data =
+            plain.or_else(|_| GeneralPurpose::new(&URL_SAFE, ANY_PADDING).decode(&self.data));
+        let data = data.map_err(|error| Error::Invalid(format!("invalid JSON: Data: {error}")))?;
         let template_driver = self.templating.unwrap_or_default().name;
         Ok(cluster::FileSpec {
             name: self.name,
@@ -75,16 +77,13 @@ mod tests {
         for data in ["+/8=", "-_8=", "+/8"] {
             assert_eq!(&read(json!({ "Data": data })).unwrap().data[..], [0xfb, 0xff], "{data}");
         }
-        assert_eq!(read(json!({ "Data": "a b" })).unwrap_err().status, 400);
+        assert!(matches!(read(json!({ "Data": "a b" })), Err(Error::Invalid(_))));
     }
 
     #[test]
     fn a_driver_for_secrets_is_refused() {
         assert!(read(json!({ "Driver": null })).is_ok());
         let error = read(json!({ "Driver": { "Name": "vault" } })).unwrap_err();
-        assert_eq!(
-            (error.status.as_u16(), &*error.message),
-            (501, "Spec.Driver is not supported by Shoal")
-        );
+        assert_eq!(error, Error::Unsupported("Spec.Driver is not supported by Shoal".into()));
     }
 }

@@ -1,14 +1,14 @@
-//! What an operator wants of the cluster as a whole.
+//! The spec of the cluster.
 
 use shoal_api as cluster;
 use shoal_api::{ExternalCa, RaftSpec, SigningCa};
 
-use super::{Texts, non_default, refuse, unless};
-use crate::error::Error;
-use crate::object::object;
+use crate::convert::{non_default, unless};
+use crate::error::{Error, refuse};
+use crate::{Texts, object};
 
 object! {
-    /// The wish.
+    /// The settings of the whole cluster.
     ClusterSpec {
         name: String = "Name",
         labels: Texts = "Labels" always,
@@ -86,9 +86,19 @@ fn heartbeat() -> u64 {
 }
 
 impl ClusterSpec {
-    /// As Docker shows it: with defaults, but for those of other engines.
+    /// Docker's form of a stored spec: with defaults, but for those of other engines.
     pub fn of(spec: &cluster::ClusterSpec) -> Self {
-        let (raft, ca) = (spec.raft.unwrap_or_default(), spec.ca.clone().unwrap_or_default());
+        let cluster::ClusterSpec {
+            name,
+            labels,
+            task_history_limit,
+            dispatcher_heartbeat_ns,
+            raft,
+            ca,
+            autolock,
+            health_port: _,
+        } = spec.clone();
+        let (raft, ca) = (raft.unwrap_or_default(), ca.unwrap_or_default());
         let external = |it: ExternalCa| External {
             protocol: "cfssl".into(),
             url: it.url,
@@ -96,10 +106,10 @@ impl ClusterSpec {
             ..External::default()
         };
         Self {
-            name: spec.name.clone(),
-            labels: spec.labels.clone(),
+            name,
+            labels,
             orchestration: Orchestration {
-                history: Some(spec.task_history_limit.unwrap_or(HISTORY)),
+                history: Some(task_history_limit.unwrap_or(HISTORY)),
                 ..Orchestration::default()
             },
             raft: Raft {
@@ -111,7 +121,7 @@ impl ClusterSpec {
                 ..Raft::default()
             },
             dispatcher: Dispatcher {
-                heartbeat: spec.dispatcher_heartbeat_ns.unwrap_or_else(heartbeat),
+                heartbeat: dispatcher_heartbeat_ns.unwrap_or_else(heartbeat),
                 ..Dispatcher::default()
             },
             ca: Ca {
@@ -120,22 +130,22 @@ impl ClusterSpec {
                 force_rotate: ca.force_rotate,
                 ..Ca::default()
             },
-            encryption: Encryption { autolock: spec.autolock, ..Encryption::default() },
+            encryption: Encryption { autolock, ..Encryption::default() },
             ..Self::default()
         }
     }
 
-    /// As the cluster keeps it: 0 means the default, as in Docker.
+    /// The spec to store: 0 means the default, as in Docker.
     ///
     /// * `stored` - what an update replaces; its times stay unless other ticks are asked for.
     ///
     /// # Errors
-    /// It asks for what Shoal has not.
+    /// The spec is invalid or uses an unsupported feature.
     pub fn into_cluster(self, stored: RaftSpec) -> Result<cluster::ClusterSpec, Error> {
         refuse(&self.tasks.rest, "TaskDefaults", &["LogDriver"])?;
         let external = |it: External| {
             if !matches!(it.protocol.as_str(), "" | "cfssl") {
-                return Err(Error::bad(format!("invalid protocol: {:?}", it.protocol)));
+                return Err(Error::Invalid(format!("invalid protocol: {:?}", it.protocol)));
             }
             Ok(ExternalCa { url: it.url, cacert_pem: it.cacert })
         };

@@ -1,10 +1,8 @@
-//! Networks as users ask for them, and their addresses as Docker shows them.
+//! The request to create a network, and the IPAM settings of an existing one.
 
 use shoal_api::{Network, NetworkSpec};
 
-use super::Texts;
-use crate::error::Error;
-use crate::object::{IsSet, object};
+use crate::{Error, IsSet, Texts, object};
 
 object! {
     /// A request for a network.
@@ -43,14 +41,14 @@ object! {
 const FAMILIES: &str = "a network has one IPv4 subnet and one IPv6 subnet at most";
 
 impl NetworkRequest {
-    /// As the cluster wants it.
+    /// The spec to store.
     ///
     /// # Errors
-    /// It asks for what Shoal has not.
+    /// The request uses an unsupported feature.
     pub fn into_cluster(self) -> Result<NetworkSpec, Error> {
         if self.driver != "overlay" {
             let driver = if self.driver.is_empty() { "bridge" } else { &self.driver };
-            return Err(Error::missing(format!(
+            return Err(Error::Unsupported(format!(
                 "Shoal has no networks of the driver {driver:?}: create one with --driver overlay"
             )));
         }
@@ -64,20 +62,20 @@ impl NetworkRequest {
             (self.ipv4 == Some(false), "networks without IPv4"),
         ];
         if let Some((_, what)) = missing.into_iter().find(|(asked, _)| *asked) {
-            return Err(Error::missing(format!("{what} are not supported by Shoal")));
+            return Err(Error::Unsupported(format!("{what} are not supported by Shoal")));
         }
         let ipam = self.ipam.unwrap_or_default();
         if !matches!(ipam.driver.as_str(), "" | "default")
             || ipam.options.is_some_and(|it| it.is_set())
         {
-            return Err(Error::missing(
-                "IPAM drivers and their options are not supported by Shoal",
+            return Err(Error::Unsupported(
+                "IPAM drivers and their options are not supported by Shoal".into(),
             ));
         }
         let (six, four): (Vec<_>, Vec<_>) =
             ipam.config.into_iter().partition(|pool| pool.subnet.contains(':'));
         if four.len() > 1 || six.len() > 1 {
-            return Err(Error::missing(FAMILIES));
+            return Err(Error::Unsupported(FAMILIES.into()));
         }
         let four = four.into_iter().next().unwrap_or_default();
         let six = six.into_iter().next();
@@ -158,7 +156,10 @@ mod tests {
     fn others_are_refused_with_what_is_missing() {
         let check = |value: Value, expected: &str| {
             let error = read(value).unwrap_err();
-            assert!(error.status == 501 && error.message.contains(expected), "{error:?}");
+            assert!(
+                matches!(&error, Error::Unsupported(why) if why.contains(expected)),
+                "{error:?}"
+            );
         };
         check(json!({}), "no networks of the driver \"bridge\": create one with --driver overlay");
         check(json!({ "Driver": "macvlan" }), "\"macvlan\"");

@@ -1,16 +1,19 @@
-//! Objects as Go reads and writes them: names in any case, `null` for what is not said, and what is
-//! empty left out. An object keeps what it does not know.
+//! JSON objects as Go reads and writes them: names match in any case, `null` means not set, and
+//! empty fields are omitted. An object keeps its unknown fields.
 
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
-/// What goes by a name that an object does not know.
+/// Labels, options and the like.
+pub type Texts = BTreeMap<String, String>;
+
+/// The unknown fields of an object.
 pub type Rest = Map<String, Value>;
 
-/// Whether a value says anything; what does not is left out, as Go's `omitempty` has it.
+/// Go's `omitempty`: a value that is not set is omitted.
 pub trait IsSet {
-    /// Whether it does.
+    /// Whether the value is not empty, zero or false.
     fn is_set(&self) -> bool;
 }
 
@@ -69,14 +72,14 @@ impl IsSet for Value {
     }
 }
 
-/// Whether a field is shown.
-///
-/// * `always` - is not empty where it is shown though it says nothing.
-pub fn shows(always: &[&str], value: &impl IsSet) -> bool {
+/// Whether `object!` writes a field. `always` is not empty if the field has that mark.
+#[doc(hidden)]
+pub fn is_written(always: &[&str], value: &impl IsSet) -> bool {
     !always.is_empty() || value.is_set()
 }
 
-/// Makes types of the API. Each field has its name in JSON; `always` shows it though it is empty.
+/// Defines JSON objects. Each field has its name in JSON; `always` writes it even if it is empty.
+#[macro_export]
 macro_rules! object {
     ($(
         $(#[$about:meta])*
@@ -85,9 +88,9 @@ macro_rules! object {
         $(#[$about])*
         #[derive(Clone, Debug, Default, PartialEq)]
         pub struct $name {
-            $($(#[$what])* pub $field: $type,)*
-            /// What this release does not know.
-            pub rest: $crate::object::Rest,
+            $(#[doc = concat!("`", $key, "`.")] $(#[$what])* pub $field: $type,)*
+            /// The fields that this release does not know.
+            pub rest: $crate::Rest,
         }
 
         impl serde::Serialize for $name {
@@ -95,7 +98,7 @@ macro_rules! object {
                 use serde::ser::SerializeMap as _;
                 let mut map = serializer.serialize_map(None)?;
                 $(
-                    if $crate::object::shows(&[$(stringify!($always))?], &self.$field) {
+                    if $crate::is_written(&[$(stringify!($always))?], &self.$field) {
                         map.serialize_entry($key, &self.$field)?;
                     }
                 )*
@@ -144,14 +147,13 @@ macro_rules! object {
             }
         }
 
-        impl $crate::object::IsSet for $name {
+        impl $crate::IsSet for $name {
             fn is_set(&self) -> bool {
                 true
             }
         }
     )*};
 }
-pub(crate) use object;
 
 #[cfg(test)]
 mod tests {
@@ -175,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_read_in_any_case_and_null_says_nothing() {
+    fn names_are_read_in_any_case_and_null_is_not_set() {
         let read = read(json!({ "name": "a", "INNER": { "cOUNT": 3 }, "Words": null }));
         assert_eq!((read.name.as_str(), read.inner.unwrap().count), ("a", 3));
         assert!(read.words.is_empty() && read.rest.is_empty());
@@ -197,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn an_object_of_empty_things_says_nothing() {
+    fn an_object_of_empty_things_is_not_set() {
         assert!(!json!({ "CredentialSpec": null, "Seccomp": { "Mode": "" } }).is_set());
         assert!(json!({ "NoNewPrivileges": true }).is_set());
     }

@@ -1,0 +1,150 @@
+//! Conversions of a service's spec from Docker's JSON, and back.
+
+use serde_json::{Value, json};
+use shoal_api::{
+    Affinity, ContainerSpec, EndpointSpec, Placement, Platform, PortConfig, ResourceRequirements,
+    RestartPolicy, TaskSpec, Ulimit, UpdateConfig,
+};
+
+use super::*;
+
+fn text(text: &str) -> String {
+    text.to_owned()
+}
+
+/// The options that Docker lacks.
+fn shoals_own() -> EndpointSpec {
+    let (affinity, allow_from) = (Affinity::ClientIp.into(), vec![text("10.0.0.0/8")]);
+    EndpointSpec { affinity, allow_from, ..EndpointSpec::default() }
+}
+
+/// A spec with the values that are easily lost: zero, false and negative ones. The command line's
+/// `round_trip_tests` has one with every field.
+fn edge_cases() -> cluster::ServiceSpec {
+    let container = ContainerSpec {
+        stop_grace_period_ns: Some(0),
+        init: Some(false),
+        ulimits: vec![Ulimit { name: text("nofile"), soft: 1, hard: -1 }],
+        oom_score_adj: -5,
+        ..ContainerSpec::default()
+    };
+    let (swap_bytes, memory_swappiness) = (Some(-1), Some(0));
+    let platforms = vec![Platform { architecture: text("amd64"), os: text("linux") }];
+    let task = TaskSpec {
+        container: Some(container),
+        restart: Some(RestartPolicy { delay_ns: Some(0), ..<_>::default() }),
+        resources: Some(ResourceRequirements { swap_bytes, memory_swappiness, ..<_>::default() }),
+        placement: Some(Placement { platforms, ..Placement::default() }),
+        ..TaskSpec::default()
+    };
+    let update = UpdateConfig { parallelism: Some(0), failure_action: 2, ..<_>::default() };
+    let ports = vec![PortConfig { target_port: 53, published_port: 0, ..PortConfig::default() }];
+    cluster::ServiceSpec {
+        task: Some(task.into()),
+        endpoint: Some(EndpointSpec { ports, mode: 1, ..shoals_own() }),
+        update: Some(update),
+        rollback: Some(UpdateConfig::default()),
+        ..cluster::ServiceSpec::default()
+    }
+}
+
+fn read(value: Value) -> Result<cluster::ServiceSpec, Error> {
+    serde_json::from_value::<ServiceSpec>(value).unwrap().into_cluster(None)
+}
+
+#[test]
+fn what_is_read_and_written_back_changes_nothing() {
+    let check = |spec: cluster::ServiceSpec| {
+        let shown = serde_json::to_value(ServiceSpec::from(spec.clone())).unwrap();
+        assert_eq!(read(shown).unwrap(), spec);
+    };
+    check(edge_cases());
+    let container = ContainerSpec { image: text("nginx"), ..ContainerSpec::default() };
+    let task = TaskSpec { container: Some(container), ..TaskSpec::default() };
+    let least = cluster::ServiceSpec { task: Some(task.into()), ..Default::default() };
+    check(least.clone());
+    for (mode, replicas, max_concurrent) in [(1, 0, None), (2, 5, Some(2)), (3, 0, None)] {
+        check(cluster::ServiceSpec { mode, replicas, max_concurrent, ..least.clone() });
+    }
+}
+
+#[test]
+fn a_client_that_knows_docker_only_keeps_what_is_shoals_own() {
+    let mut shown = serde_json::to_value(ServiceSpec::from(edge_cases())).unwrap();
+    let endpoint = shown["EndpointSpec"].as_object_mut().unwrap();
+    assert_eq!(endpoint.remove("Affinity"), Some(json!("client-ip")));
+    assert_eq!(endpoint.remove("AllowFrom"), Some(json!(["10.0.0.0/8"])));
+    let sent = serde_json::from_value::<ServiceSpec>(shown).unwrap();
+    assert_eq!(sent.into_cluster(Some(&edge_cases())).unwrap(), edge_cases());
+}
+
+#[test]
+fn so_does_one_that_sends_no_endpoint() {
+    let mut shown = serde_json::to_value(ServiceSpec::from(edge_cases())).unwrap();
+    shown.as_object_mut().unwrap().remove("EndpointSpec");
+    assert_eq!(read(shown.clone()).unwrap().endpoint, None);
+    let sent = serde_json::from_value::<ServiceSpec>(shown).unwrap();
+    assert_eq!(sent.into_cluster(Some(&edge_cases())).unwrap().endpoint, Some(shoals_own()));
+}
+
+#[test]
+fn what_docker_sends_though_nothing_is_said_says_nothing() {
+    let spec = read(json!({
+        "Name": "web",
+        "TaskTemplate": {
+            "ContainerSpec": {
+                "Image": "nginx", "DNSConfig": {}, "Isolation": "default",
+                "Privileges": { "CredentialSpec": null, "SELinuxContext": null },
+            },
+            "Resources": { "Limits": {}, "Reservations": {} },
+            "RestartPolicy": { "Condition": "any", "MaxAttempts": 0 },
+            "Placement": {},
+            "ForceUpdate": 0,
+        },
+        "Mode": { "Replicated": {} },
+        "EndpointSpec": { "Mode": "vip" },
+        "FromTheFuture": { "A": 1 },
+    }));
+    let container = ContainerSpec { image: text("nginx"), ..ContainerSpec::default() };
+    let task = TaskSpec { container: Some(container), ..TaskSpec::default() };
+    let expected = cluster::ServiceSpec {
+        name: text("web"),
+        replicas: 1,
+        task: Some(task.into()),
+        ..cluster::ServiceSpec::default()
+    };
+    assert_eq!(spec.unwrap(), expected);
+}
+
+#[test]
+fn what_shoal_has_not_is_refused_by_name() {
+    let check = |template: Value, kind: fn(String) -> Error, expected: &str| {
+        let error = read(json!({ "TaskTemplate": template })).unwrap_err();
+        assert_eq!(error, kind(text(expected)));
+    };
+    let container = |field: &str, value: Value| json!({ "ContainerSpec": { field: value } });
+    check(json!({}), Error::Invalid, "mismatched Runtime and *Spec fields");
+    check(
+        json!({ "Runtime": "plugin" }),
+        Error::Unsupported,
+        "Shoal runs containers only, not \"plugin\"",
+    );
+    check(
+        container("Privileges", json!({ "NoNewPrivileges": true })),
+        Error::Unsupported,
+        "ContainerSpec.Privileges is not supported by Shoal",
+    );
+    check(
+        container("Mounts", json!([{ "Type": "cluster" }])),
+        Error::Unsupported,
+        "mounts of type cluster are not supported by Shoal",
+    );
+    check(
+        container("Mounts", json!([{ "Type": "x" }])),
+        Error::Invalid,
+        "invalid mount type: \"x\"",
+    );
+    check(container("Secrets", json!([{}])), Error::Invalid, "malformed file secret reference");
+    let both = json!({ "TaskTemplate": { "ContainerSpec": {} }, "Mode": { "Global": {}, "Replicated": {} } });
+    assert_eq!(read(both).unwrap_err().to_string(), "must specify only one service mode");
+}
