@@ -3,7 +3,7 @@
 
 mod change;
 mod converge;
-mod create;
+pub mod create;
 mod envfile;
 mod files;
 mod flags;
@@ -38,8 +38,6 @@ pub use flags::{Wait, later::Later, place};
 pub use ls::{Args as List, run as list};
 pub use networks::identify as find_networks;
 pub use registry::pin;
-
-pub use mount::{propagation_word, word as mount_word};
 
 /// Verbs of `shoal service`.
 #[derive(Subcommand)]

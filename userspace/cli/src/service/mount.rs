@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use shoal_api::{BindPropagation, Mount, MountType};
+use shoal_api::{BindPropagation, Mount, MountType, Words as _};
 
 use crate::parse;
 
@@ -23,7 +23,7 @@ pub fn mount(text: &str) -> Result<Mount, String> {
     for field in fields(text)? {
         set(&mut mount, &field, &mut given)?;
     }
-    let word = word(mount.r#type());
+    let word = mount.r#type().word();
     match given.iter().find(|&&options| options != word) {
         Some(options) => Err(format!("cannot mix '{options}-*' options with mount type '{word}'")),
         None if mount.target.is_empty() => Err("target is required".to_owned()),
@@ -77,7 +77,9 @@ fn set(mount: &mut Mount, field: &str, given: &mut Vec<&'static str>) -> Result<
             "default" | "consistent" | "cached" | "delegated" => {}
             _ => return Err(bad()),
         },
-        "bind-propagation" => mount.propagation = propagation(value).ok_or_else(bad)?.into(),
+        "bind-propagation" => {
+            mount.propagation = BindPropagation::from_word(value).ok_or_else(bad)?.into()
+        }
         "bind-nonrecursive" => mount.non_recursive = truth()?,
         "bind-recursive" => match value {
             "enabled" => {}
@@ -110,43 +112,12 @@ fn set(mount: &mut Mount, field: &str, given: &mut Vec<&'static str>) -> Result<
 }
 
 fn kind(word: &str) -> Result<MountType, String> {
-    match word.to_ascii_lowercase().as_str() {
-        "bind" => Ok(MountType::Bind),
-        "volume" => Ok(MountType::Volume),
-        "tmpfs" => Ok(MountType::Tmpfs),
+    MountType::from_word(word).ok_or_else(|| match word.to_ascii_lowercase().as_str() {
         other @ ("npipe" | "cluster" | "image") => {
-            Err(format!("mount type {other} is not supported: use bind, volume or tmpfs"))
+            format!("mount type {other} is not supported: use bind, volume or tmpfs")
         }
-        other => Err(format!("invalid mount type '{other}': use bind, volume or tmpfs")),
-    }
-}
-
-/// `bind`, `volume` or `tmpfs`.
-pub fn word(kind: MountType) -> &'static str {
-    match kind {
-        MountType::Bind => "bind",
-        MountType::Volume => "volume",
-        MountType::Tmpfs => "tmpfs",
-    }
-}
-
-fn propagation(word: &str) -> Option<BindPropagation> {
-    use BindPropagation::{Private, Rprivate, Rshared, Rslave, Shared, Slave};
-    let all = [Rprivate, Private, Rshared, Shared, Rslave, Slave];
-    let word = word.to_ascii_lowercase();
-    all.into_iter().find(|propagation| propagation_word(*propagation) == word)
-}
-
-/// `rprivate`, `shared`, ….
-pub fn propagation_word(propagation: BindPropagation) -> &'static str {
-    match propagation {
-        BindPropagation::Rprivate => "rprivate",
-        BindPropagation::Private => "private",
-        BindPropagation::Rshared => "rshared",
-        BindPropagation::Shared => "shared",
-        BindPropagation::Rslave => "rslave",
-        BindPropagation::Slave => "slave",
-    }
+        other => format!("invalid mount type '{other}': use bind, volume or tmpfs"),
+    })
 }
 
 /// `./data` is a folder of where the command is typed.

@@ -1,8 +1,13 @@
-//! `shoal service inspect --pretty`: one service for people, laid out as Docker lays it out.
+//! `shoal service inspect --pretty`: one service as text, in Docker's layout.
 
-use std::fmt::Write as _;
+use std::fmt::{Display, Result, Write as _};
 
+use serde::Deserialize;
 use serde_json::Value;
+use shoal_docker_model::{
+    ContainerSpec, EndpointSpec, File, LogDriver, Mode, Placement, Port, Resources, ServiceSpec,
+    UpdateConfig,
+};
 
 use crate::human::{ago, bytes, go_duration};
 use crate::instant;
@@ -10,260 +15,201 @@ use crate::instant;
 /// The text of a service's document.
 pub fn text(service: &Value, now_ns: u64) -> String {
     let mut out = String::new();
-    let mut write = || -> std::fmt::Result {
-        head(&mut out, service, now_ns)?;
-        let template = &service["Spec"]["TaskTemplate"];
-        placement(&mut out, &template["Placement"])?;
-        update(&mut out, &service["Spec"]["UpdateConfig"], "Update", "Update order:     ")?;
-        update(&mut out, &service["Spec"]["RollbackConfig"], "Rollback", "Rollback order:   ")?;
-        container(&mut out, &template["ContainerSpec"])?;
-        log_driver(&mut out, &template["LogDriver"])?;
-        resources(&mut out, &template["Resources"])?;
-        networks(&mut out, &template["Networks"])?;
-        endpoint(&mut out, service)
-    };
-    write().expect("a string takes all that is written");
+    write(&mut out, service, now_ns).expect("writing to a string does not fail");
     out
+}
+
+fn write(out: &mut String, service: &Value, now_ns: u64) -> Result {
+    let spec: ServiceSpec = typed(&service["Spec"]);
+    writeln!(out, "\nID:\t\t{}\nName:\t\t{}", word(&service["ID"]), spec.name)?;
+    let label = |(key, value): (&String, &String)| match value.as_str() {
+        "" => key.clone(),
+        value => format!("{key}={value}"),
+    };
+    section(out, "Labels", spec.labels.iter().map(label))?;
+    mode(out, &spec.mode)?;
+    if let Some(status) = service.get("UpdateStatus") {
+        update_status(out, status, now_ns)?;
+    }
+    placement(out, &spec.task.placement.unwrap_or_default())?;
+    if let Some(config) = &spec.update {
+        update(out, config, "Update", "Update order:     ")?;
+    }
+    if let Some(config) = &spec.rollback {
+        update(out, config, "Rollback", "Rollback order:   ")?;
+    }
+    container(out, &spec.task.container.unwrap_or_default())?;
+    if let Some(driver) = &spec.task.log_driver {
+        log_driver(out, driver)?;
+    }
+    if let Some(given) = spec.task.resources {
+        resources(out, given)?;
+    }
+    let networks: Vec<&str> = spec.task.networks.iter().map(|it| it.target.as_str()).collect();
+    if !networks.is_empty() {
+        writeln!(out, "Networks: {} ", networks.join(" "))?;
+    }
+    let ports: Vec<Port> = typed(&service["Endpoint"]["Ports"]);
+    endpoint(out, &spec.endpoint.unwrap_or_default(), &ports)
+}
+
+/// A part of the document, in which the caller has escaped all text and named the networks.
+fn typed<'v, T: Deserialize<'v> + Default>(part: &'v Value) -> T {
+    Option::deserialize(part).expect("`inspect` wrote it from this type").unwrap_or_default()
 }
 
 fn word(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-fn number(value: &Value) -> u64 {
-    value.as_u64().unwrap_or(0)
-}
-
-/// Texts of a list; none where there is no list.
-fn words(value: &Value) -> Vec<&str> {
-    value.as_array().map(|all| all.iter().filter_map(Value::as_str).collect()).unwrap_or_default()
-}
-
-/// Keys and texts of an object; none where there is none.
-fn pairs(value: &Value) -> Vec<(&str, &str)> {
-    let all = value.as_object().into_iter().flatten();
-    all.map(|(key, value)| (key.as_str(), word(value))).collect()
-}
-
-fn head(out: &mut String, service: &Value, now_ns: u64) -> std::fmt::Result {
-    let spec = &service["Spec"];
-    writeln!(out, "\nID:\t\t{}", word(&service["ID"]))?;
-    writeln!(out, "Name:\t\t{}", word(&spec["Name"]))?;
-    let labels = pairs(&spec["Labels"]);
-    if !labels.is_empty() {
-        writeln!(out, "Labels:")?;
-    }
-    for (key, value) in labels {
-        let value = if value.is_empty() { String::new() } else { format!("={value}") };
-        writeln!(out, " {key}{value}")?;
-    }
-    let mode = &spec["Mode"];
-    if !mode["Global"].is_null() {
-        writeln!(out, "Service Mode:\tGlobal")?;
-    } else if !mode["GlobalJob"].is_null() {
-        writeln!(out, "Service Mode:\tGlobal Job")?;
-    } else if let Some(job) = mode.get("ReplicatedJob") {
-        writeln!(out, "Service Mode:\tReplicated Job")?;
-        writeln!(out, " Completions:\t{}", number(&job["TotalCompletions"]))?;
-        writeln!(out, " Concurrent:\t{}", number(&job["MaxConcurrent"]))?;
-    } else {
-        writeln!(out, "Service Mode:\tReplicated")?;
-        writeln!(out, " Replicas:\t{}", number(&mode["Replicated"]["Replicas"]))?;
-    }
-    if let Some(update) = service.get("UpdateStatus") {
-        let since =
-            |value: &Value| instant::parse(word(value), now_ns).ok().map(|at| ago(at, now_ns));
-        let state = word(&update["State"]);
-        writeln!(out, "UpdateStatus:\n State:\t\t{state}")?;
-        if let Some(started) = since(&update["StartedAt"]) {
-            writeln!(out, " Started:\t{started}")?;
+/// A heading and its indented lines; nothing if there are no lines.
+fn section(out: &mut String, heading: &str, lines: impl Iterator<Item: Display>) -> Result {
+    for (at, line) in lines.enumerate() {
+        if at == 0 {
+            writeln!(out, "{heading}:")?;
         }
-        if let Some(completed) = since(&update["CompletedAt"]).filter(|_| state == "completed") {
-            writeln!(out, " Completed:\t{completed}")?;
-        }
-        writeln!(out, " Message:\t{}", word(&update["Message"]))?;
+        writeln!(out, " {line}")?;
     }
     Ok(())
 }
 
-fn placement(out: &mut String, placement: &Value) -> std::fmt::Result {
+fn mode(out: &mut String, mode: &Mode) -> Result {
+    if mode.global.is_some() {
+        writeln!(out, "Service Mode:\tGlobal")
+    } else if mode.global_job.is_some() {
+        writeln!(out, "Service Mode:\tGlobal Job")
+    } else if let Some(job) = &mode.replicated_job {
+        writeln!(out, "Service Mode:\tReplicated Job")?;
+        writeln!(out, " Completions:\t{}", job.completions.unwrap_or(0))?;
+        writeln!(out, " Concurrent:\t{}", job.at_once.unwrap_or(0))
+    } else {
+        let replicas = mode.replicated.as_ref().and_then(|it| it.replicas);
+        writeln!(out, "Service Mode:\tReplicated\n Replicas:\t{}", replicas.unwrap_or(0))
+    }
+}
+
+fn update_status(out: &mut String, status: &Value, now_ns: u64) -> Result {
+    let since = |value: &Value| instant::parse(word(value), now_ns).ok().map(|at| ago(at, now_ns));
+    let state = word(&status["State"]);
+    writeln!(out, "UpdateStatus:\n State:\t\t{state}")?;
+    if let Some(started) = since(&status["StartedAt"]) {
+        writeln!(out, " Started:\t{started}")?;
+    }
+    if let Some(completed) = since(&status["CompletedAt"]).filter(|_| state == "completed") {
+        writeln!(out, " Completed:\t{completed}")?;
+    }
+    writeln!(out, " Message:\t{}", word(&status["Message"]))
+}
+
+fn placement(out: &mut String, placement: &Placement) -> Result {
     writeln!(out, "Placement:")?;
-    let constraints = words(&placement["Constraints"]);
-    if !constraints.is_empty() {
-        writeln!(out, " Constraints:\t[{}]", constraints.join(" "))?;
+    if !placement.constraints.is_empty() {
+        writeln!(out, " Constraints:\t[{}]", placement.constraints.join(" "))?;
     }
-    let preferences = placement["Preferences"].as_array().into_iter().flatten();
-    let spread = |of: &Value| format!("spread={}", word(&of["Spread"]["SpreadDescriptor"]));
-    let preferences: Vec<String> = preferences.map(spread).collect();
-    if !preferences.is_empty() {
-        writeln!(out, " Preferences:   [{}]", preferences.join(" "))?;
+    let spreads = placement.preferences.iter().filter_map(|it| it.spread.as_ref());
+    let spreads: Vec<String> = spreads.map(|it| format!("spread={}", it.over)).collect();
+    if !spreads.is_empty() {
+        writeln!(out, " Preferences:   [{}]", spreads.join(" "))?;
     }
-    if let Some(after) = placement["RescheduleAfter"].as_str() {
-        writeln!(out, " Reschedule After:\t{after}")?;
+    // Only `inspect` has this field.
+    if let Some(after) = placement.rest.get("RescheduleAfter") {
+        writeln!(out, " Reschedule After:\t{}", word(after))?;
     }
-    match number(&placement["MaxReplicas"]) {
+    match placement.max_replicas {
         0 => Ok(()),
         most => writeln!(out, " Max Replicas Per Node:   {most}"),
     }
 }
 
-fn update(out: &mut String, config: &Value, what: &str, order: &str) -> std::fmt::Result {
-    if config.is_null() {
-        return Ok(());
+fn update(out: &mut String, config: &UpdateConfig, what: &str, order: &str) -> Result {
+    writeln!(out, "{what}Config:\n Parallelism:\t{}", config.parallelism)?;
+    if config.delay_ns != 0 {
+        writeln!(out, " Delay:\t\t{}", go_duration(config.delay_ns))?;
     }
-    writeln!(out, "{what}Config:\n Parallelism:\t{}", number(&config["Parallelism"]))?;
-    if number(&config["Delay"]) != 0 {
-        writeln!(out, " Delay:\t\t{}", go_duration(number(&config["Delay"])))?;
+    writeln!(out, " On failure:\t{}", config.action)?;
+    if config.monitor_ns != 0 {
+        writeln!(out, " Monitoring Period: {}", go_duration(config.monitor_ns))?;
     }
-    writeln!(out, " On failure:\t{}", word(&config["FailureAction"]))?;
-    if number(&config["Monitor"]) != 0 {
-        writeln!(out, " Monitoring Period: {}", go_duration(number(&config["Monitor"])))?;
-    }
-    let ratio = config["MaxFailureRatio"].as_f64().unwrap_or(0.0);
-    writeln!(out, " Max failure ratio: {ratio}\n {order} {}", word(&config["Order"]))
+    writeln!(out, " Max failure ratio: {}\n {order} {}", config.ratio.0, config.order)
 }
 
-fn container(out: &mut String, spec: &Value) -> std::fmt::Result {
-    writeln!(out, "ContainerSpec:\n Image:\t\t{}", word(&spec["Image"]))?;
-    for (name, label) in [("Args", "Args:\t\t"), ("Env", "Env:\t\t")] {
-        let all = words(&spec[name]);
-        if !all.is_empty() {
-            // A blank after each, as Docker has it.
-            writeln!(out, " {label}{} ", all.join(" "))?;
+fn container(out: &mut String, spec: &ContainerSpec) -> Result {
+    writeln!(out, "ContainerSpec:\n Image:\t\t{}", spec.image)?;
+    for (label, words) in [("Args", &spec.args), ("Env", &spec.env)] {
+        if !words.is_empty() {
+            // Docker writes a space after each word.
+            writeln!(out, " {label}:\t\t{} ", words.join(" "))?;
         }
     }
-    if !word(&spec["Dir"]).is_empty() {
-        writeln!(out, " Dir:\t\t{}", word(&spec["Dir"]))?;
+    if !spec.dir.is_empty() {
+        writeln!(out, " Dir:\t\t{}", spec.dir)?;
     }
-    if let Some(init) = spec["Init"].as_bool() {
+    if let Some(init) = spec.init {
         writeln!(out, " Init:\t\t{init}")?;
     }
-    if !word(&spec["User"]).is_empty() {
-        writeln!(out, " User: {}", word(&spec["User"]))?;
+    if !spec.user.is_empty() {
+        writeln!(out, " User: {}", spec.user)?;
     }
-    let (add, drop) = (words(&spec["CapabilityAdd"]), words(&spec["CapabilityDrop"]));
-    if !add.is_empty() || !drop.is_empty() {
-        writeln!(out, "Capabilities:")?;
-    }
-    for (label, all) in [("Add", add), ("Drop", drop)] {
-        if !all.is_empty() {
-            writeln!(out, " {label}: {}", all.join(", "))?;
-        }
-    }
-    let sysctls = pairs(&spec["Sysctls"]);
-    if !sysctls.is_empty() {
-        writeln!(out, "SysCtls:")?;
-    }
-    for (key, value) in sysctls {
-        writeln!(out, " {key}: {value}")?;
-    }
-    let limits = spec["Ulimits"].as_array().map(Vec::as_slice).unwrap_or_default();
-    if !limits.is_empty() {
-        writeln!(out, "Ulimits:")?;
-    }
-    for limit in limits {
-        writeln!(out, " {}: {}:{}", word(&limit["Name"]), limit["Soft"], limit["Hard"])?;
-    }
-    let mounts = spec["Mounts"].as_array().map(Vec::as_slice).unwrap_or_default();
-    if !mounts.is_empty() {
-        writeln!(out, "Mounts:")?;
-    }
-    for mount in mounts {
-        writeln!(
-            out,
-            " Target:\t{}\n  Source:\t{}",
-            word(&mount["Target"]),
-            word(&mount["Source"])
-        )?;
-        writeln!(out, "  ReadOnly:\t{}", mount["ReadOnly"] == true)?;
-        writeln!(out, "  Type:\t\t{}", word(&mount["Type"]))?;
-    }
-    for (name, source) in [("Configs", "ConfigName"), ("Secrets", "SecretName")] {
-        let files = spec[name].as_array().map(Vec::as_slice).unwrap_or_default();
-        if !files.is_empty() {
-            writeln!(out, "{name}:")?;
-        }
-        for file in files {
-            writeln!(out, " Target:\t{}", word(&file["File"]["Name"]))?;
-            writeln!(out, "  Source:\t{}", word(&file[source]))?;
-        }
-    }
-    Ok(())
+    let lists = [("Add", &spec.cap_add), ("Drop", &spec.cap_drop)];
+    let lists = lists.into_iter().filter(|(_, names)| !names.is_empty());
+    section(out, "Capabilities", lists.map(|(label, it)| format!("{label}: {}", it.join(", "))))?;
+    section(out, "SysCtls", spec.sysctls.iter().map(|(key, value)| format!("{key}: {value}")))?;
+    let ulimits = spec.ulimits.iter().map(|it| format!("{}: {}:{}", it.name, it.soft, it.hard));
+    section(out, "Ulimits", ulimits)?;
+    let mounts = spec.mounts.iter().map(|it| {
+        let place = format!("Target:\t{}\n  Source:\t{}", it.target, it.source);
+        format!("{place}\n  ReadOnly:\t{}\n  Type:\t\t{}", it.read_only, it.kind)
+    });
+    section(out, "Mounts", mounts)?;
+    let file = |file: Option<&File>, source: &str| {
+        format!("Target:\t{}\n  Source:\t{source}", file.map_or("", |it| &it.name))
+    };
+    section(out, "Configs", spec.configs.iter().map(|it| file(it.file.as_ref(), &it.name)))?;
+    section(out, "Secrets", spec.secrets.iter().map(|it| file(it.file.as_ref(), &it.name)))
 }
 
-fn log_driver(out: &mut String, driver: &Value) -> std::fmt::Result {
-    if driver.is_null() {
-        return Ok(());
-    }
-    writeln!(out, "Log Driver:\n Name:\t\t{}", word(&driver["Name"]))?;
-    let options = pairs(&driver["Options"]);
-    if !options.is_empty() {
-        writeln!(out, " LogOpts:")?;
-    }
-    for (key, value) in options {
-        writeln!(out, "  {key}:       {value}")?;
-    }
+fn log_driver(out: &mut String, driver: &LogDriver) -> Result {
+    writeln!(out, "Log Driver:\n Name:\t\t{}", driver.name)?;
+    let options = driver.options.iter().map(|(key, value)| format!(" {key}:       {value}"));
+    section(out, " LogOpts", options)?;
     writeln!(out)
 }
 
-fn resources(out: &mut String, resources: &Value) -> std::fmt::Result {
-    if resources.is_null() {
-        return Ok(());
-    }
+fn resources(out: &mut String, resources: Resources) -> Result {
     writeln!(out, "Resources:")?;
-    for (name, label) in [("Reservations", " Reservations:"), ("Limits", " Limits:")] {
-        let part = &resources[name];
-        let (cpus, memory) = (number(&part["NanoCPUs"]), number(&part["MemoryBytes"]));
-        let pids = number(&part["Pids"]);
-        if cpus == 0 && memory == 0 && pids == 0 {
-            continue;
-        }
-        writeln!(out, "{label}")?;
-        if cpus != 0 {
-            let (whole, rest) = (cpus / 1_000_000_000, cpus % 1_000_000_000);
-            let text = format!("{whole}.{rest:09}");
-            writeln!(out, "  CPU:\t\t{}", text.trim_end_matches('0').trim_end_matches('.'))?;
-        }
-        if memory != 0 {
-            writeln!(out, "  Memory:\t{}", bytes(memory))?;
-        }
-        if pids != 0 {
-            writeln!(out, "  PIDs:\t\t{pids}")?;
-        }
+    let reserved = resources.reservations.unwrap_or_default();
+    let limits = resources.limits.unwrap_or_default();
+    for (heading, nano_cpus, memory, pids) in [
+        (" Reservations", reserved.nano_cpus, reserved.memory_bytes, 0),
+        (" Limits", limits.nano_cpus, limits.memory_bytes, limits.pids),
+    ] {
+        let cpus = format!("{}.{:09}", nano_cpus / 1_000_000_000, nano_cpus % 1_000_000_000);
+        let lines = [
+            (nano_cpus, format!(" CPU:\t\t{}", cpus.trim_end_matches('0').trim_end_matches('.'))),
+            (memory, format!(" Memory:\t{}", bytes(memory))),
+            (pids, format!(" PIDs:\t\t{pids}")),
+        ];
+        section(out, heading, lines.iter().filter(|(value, _)| *value != 0).map(|(_, it)| it))?;
     }
     Ok(())
 }
 
-fn networks(out: &mut String, networks: &Value) -> std::fmt::Result {
-    let targets = networks.as_array().into_iter().flatten().map(|network| word(&network["Target"]));
-    let targets: Vec<&str> = targets.collect();
-    if targets.is_empty() {
-        return Ok(());
-    }
-    writeln!(out, "Networks: {} ", targets.join(" "))
-}
-
-fn endpoint(out: &mut String, service: &Value) -> std::fmt::Result {
-    writeln!(out, "Endpoint Mode:\t{}", word(&service["Spec"]["EndpointSpec"]["Mode"]))?;
-    // No words of Docker's: shown only where somebody asked for it.
-    if let Some(affinity) = service["Spec"]["EndpointSpec"]["Affinity"].as_str() {
+fn endpoint(out: &mut String, spec: &EndpointSpec, ports: &[Port]) -> Result {
+    writeln!(out, "Endpoint Mode:\t{}", spec.mode)?;
+    // Docker lacks these two, so they are shown only if they are set.
+    if let Some(affinity) = &spec.affinity {
         writeln!(out, "Affinity:\t{affinity}")?;
     }
-    let networks = words(&service["Spec"]["EndpointSpec"]["AllowFrom"]);
-    if !networks.is_empty() {
+    if let Some(networks) = &spec.allow_from {
         writeln!(out, "Allowed From:\t{}", networks.join(", "))?;
     }
-    let ports = service["Endpoint"]["Ports"].as_array().map(Vec::as_slice).unwrap_or_default();
-    if !ports.is_empty() {
-        writeln!(out, "Ports:")?;
-    }
-    for port in ports {
-        writeln!(out, " PublishedPort = {}", number(&port["PublishedPort"]))?;
-        writeln!(out, "  Protocol = {}", word(&port["Protocol"]))?;
-        writeln!(out, "  TargetPort = {}", number(&port["TargetPort"]))?;
-        writeln!(out, "  PublishMode = {}", word(&port["PublishMode"]))?;
-    }
-    Ok(())
+    let ports = ports.iter().map(|it| {
+        format!(
+            "PublishedPort = {}\n  Protocol = {}\n  TargetPort = {}\n  PublishMode = {}",
+            it.published_port, it.protocol, it.target_port, it.publish_mode
+        )
+    });
+    section(out, "Ports", ports)
 }
 
 #[cfg(test)]
