@@ -1,6 +1,7 @@
 //! A service's `ContainerSpec` as keys of a Compose file.
 
 use serde_json::{Map, Value, json};
+use shoal_docker_model::{ContainerSpec, HealthConfig};
 
 use super::fields::{Fields, compact, duration};
 use super::sections::{Sections, labels};
@@ -13,46 +14,30 @@ pub fn container(mut it: Fields<'_>, sections: &mut Sections<'_>) -> Value {
     let ulimits = it.each("Ulimits", |mut it| {
         Some((it.text("Name"), json!({ "soft": it.take("Soft"), "hard": it.take("Hard") })))
     });
-    compact(json!({
-        "image": it.take("Image"),
-        "entrypoint": it.take("Command"),
-        "command": it.take("Args"),
-        "environment": it.take("Env"),
+    let converted = json!({
         "labels": it.convert("Labels", labels),
-        "hostname": it.take("Hostname"),
-        "working_dir": it.take("Dir"),
-        "user": it.take("User"),
-        "group_add": it.take("Groups"),
-        "init": it.take("Init"),
-        "tty": it.take("TTY"),
-        "read_only": it.take("ReadOnly"),
-        "stop_signal": it.take("StopSignal"),
         "stop_grace_period": it.convert("StopGracePeriod", duration),
         "healthcheck": healthcheck(it.part("Healthcheck")),
         "extra_hosts": it.convert("Hosts", hosts),
         "dns": it.take("DNSConfig.Nameservers"),
         "dns_search": it.take("DNSConfig.Search"),
         "dns_opt": it.take("DNSConfig.Options"),
-        "sysctls": it.take("Sysctls"),
-        "cap_add": it.take("CapabilityAdd"),
-        "cap_drop": it.take("CapabilityDrop"),
         "ulimits": Map::from_iter(ulimits),
-        "oom_score_adj": it.unless("OomScoreAdj", 0),
         "volumes": it.each("Mounts", |it| mount(it, sections)),
         "secrets": it.each("Secrets", |it| file(it, "Secret", sections)),
         "configs": it.each("Configs", |it| file(it, "Config", sections)),
-    }))
+    });
+    it.compose::<ContainerSpec>(converted)
 }
 
 fn healthcheck(mut it: Fields<'_>) -> Value {
-    compact(json!({
-        "test": it.take("Test"),
+    let converted = json!({
         "interval": it.convert("Interval", duration),
         "timeout": it.convert("Timeout", duration),
-        "retries": it.take("Retries"),
         "start_period": it.convert("StartPeriod", duration),
         "start_interval": it.convert("StartInterval", duration),
-    }))
+    });
+    it.compose::<HealthConfig>(converted)
 }
 
 /// Lines of /etc/hosts as `NAMES:ADDRESS`.

@@ -1,6 +1,8 @@
 //! A service's mode, policies, placement and resources as the part `deploy` of a Compose file.
 
 use serde_json::{Value, json};
+use shoal_api::{EndpointMode, ServiceMode};
+use shoal_docker_model::{Limits, Placement, RestartPolicy};
 
 use super::fields::{Fields, compact, duration};
 use super::sections::labels;
@@ -9,11 +11,11 @@ use super::sections::labels;
 pub fn deploy(spec: &mut Fields<'_>) -> Value {
     let (mode, replicas, at_once) = mode(spec.part("Mode"));
     compact(json!({
-        "mode": mode,
+        "mode": mode.word(),
         "replicas": replicas,
         "x-max-concurrent": at_once,
         "labels": spec.convert("Labels", labels),
-        "endpoint_mode": spec.unless("EndpointSpec.Mode", "vip"),
+        "endpoint_mode": spec.unless("EndpointSpec.Mode", EndpointMode::Vip.word()),
         "update_config": update(spec.part("UpdateConfig")),
         "rollback_config": update(spec.part("RollbackConfig")),
         "restart_policy": restart(spec.part("TaskTemplate.RestartPolicy")),
@@ -23,20 +25,22 @@ pub fn deploy(spec: &mut Fields<'_>) -> Value {
 }
 
 /// The mode, the number of tasks, and how many of a job run at a time.
-fn mode(mut it: Fields<'_>) -> (&'static str, Value, Value) {
-    for (field, word) in [("Global", "global"), ("GlobalJob", "global-job")] {
+fn mode(mut it: Fields<'_>) -> (ServiceMode, Value, Value) {
+    for (field, mode) in [("Global", ServiceMode::Global), ("GlobalJob", ServiceMode::GlobalJob)] {
         if it.peek(field).is_object() {
             it.part(field);
-            return (word, Value::Null, Value::Null);
+            return (mode, Value::Null, Value::Null);
         }
     }
     if !it.peek("ReplicatedJob").is_object() {
-        return ("replicated", it.take("Replicated.Replicas"), Value::Null);
+        return (ServiceMode::Replicated, it.take("Replicated.Replicas"), Value::Null);
     }
     let at_once = it.take("ReplicatedJob.MaxConcurrent");
     match it.take("ReplicatedJob.TotalCompletions") {
-        total if total.is_null() || total == at_once => ("replicated-job", at_once, Value::Null),
-        total => ("replicated-job", total, at_once),
+        total if total.is_null() || total == at_once => {
+            (ServiceMode::ReplicatedJob, at_once, Value::Null)
+        }
+        total => (ServiceMode::ReplicatedJob, total, at_once),
     }
 }
 
@@ -52,12 +56,8 @@ fn update(mut it: Fields<'_>) -> Value {
 }
 
 fn restart(mut it: Fields<'_>) -> Value {
-    compact(json!({
-        "condition": it.take("Condition"),
-        "delay": it.convert("Delay", duration),
-        "max_attempts": it.unless("MaxAttempts", 0),
-        "window": it.convert("Window", duration),
-    }))
+    let (delay, window) = (it.convert("Delay", duration), it.convert("Window", duration));
+    it.compose::<RestartPolicy>(json!({ "delay": delay, "window": window }))
 }
 
 fn placement(mut it: Fields<'_>) -> Value {
@@ -65,11 +65,7 @@ fn placement(mut it: Fields<'_>) -> Value {
         it.peek("Spread").as_object()?;
         Some(json!({ "spread": it.take("Spread.SpreadDescriptor") }))
     });
-    compact(json!({
-        "constraints": it.take("Constraints"),
-        "preferences": preferences,
-        "max_replicas_per_node": it.take("MaxReplicas"),
-    }))
+    it.compose::<Placement>(json!({ "preferences": preferences }))
 }
 
 fn resources(mut it: Fields<'_>) -> Value {
@@ -79,12 +75,9 @@ fn resources(mut it: Fields<'_>) -> Value {
         let discrete = compact(json!({ "kind": it.take("Kind"), "value": it.take("Value") }));
         Some(json!({ "discrete_resource_spec": discrete }))
     });
+    let limit = it.convert("Limits.NanoCPUs", cpus);
     compact(json!({
-        "limits": compact(json!({
-            "cpus": it.convert("Limits.NanoCPUs", cpus),
-            "memory": it.take("Limits.MemoryBytes"),
-            "pids": it.take("Limits.Pids"),
-        })),
+        "limits": it.part("Limits").compose::<Limits>(json!({ "cpus": limit })),
         "reservations": compact(json!({
             "cpus": it.convert("Reservations.NanoCPUs", cpus),
             "memory": it.take("Reservations.MemoryBytes"),

@@ -4,6 +4,7 @@
 //! newer engine. So nobody has to keep a list of them.
 
 use serde_json::{Map, Value};
+use shoal_docker_model::Mirror;
 
 /// A part of an object. Paths are names joined by dots. A consumed field becomes null.
 pub struct Fields<'v>(Option<&'v mut Value>);
@@ -65,6 +66,15 @@ impl Fields<'_> {
     /// Consumes a field only if it is what applies anyway.
     pub fn skip(&mut self, path: &str, default: impl Into<Value>) {
         self.convert(path, |it| (*it == default.into()).then_some(()));
+    }
+
+    /// Consumes the fields of `M` that a Compose file has unchanged. Returns their keys and the
+    /// `converted` ones, without empty entries.
+    pub fn compose<M: Mirror>(&mut self, mut converted: Value) -> Value {
+        for key in M::compose_keys() {
+            converted[key.compose] = self.unless(key.json, key.default);
+        }
+        compact(converted)
     }
 
     /// Consumes fields that are the old cluster's own records, not settings.

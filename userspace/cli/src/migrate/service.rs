@@ -1,6 +1,7 @@
 //! A service of a Swarm as a Compose file describes it.
 
 use serde_json::{Map, Value, json};
+use shoal_docker_model::Port;
 
 use super::container::container;
 use super::deploy::deploy;
@@ -125,15 +126,7 @@ impl Describer<'_, '_> {
 }
 
 fn port(mut it: Fields<'_>) -> Option<Value> {
-    if it.peek("Protocol") == "sctp" {
-        return None;
-    }
-    Some(compact(json!({
-        "target": it.take("TargetPort"),
-        "published": it.unless("PublishedPort", 0),
-        "protocol": it.take("Protocol"),
-        "mode": it.take("PublishMode"),
-    })))
+    (it.peek("Protocol") != "sctp").then(|| it.compose::<Port>(json!({})))
 }
 
 fn logging(task: &mut Fields<'_>) -> Value {
