@@ -83,7 +83,10 @@ fn update(mut fields: Fields<'_>) -> Result<UpdateConfig, Error> {
     let config = UpdateConfig {
         parallelism: fields.number("parallelism")?,
         delay_ns: fields.nanos("delay")?.unwrap_or_default(),
-        failure_action: fields.word("failure_action", FailureAction::WORDS)?.unwrap_or_default().into(),
+        failure_action: fields
+            .word("failure_action", FailureAction::WORDS)?
+            .unwrap_or_default()
+            .into(),
         monitor_ns: fields.nanos("monitor")?,
         max_failure_ratio: fields.number("max_failure_ratio")?.unwrap_or_default(),
         order: fields.word("order", UpdateOrder::WORDS)?.unwrap_or_default().into(),
@@ -103,7 +106,14 @@ fn placement(mut fields: Fields<'_>) -> Result<Placement, Error> {
     }
     let max_replicas = fields.number("max_replicas_per_node")?.unwrap_or_default();
     fields.end()?;
-    Ok(Placement { constraints, preferences, max_replicas, ..Placement::default() })
+    // The image determines the platforms, and a label sets the delay.
+    Ok(Placement {
+        constraints,
+        preferences,
+        max_replicas,
+        platforms: Vec::new(),
+        reschedule_after_ns: None,
+    })
 }
 
 fn resources(mut fields: Fields<'_>) -> Result<ResourceRequirements, Error> {

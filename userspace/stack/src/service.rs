@@ -136,8 +136,7 @@ pub(crate) fn read(
         return Err(node.at.error(format!("{what}: there is no image: {help}")));
     };
     fields.refuse(REFUSED)?;
-    let mut container = container(&mut fields, &what)?;
-    image.clone_into(&mut container.image);
+    let mut container = container(&mut fields, image, &what)?;
     container.labels.insert(NAMESPACE_LABEL.to_owned(), scope.stack.to_owned());
     container.mounts = mounts(&mut fields, &what, scope, notes)?;
     container.secrets = files(&mut fields, "secrets", &scope.secrets, scope.budget)?;
@@ -213,7 +212,7 @@ fn awaited(fields: &mut Fields<'_>) -> Result<Vec<(String, Condition)>, Error> {
     Ok(awaited)
 }
 
-fn container(fields: &mut Fields<'_>, what: &str) -> Result<ContainerSpec, Error> {
+fn container(fields: &mut Fields<'_>, image: &str, what: &str) -> Result<ContainerSpec, Error> {
     let text = |text: Option<&str>| text.unwrap_or_default().to_owned();
     let dns = DnsConfig {
         nameservers: fields.texts("dns")?,
@@ -221,6 +220,7 @@ fn container(fields: &mut Fields<'_>, what: &str) -> Result<ContainerSpec, Error
         options: fields.texts("dns_opt")?,
     };
     Ok(ContainerSpec {
+        image: image.to_owned(),
         command: fields.texts("entrypoint")?,
         args: fields.texts("command")?,
         env: environment(fields)?,
@@ -242,7 +242,12 @@ fn container(fields: &mut Fields<'_>, what: &str) -> Result<ContainerSpec, Error
         sysctls: fields.pairs("sysctls")?,
         oom_score_adj: fields.number("oom_score_adj")?.unwrap_or_default(),
         healthcheck: health(fields, what)?,
-        ..ContainerSpec::default()
+        // These refer to other sections of the file; the caller adds them.
+        mounts: Vec::new(),
+        secrets: Vec::new(),
+        configs: Vec::new(),
+        // A file has no registry login.
+        pull_options: None,
     })
 }
 

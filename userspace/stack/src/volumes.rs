@@ -36,7 +36,9 @@ pub(crate) fn long(node: &Node, text: &str) -> Result<Node, String> {
             "nocopy" => no_copy = "true",
             // They mean something with SELinux, or on other systems' disks.
             "z" | "Z" | "cached" | "delegated" | "consistent" => {}
-            option if BindPropagation::WORDS.iter().any(|(word, _)| *word == option) => propagation = option,
+            option if BindPropagation::WORDS.iter().any(|(word, _)| *word == option) => {
+                propagation = option
+            }
             _ => return Err(format!("'{option}' is no option of a volume: use ro or rw")),
         }
     }
@@ -115,7 +117,8 @@ pub(crate) fn mount(
     // Of other systems' disks.
     fields.text("consistency")?;
     if let Some(mut bind) = fields.part("bind")? {
-        mount.propagation = bind.word("propagation", BindPropagation::WORDS)?.unwrap_or_default().into();
+        mount.propagation =
+            bind.word("propagation", BindPropagation::WORDS)?.unwrap_or_default().into();
         let recursive = [("enabled", false), ("disabled", true)];
         mount.non_recursive = bind.word("recursive", &recursive)?.unwrap_or_default();
         bind.ignore(&[("create_host_path", "the folder must exist on the task's node")], notes);

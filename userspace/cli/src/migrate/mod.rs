@@ -10,6 +10,8 @@
 //! 4. `script` makes the commands, and `output` writes the directory.
 //!
 //! Objects are read through `fields`, so each field is either carried over or named in `notes`.
+//! They stay untyped, because a newer engine has fields that `shoal-docker-model` lacks. The model
+//! supplies the keys of the values that need no conversion.
 
 mod container;
 mod deploy;
@@ -25,7 +27,7 @@ mod service;
 mod stack;
 mod swarm;
 #[cfg(test)]
-mod tests;
+pub mod tests;
 
 use std::path::PathBuf;
 

@@ -157,6 +157,11 @@ impl Moved {
     }
 }
 
+/// The spec that `migrate` and a deployment make of the only service of a Swarm.
+pub fn migrated(swarm: Value) -> ServiceSpec {
+    Moved::of(swarm).services().into_values().next().unwrap()
+}
+
 async fn serve(listener: UnixListener, swarm: Value) {
     while let Ok((stream, _)) = listener.accept().await {
         let mut stream = BufReader::new(stream);

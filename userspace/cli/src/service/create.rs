@@ -106,7 +106,8 @@ async fn create(client: &Client, mut spec: ServiceSpec, named: bool) -> anyhow::
     unreachable!("the last attempt returns")
 }
 
-fn spec(args: Args, variable: impl Fn(&str) -> Option<String>) -> anyhow::Result<ServiceSpec> {
+/// The spec that the flags describe, before names are resolved.
+pub fn spec(args: Args, variable: impl Fn(&str) -> Option<String>) -> anyhow::Result<ServiceSpec> {
     let mode = ServiceMode::from(args.mode);
     anyhow::ensure!(
         !mode.is_job() || !args.flags.has_update_config(),

@@ -1,8 +1,8 @@
 //! Keeps the fields of a service's spec that a stack file cannot state.
 //!
 //! A deployment replaces the whole spec, so it would reset what `service update` has set there: a
-//! restricted port would be open to everybody. The test below spells out every field of a spec, so
-//! a new one does not compile until the file states it or it is kept here.
+//! restricted port would be open to everybody. `round_trip_tests` fails for a new field until the
+//! file states it or it is kept here.
 
 use shoal_api::{EndpointSpec, ResourceRequirements, ServiceSpec, TaskSpec};
 

@@ -13,6 +13,8 @@ mod load;
 mod plan;
 mod present;
 mod rm;
+#[cfg(test)]
+mod round_trip_tests;
 
 use clap::Subcommand;
 
