@@ -46,10 +46,10 @@ pub fn print<T: Document>(
 /// How `inspect` prints objects.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub struct Style {
-    /// Print text for people in the place of JSON.
+    /// Print human-readable text instead of JSON.
     #[arg(long)]
     pretty: bool,
-    /// How to print each object: json, or a template such as '{{.ID}}'.
+    /// Output format: json, or a Go template such as '{{.ID}}'.
     #[arg(short, long, value_name = "FORMAT")]
     format: Option<Format>,
 }

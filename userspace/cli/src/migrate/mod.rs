@@ -40,10 +40,10 @@ use crate::say;
 /// Flags and arguments of `shoal migrate`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Socket of the Docker Engine of one of the Swarm's managers.
+    /// Docker Engine socket of a Swarm manager.
     #[arg(long, value_name = "PATH", default_value = "/var/run/docker.sock")]
     docker_socket: PathBuf,
-    /// Folder for the files; there must be none of that name.
+    /// Output directory; it must not exist yet.
     #[arg(value_name = "FOLDER", default_value = "swarm")]
     folder: PathBuf,
 }

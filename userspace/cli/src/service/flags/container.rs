@@ -1,4 +1,4 @@
-//! Flags about what runs: who, where, with which rights (S19, S20).
+//! Flags for the container: its command, user and privileges.
 
 use std::collections::BTreeSet;
 
@@ -13,40 +13,40 @@ pub struct Flags {
     /// Working directory inside the task.
     #[arg(short, long, value_name = "DIR")]
     workdir: Option<String>,
-    /// Who runs the command, by name or number [default: the image's user].
+    /// User that runs the command, by name or ID [default: the image's user].
     #[arg(short, long, value_name = "USER[:GROUP]")]
     user: Option<String>,
-    /// Host name inside the task; may hold placeholders such as {{.Task.Slot}}.
+    /// Hostname of the task; may contain placeholders such as {{.Task.Slot}}.
     #[arg(long, value_name = "NAME")]
     hostname: Option<String>,
-    /// Command in the place of the image's entrypoint.
+    /// Override the image's entrypoint.
     #[arg(long, value_name = "COMMAND", value_parser = parse::words)]
     entrypoint: Option<Words>,
-    /// Give the task a terminal.
+    /// Allocate a pseudo-terminal (TTY).
     #[arg(short, long, num_args = 0..=1, require_equals = true, default_missing_value = "true",
         value_name = "true|false", value_parser = parse::truth)]
     tty: Option<bool>,
-    /// Have an init process pass signals on and reap processes.
+    /// Run an init process that forwards signals and reaps zombie processes.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true",
         value_name = "true|false", value_parser = parse::truth)]
     init: Option<bool>,
-    /// Let nobody write to the task's root file system.
+    /// Mount the task's root file system read-only.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true",
         value_name = "true|false", value_parser = parse::truth)]
     read_only: Option<bool>,
-    /// Signal that asks a task to stop [default: the image's, or SIGTERM].
+    /// Signal that stops a task [default: the image's, or SIGTERM].
     #[arg(long, value_name = "SIGNAL")]
     stop_signal: Option<String>,
-    /// How long a task may take to stop before it is killed [default: 10s].
+    /// Time to wait for a task to stop before killing it [default: 10s].
     #[arg(long, value_name = "DURATION", value_parser = parse::nanos)]
     stop_grace_period: Option<u64>,
-    /// Give a capability to the task.
+    /// Add a Linux capability. Repeatable.
     #[arg(long, value_name = "CAPABILITY")]
     cap_add: Vec<String>,
-    /// Take a capability from the task.
+    /// Drop a Linux capability. Repeatable.
     #[arg(long, value_name = "CAPABILITY")]
     cap_drop: Vec<String>,
-    /// How soon the kernel kills the task when memory is short, -1000 (last) to 1000 (first).
+    /// OOM score adjustment, from -1000 (killed last when memory runs out) to 1000 (killed first).
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     oom_score_adj: Option<i32>,
 }

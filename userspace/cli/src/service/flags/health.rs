@@ -1,32 +1,32 @@
-//! Flags about health checks (S11).
+//! Flags for health checks.
 
 use shoal_api::{ContainerSpec, HealthConfig};
 
 use crate::parse;
 
-/// When and how a task is asked whether it can serve.
+/// The health check of a task.
 #[derive(clap::Args, Clone, Debug, Default, PartialEq)]
 #[group(skip)]
 pub struct Flags {
-    /// Command that ends with 0 while the task can serve, run in it by a shell.
+    /// Health check command, run by a shell inside the task; exit status 0 means healthy.
     #[arg(long, value_name = "COMMAND", allow_hyphen_values = true)]
     health_cmd: Option<String>,
-    /// Time between two checks [default: 30s].
+    /// Interval between health checks [default: 30s].
     #[arg(long, value_name = "DURATION", value_parser = parse::nanos)]
     health_interval: Option<u64>,
-    /// A check that takes longer has failed [default: 30s].
+    /// Timeout of one health check [default: 30s].
     #[arg(long, value_name = "DURATION", value_parser = parse::nanos)]
     health_timeout: Option<u64>,
-    /// Failures in a row that make a task unhealthy; it is replaced then [default: 3].
+    /// Consecutive failures after which a task is unhealthy and is replaced [default: 3].
     #[arg(long, value_name = "N")]
     health_retries: Option<u64>,
-    /// Time after the start in which failures do not count.
+    /// Start period in which failed health checks do not count.
     #[arg(long, value_name = "DURATION", value_parser = parse::nanos)]
     health_start_period: Option<u64>,
-    /// Longest time between two checks until the first one succeeds [default: 5s].
+    /// Maximum interval between health checks until the first one succeeds [default: 5s].
     #[arg(long, value_name = "DURATION", value_parser = parse::nanos)]
     health_start_interval: Option<u64>,
-    /// Run no checks, even if the image has one.
+    /// Disable health checks, including the image's.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true",
         value_name = "true|false", value_parser = parse::truth)]
     no_healthcheck: Option<bool>,

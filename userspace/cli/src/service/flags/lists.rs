@@ -1,5 +1,5 @@
-//! Flags that can be given several times: `--env` of `create`, `--env-add` and `--env-rm` of
-//! `update`. One table for all three.
+//! Repeatable flags: `--env` of `create`, and `--env-add` and `--env-rm` of `update`, from one
+//! table.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -60,7 +60,7 @@ macro_rules! lists {
         #[group(skip)]
         pub struct Removed {
             $(
-                #[arg(help = concat!("Take away what --", $add, " gave"), id = $rm, long = $rm, value_parser = $by_parse, value_name = $by_value)]
+                #[arg(help = concat!("Remove an entry that --", $add, " added"), id = $rm, long = $rm, value_parser = $by_parse, value_name = $by_value)]
                 $field: Vec<$by>,
             )*
         }
@@ -74,29 +74,29 @@ macro_rules! lists {
 }
 
 lists! {
-    /// Set a label of the service.
+    /// Set a service label.
     labels: "label" ['l'], "label-add" => Pair, parse::label, "KEY[=VALUE]";
         "label-rm" => String, any, "KEY";
-    /// Set a label of the containers.
+    /// Set a container label.
     container_labels: "container-label", "container-label-add" => Pair, parse::label, "KEY[=VALUE]";
         "container-label-rm" => String, any, "KEY";
-    /// Set an environment variable; without a value it is taken from this environment.
+    /// Set an environment variable; without a value, it is copied from the current environment.
     env: "env" ['e'], "env-add" => String, parse::env, "NAME[=VALUE]";
         "env-rm" => String, any, "NAME";
-    /// Mount a folder, a volume or a tmpfs: type=bind,source=/srv,target=/data,readonly.
+    /// Add a bind mount, volume or tmpfs: type=bind,source=/srv,target=/data,readonly.
     mounts: "mount", "mount-add" => Mount, mount, "MOUNT";
         "mount-rm" => String, any, "TARGET";
-    /// Give the tasks a secret as a file below /run/secrets: key, or
+    /// Mount a secret as a file in /run/secrets: key, or
     /// source=key,target=tls/key,uid=1000,gid=1000,mode=0400.
     secrets: "secret", "secret-add" => FileReference, files::reference, "SECRET";
         "secret-rm" => String, any, "SECRET";
-    /// Give the tasks a config as a file: conf, or source=conf,target=/etc/conf,mode=0440.
+    /// Mount a config as a file: conf, or source=conf,target=/etc/conf,mode=0440.
     configs: "config", "config-add" => FileReference, files::reference, "CONFIG";
         "config-rm" => String, any, "CONFIG";
-    /// What a node must be like, such as node.labels.disk==ssd.
+    /// Add a placement constraint, such as node.labels.disk==ssd.
     constraints: "constraint", "constraint-add" => String, any, "EXPRESSION";
         "constraint-rm" => String, any, "EXPRESSION";
-    /// What to spread the tasks over, such as spread=node.labels.zone.
+    /// Add a placement preference, such as spread=node.labels.zone.
     preferences: "placement-pref", "placement-pref-add"
             => PlacementPreference, parse::preference, "spread=LABEL";
         "placement-pref-rm" => PlacementPreference, parse::preference, "spread=LABEL";
@@ -104,36 +104,36 @@ lists! {
     /// published=8080,target=80,protocol=tcp,mode=ingress|host.
     ports: "publish" ['p'], "publish-add" => Ports, publish::parse, "PORT";
         "publish-rm" => Ports, publish::parse, "TARGET";
-    /// Answer published ports only to clients of this network, such as 10.0.0.0/8 or 2001:db8::/32,
-    /// and of others given so; everybody else hears nothing. Without any, everybody is answered.
-    /// The nodes' own clients always are, each by its own node.
+    /// Allow only this source CIDR, such as 10.0.0.0/8 or 2001:db8::/32, to reach published ports;
+    /// drop other traffic. Clients on a node are always allowed through that node. Repeatable
+    /// [default: allow all].
     allow_from: "allow-from", "allow-from-add" => IpNetwork, parse::network, "NETWORK";
         "allow-from-rm" => IpNetwork, parse::network, "NETWORK";
-    /// Put the tasks on a network: backend, or name=backend,alias=db.
+    /// Attach the tasks to a network: backend, or name=backend,alias=db.
     networks: "network", "network-add" => NetworkAttachmentConfig, networks::attachment, "NETWORK";
         "network-rm" => String, any, "NETWORK";
-    /// Add a group to the user's.
+    /// Add a supplementary group.
     groups: "group", "group-add" => String, any, "GROUP";
         "group-rm" => String, any, "GROUP";
-    /// Ask this DNS server.
+    /// Add a DNS server.
     dns: "dns", "dns-add" => String, parse::ip, "IP";
         "dns-rm" => String, any, "IP";
-    /// Set an option of the resolver.
+    /// Set a DNS resolver option.
     dns_options: "dns-option", "dns-option-add" => String, any, "OPTION";
         "dns-option-rm" => String, any, "OPTION";
-    /// Look names up in this domain.
+    /// Add a DNS search domain.
     dns_search: "dns-search", "dns-search-add" => String, parse::domain, "DOMAIN";
         "dns-search-rm" => String, any, "DOMAIN";
-    /// Add a line to /etc/hosts.
+    /// Add an entry to /etc/hosts.
     hosts: "host", "host-add" => String, parse::host, "NAME:IP";
         "host-rm" => String, any, "NAME[:IP]";
-    /// Set a kernel parameter of the task.
+    /// Set a kernel parameter (sysctl) in the task.
     sysctls: "sysctl", "sysctl-add" => Pair, parse::option, "KEY=VALUE";
         "sysctl-rm" => String, any, "KEY";
-    /// Limit what a process may use.
+    /// Set a resource limit (ulimit), such as nofile=1024:2048.
     ulimits: "ulimit", "ulimit-add" => Ulimit, parse::ulimit, "NAME=SOFT[:HARD]";
         "ulimit-rm" => String, any, "NAME";
-    /// Reserve so many of a node's generic resources.
+    /// Reserve generic resources of a node, such as GPU=1.
     generic_resources: "generic-resource", "generic-resource-add"
             => GenericResource, parse::counted, "KIND=N";
         "generic-resource-rm" => String, any, "KIND";

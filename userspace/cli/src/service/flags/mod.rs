@@ -26,24 +26,24 @@ use crate::parse;
 #[derive(clap::Args, Clone, Debug, Default, PartialEq)]
 #[group(skip)]
 pub struct Flags {
-    /// How many tasks to run; of a job, how often to run it to its end [default: 1].
+    /// Number of tasks; for a job, the number of completions [default: 1].
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     replicas: Option<u64>,
-    /// How many tasks of a job run at a time [default: all].
+    /// Maximum number of tasks that a job runs at a time [default: all].
     #[arg(long, value_name = "N")]
     max_concurrent: Option<u64>,
-    /// How many tasks one node may have, 0 for any number.
+    /// Maximum number of tasks per node; 0 for no limit.
     #[arg(long, value_name = "N")]
     replicas_max_per_node: Option<u64>,
-    /// How clients find the tasks: vip or dnsrr [default: vip].
+    /// Service discovery mode: vip (virtual IP) or dnsrr (DNS round robin) [default: vip].
     #[arg(long, value_name = "MODE", value_parser = endpoint_mode)]
     endpoint_mode: Option<EndpointMode>,
-    /// What keeps a client's connections to published ports with one task: client-ip or none
-    /// [default: none]. A change moves clients to other tasks: most established connections break.
+    /// Session affinity (sticky sessions) on published ports: client-ip or none [default: none].
+    /// Changing it moves clients to other tasks and breaks most established connections.
     #[arg(long, value_name = "KIND", value_parser = shoal_api::labels::affinity)]
     affinity: Option<Affinity>,
-    /// How long a task's node must be down before the task is replaced: a duration, never, or
-    /// default, which is 0s, or 5m for tasks with a node-local volume and global services.
+    /// How long a node must be down before its tasks are rescheduled: a duration, never, or
+    /// default. The default is 0s, or 5m for global services and tasks with a node-local volume.
     #[arg(long, value_name = "DURATION", value_parser = reschedule_after)]
     reschedule_after: Option<RescheduleAfter>,
     #[command(flatten)]
@@ -58,17 +58,17 @@ pub struct Flags {
     update: policies::Update,
     #[command(flatten)]
     rollback: policies::Rollback,
-    /// Where the tasks' output goes: json-file, local or none.
+    /// Logging driver: json-file, local or none.
     #[arg(long, value_name = "DRIVER")]
     log_driver: Option<String>,
-    /// An option of the log driver, such as max-size=10m.
+    /// Logging driver option, such as max-size=10m. Repeatable.
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse::option)]
     log_opt: Vec<(String, String)>,
-    /// Send the nodes what Docker's client knows of the image's registry, so that they can pull it.
+    /// Send the Docker client's registry credentials to the nodes, so that they can pull the image.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true",
         value_name = "true|false", value_parser = parse::truth)]
     with_registry_auth: Option<bool>,
-    /// Do not ask the registry for the image's digest: each node runs what the name means then.
+    /// Do not resolve the image tag to a digest; each node resolves the tag itself.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true",
         value_name = "true|false", value_parser = parse::truth)]
     no_resolve_image: Option<bool>,
@@ -80,17 +80,17 @@ pub struct Flags {
 #[derive(clap::Args, Clone, Copy, Debug)]
 #[group(skip)]
 pub struct Wait {
-    /// Return at once instead of waiting until the service has converged.
+    /// Exit immediately instead of waiting for the service to converge.
     #[arg(short, long, num_args = 0..=1, require_equals = true, default_missing_value = "true",
         value_name = "true|false", default_value = "false", hide_default_value = true,
         value_parser = parse::truth, action = clap::ArgAction::Set)]
     pub detach: bool,
-    /// Print no progress.
+    /// Suppress progress output.
     #[arg(short, long, num_args = 0..=1, require_equals = true, default_missing_value = "true",
         value_name = "true|false", default_value = "false", hide_default_value = true,
         value_parser = parse::truth, action = clap::ArgAction::Set)]
     pub quiet: bool,
-    /// Wait no longer than this, and end with 1 then; the change goes on.
+    /// Stop waiting after this time and exit with status 1; the change continues.
     #[arg(long, value_name = "DURATION", value_parser = parse::nanos)]
     pub timeout: Option<u64>,
 }

@@ -1,25 +1,24 @@
-//! Flags about when tasks are restarted (S7), and how they are replaced in updates and rollbacks
-//! (S8, S9).
+//! Flags for the restart, update and rollback policies.
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use shoal_api::{FailureAction, RestartCondition, TaskSpec, UpdateConfig, UpdateOrder, Words};
 
 use crate::parse;
 
-/// When a task that ended is replaced.
+/// The restart policy.
 #[derive(clap::Args, Clone, Debug, Default, PartialEq)]
 #[group(skip)]
 pub struct Restart {
-    /// When a task that ended is replaced [default: any].
+    /// Condition for restarting a task that has exited [default: any].
     #[arg(long, value_name = "CONDITION", value_parser = one_of(RestartCondition::WORDS))]
     restart_condition: Option<RestartCondition>,
-    /// How long after its end a task is replaced [default: 5s].
+    /// Delay before a task is restarted [default: 5s].
     #[arg(long, value_name = "DURATION", value_parser = parse::nanos)]
     restart_delay: Option<u64>,
-    /// How often a task is replaced within the window, 0 for without end.
+    /// Maximum number of restarts within the restart window; 0 for no limit.
     #[arg(long, value_name = "N")]
     restart_max_attempts: Option<u64>,
-    /// How far back replacements count, 0 for ever.
+    /// Time window in which restarts are counted; 0 counts all.
     #[arg(long, value_name = "DURATION", value_parser = parse::nanos)]
     restart_window: Option<u64>,
 }
@@ -64,27 +63,27 @@ macro_rules! policy {
         #[derive(clap::Args, Clone, Debug, Default, PartialEq)]
         #[group(skip)]
         pub struct $name {
-            #[arg(help = concat!("How many tasks ", $what, " replaces at a time, 0 for all [default: 1]"),
+            #[arg(help = concat!("Maximum number of tasks that ", $what, " replaces at a time; 0 for all [default: 1]"),
                 id = concat!($prefix, "-parallelism"), long = concat!($prefix, "-parallelism"),
                 value_name = "N")]
             parallelism: Option<u64>,
-            #[arg(help = concat!("How long ", $what, " waits between tasks [default: 0s]"),
+            #[arg(help = concat!("Delay between tasks during ", $what, " [default: 0s]"),
                 id = concat!($prefix, "-delay"), long = concat!($prefix, "-delay"),
                 value_name = "DURATION", value_parser = parse::nanos)]
             delay: Option<u64>,
-            #[arg(help = concat!("How long a new task of ", $what, " is watched for failure [default: 5s]"),
+            #[arg(help = concat!("Time to monitor each new task for failure during ", $what, " [default: 5s]"),
                 id = concat!($prefix, "-monitor"), long = concat!($prefix, "-monitor"),
                 value_name = "DURATION", value_parser = parse::nanos)]
             monitor: Option<u64>,
-            #[arg(help = concat!("What happens when ", $what, " fails [default: pause]"),
+            #[arg(help = concat!("Action to take when ", $what, " fails [default: pause]"),
                 id = concat!($prefix, "-failure-action"), value_parser = one_of($actions),
                 long = concat!($prefix, "-failure-action"), value_name = "ACTION")]
             failure_action: Option<FailureAction>,
-            #[arg(help = concat!("Which share of tasks may fail in ", $what, ", 0 to 1 [default: 0]"),
+            #[arg(help = concat!("Fraction of tasks that may fail during ", $what, ", from 0 to 1 [default: 0]"),
                 id = concat!($prefix, "-max-failure-ratio"), value_parser = ratio,
                 long = concat!($prefix, "-max-failure-ratio"), value_name = "RATIO")]
             max_failure_ratio: Option<f64>,
-            /// Whether the old or the new task goes first [default: stop-first].
+            /// Whether to stop the old task or start the new one first [default: stop-first].
             #[arg(id = concat!($prefix, "-order"), value_parser = one_of(UpdateOrder::WORDS),
                 long = concat!($prefix, "-order"), value_name = "ORDER")]
             order: Option<UpdateOrder>,

@@ -1,4 +1,4 @@
-//! Flags about what a task needs and may use (S6).
+//! Flags for resource limits and reservations.
 
 use shoal_api::TaskSpec;
 
@@ -8,26 +8,26 @@ use crate::parse;
 #[derive(clap::Args, Clone, Debug, Default, PartialEq)]
 #[group(skip)]
 pub struct Flags {
-    /// Most CPUs that a task may use, such as 0.5; 0 for any number.
+    /// CPU limit per task, such as 0.5; 0 for no limit.
     #[arg(long, value_name = "CPUS", value_parser = parse::cpus)]
     limit_cpu: Option<u64>,
-    /// Most memory that a task may use, such as 64m; 0 for any amount.
+    /// Memory limit per task, such as 64m; 0 for no limit.
     #[arg(long, value_name = "BYTES", value_parser = parse::bytes)]
     limit_memory: Option<u64>,
-    /// Most processes that a task may have; 0 for any number.
+    /// Process limit per task; 0 for no limit.
     #[arg(long, value_name = "N")]
     limit_pids: Option<u64>,
-    /// CPUs that must be free on a task's node.
+    /// CPUs to reserve on the node for each task.
     #[arg(long, value_name = "CPUS", value_parser = parse::cpus)]
     reserve_cpu: Option<u64>,
-    /// Memory that must be free on a task's node.
+    /// Memory to reserve on the node for each task.
     #[arg(long, value_name = "BYTES", value_parser = parse::bytes)]
     reserve_memory: Option<u64>,
-    /// Swap beside the memory limit, -1 for any amount.
+    /// Swap limit, in addition to the memory limit; -1 for no limit.
     #[arg(long, value_name = "BYTES", value_parser = parse::bytes_or_unlimited,
         allow_negative_numbers = true)]
     memory_swap: Option<i64>,
-    /// How much the kernel likes to swap, 0-100, -1 for the host's own.
+    /// Swappiness, from 0 to 100; -1 for the host's setting.
     #[arg(long, value_name = "N", value_parser = parse::swappiness,
         allow_negative_numbers = true)]
     memory_swappiness: Option<i64>,
