@@ -37,7 +37,7 @@ pub(crate) fn long(node: &Node, text: &str) -> Result<Node, String> {
             // They mean something with SELinux, or on other systems' disks.
             "z" | "Z" | "cached" | "delegated" | "consistent" => {}
             option if BindPropagation::WORDS.iter().any(|(word, _)| *word == option) => {
-                propagation = option
+                propagation = option;
             }
             _ => return Err(format!("'{option}' is no option of a volume: use ro or rw")),
         }

@@ -78,7 +78,7 @@ fn set(mount: &mut Mount, field: &str, given: &mut Vec<&'static str>) -> Result<
             _ => return Err(bad()),
         },
         "bind-propagation" => {
-            mount.propagation = BindPropagation::from_word(value).ok_or_else(bad)?.into()
+            mount.propagation = BindPropagation::from_word(value).ok_or_else(bad)?.into();
         }
         "bind-nonrecursive" => mount.non_recursive = truth()?,
         "bind-recursive" => match value {
