@@ -1,4 +1,4 @@
-//! What a client is told when something does not go: Docker's status and `{"message": …}`.
+//! Error responses: Docker's HTTP status and `{"message": …}`.
 //!
 //! No other file maps gRPC's codes to statuses.
 

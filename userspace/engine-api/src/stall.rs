@@ -1,4 +1,5 @@
-//! A client that asks and does not read its answer is let go, so that the answer's memory is.
+//! Write timeout: a client that does not read its response is disconnected, which frees the
+//! response's memory.
 //!
 //! Streams are another matter: of those hardly anything is held, and a pager may stop for hours.
 

@@ -1,4 +1,4 @@
-//! What Docker shows of a node.
+//! The response body of a node.
 
 use serde_json::{Value, json};
 use shoal_api::{ListNodesResponse, Node};

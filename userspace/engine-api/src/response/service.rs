@@ -1,4 +1,4 @@
-//! What Docker shows of a service.
+//! The response body of a service.
 
 use serde_json::{Value, json};
 use shoal_api::{Service, ServiceStatus, UpdateStatus, VirtualIp};

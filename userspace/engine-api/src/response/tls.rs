@@ -1,4 +1,4 @@
-//! What a root certificate says of itself, in the fields that Docker calls `TLSInfo`.
+//! `TLSInfo`: the subject and public key of a root certificate.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

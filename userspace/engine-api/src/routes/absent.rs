@@ -1,4 +1,5 @@
-//! What is not the cluster's: the host's engine answers, or one sentence says what is missing.
+//! The fallback route: requests that are not for the cluster go to the host's Docker Engine, or get
+//! an error that says what is missing.
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};

@@ -1,4 +1,4 @@
-//! What clients ask first: who is there, what it speaks, and how it is.
+//! System endpoints: ping, version and info.
 
 use axum::Router;
 use axum::extract::State;
