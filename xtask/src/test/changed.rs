@@ -25,7 +25,10 @@ const PARTS: [(&[&str], &str); 4] = [
         &["userspace/agent/", "userspace/shim/", "userspace/images/", "userspace/proxy/"],
         "exec|files|images|logs|host_network",
     ),
-    (&["userspace/cli/", "userspace/docker-model/", "userspace/engine-api/", "userspace/stack/"], "engine_api|stack"),
+    (
+        &["userspace/cli/", "userspace/docker-model/", "userspace/engine-api/", "userspace/stack/"],
+        "engine_api|stack",
+    ),
 ];
 /// The manual's commands.
 const MANUAL: &str = "test(/^manual::/)";
