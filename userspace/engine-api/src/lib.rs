@@ -8,26 +8,26 @@
 //! node's tasks and images, and the rest says that it is missing.
 //!
 //! [`server`] reads requests and bounds what a client can hold; `version` finds out what a client
-//! speaks; `routes` has the endpoints; `spec` reads and writes what users send and get back;
-//! `shown` writes what they only read.
+//! speaks; `routes` has the endpoints; `response` writes the objects that clients read.
+//! The specs in them are those of `shoal-docker-model`.
 
-mod ask;
 mod body;
 mod daemon;
+mod disconnect;
+mod drain;
 mod engine;
 mod error;
 mod execs;
 mod filters;
 mod find;
-mod gone;
+mod logs;
 mod native;
-mod object;
-mod rest;
+mod request;
+mod response;
 mod routes;
 mod server;
-mod shown;
-mod spec;
 mod stall;
+mod terminal;
 #[cfg(test)]
 mod tests;
 mod time;

@@ -27,11 +27,11 @@ use tower::{BoxError, Service as _};
 use tracing::{debug, warn};
 
 use crate::daemon::Daemon;
+use crate::disconnect::Disconnect;
+use crate::drain::ReadToEnd;
 use crate::engine::Engine;
 use crate::error::Error;
 use crate::execs::{Enter, Execs};
-use crate::gone::Gone;
-use crate::rest::ReadToEnd;
 use crate::stall::{IsStream, Watched};
 use crate::{routes, version};
 
@@ -44,7 +44,7 @@ const IDLE_MAX: Duration = Duration::from_secs(60);
 /// What is held of a request's headers or of an answer that is written: a login may be long.
 const BUFFER: usize = 64 << 10;
 /// How long a client may take nothing of an answer that is held for it.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a connection keeps its place in any case.
 const GREETING: Duration = Duration::from_secs(1);
 /// After a connection that could not be taken, as when no file descriptor is free.
@@ -131,7 +131,7 @@ impl ForOthers {
         user: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
         gone: CancellationToken,
     ) {
-        let router = self.0.layer(Extension(Gone(gone)));
+        let router = self.0.layer(Extension(Disconnect(gone)));
         converse(router, user, CancellationToken::new()).await;
     }
 }
@@ -145,7 +145,7 @@ async fn converse(
     crowded: CancellationToken,
 ) {
     let is_stream = Arc::new(AtomicBool::new(false));
-    let stream = TokioIo::new(Watched::new(client, PATIENCE, is_stream.clone()));
+    let stream = TokioIo::new(Watched::new(client, WRITE_TIMEOUT, is_stream.clone()));
     let service = service_fn(move |request| {
         let (router, is_stream) = (router.clone(), is_stream.clone());
         async move {

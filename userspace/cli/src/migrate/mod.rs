@@ -10,6 +10,8 @@
 //! 4. `script` makes the commands, and `output` writes the directory.
 //!
 //! Objects are read through `fields`, so each field is either carried over or named in `notes`.
+//! They stay untyped, because a newer engine has fields that `shoal-docker-model` lacks. The model
+//! supplies the keys of the values that need no conversion.
 
 mod container;
 mod deploy;
@@ -25,7 +27,7 @@ mod service;
 mod stack;
 mod swarm;
 #[cfg(test)]
-mod tests;
+pub mod tests;
 
 use std::path::PathBuf;
 
@@ -38,10 +40,10 @@ use crate::say;
 /// Flags and arguments of `shoal migrate`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Socket of the Docker Engine of one of the Swarm's managers.
+    /// Docker Engine socket of a Swarm manager.
     #[arg(long, value_name = "PATH", default_value = "/var/run/docker.sock")]
     docker_socket: PathBuf,
-    /// Folder for the files; there must be none of that name.
+    /// Output directory; it must not exist yet.
     #[arg(value_name = "FOLDER", default_value = "swarm")]
     folder: PathBuf,
 }

@@ -3,7 +3,7 @@
 
 mod change;
 mod convergence;
-mod create;
+pub mod create;
 mod envfile;
 mod files;
 mod flags;

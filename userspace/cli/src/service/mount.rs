@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use shoal_api::{BindPropagation, Mount, MountType};
+use shoal_api::{BindPropagation, Mount, MountType, Words as _};
 
 use crate::parse;
 
@@ -77,7 +77,9 @@ fn set(mount: &mut Mount, field: &str, given: &mut Vec<&'static str>) -> Result<
             "default" | "consistent" | "cached" | "delegated" => {}
             _ => return Err(bad()),
         },
-        "bind-propagation" => mount.propagation = propagation(value).ok_or_else(bad)?.into(),
+        "bind-propagation" => {
+            mount.propagation = BindPropagation::from_word(value).ok_or_else(bad)?.into();
+        }
         "bind-nonrecursive" => mount.non_recursive = truth()?,
         "bind-recursive" => match value {
             "enabled" => {}
@@ -110,22 +112,12 @@ fn set(mount: &mut Mount, field: &str, given: &mut Vec<&'static str>) -> Result<
 }
 
 fn kind(word: &str) -> Result<MountType, String> {
-    match word.to_ascii_lowercase().as_str() {
-        "bind" => Ok(MountType::Bind),
-        "volume" => Ok(MountType::Volume),
-        "tmpfs" => Ok(MountType::Tmpfs),
+    MountType::from_word(word).ok_or_else(|| match word.to_ascii_lowercase().as_str() {
         other @ ("npipe" | "cluster" | "image") => {
-            Err(format!("mount type {other} is not supported: use bind, volume or tmpfs"))
+            format!("mount type {other} is not supported: use bind, volume or tmpfs")
         }
-        other => Err(format!("invalid mount type '{other}': use bind, volume or tmpfs")),
-    }
-}
-
-fn propagation(word: &str) -> Option<BindPropagation> {
-    use BindPropagation::{Private, Rprivate, Rshared, Rslave, Shared, Slave};
-    let all = [Rprivate, Private, Rshared, Shared, Rslave, Slave];
-    let word = word.to_ascii_lowercase();
-    all.into_iter().find(|propagation| propagation.word() == word)
+        other => format!("invalid mount type '{other}': use bind, volume or tmpfs"),
+    })
 }
 
 /// `./data` is a folder of where the command is typed.

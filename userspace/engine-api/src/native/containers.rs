@@ -7,15 +7,15 @@ use axum::extract::State;
 use axum::response::Response;
 use serde_json::{Value, json};
 use shoal_api::{ListOwnTasksRequest, Task, TaskState};
+use shoal_docker_model::Texts;
 
-use crate::ask::{Query, Word};
 use crate::body::ok;
 use crate::daemon::Daemon;
 use crate::error::Error;
 use crate::filters::Filters;
 use crate::find::find;
-use crate::spec::Texts;
-use crate::{shown, time};
+use crate::request::{Query, Word};
+use crate::{response, time};
 
 /// What a list of containers is filtered by.
 const FILTERS: [&str; 4] = ["id", "name", "label", "status"];
@@ -88,7 +88,7 @@ fn status(task: &Task) -> String {
 
 pub async fn list(State(daemon): State<Daemon>, query: Query) -> Result<Response, Error> {
     let filters = Filters::read(&query, &FILTERS)?;
-    let all = query.says("all") || filters.has("status");
+    let all = query.is_true("all") || filters.has("status");
     let is_wanted = |task: &&Task| {
         (all || task.state() == TaskState::Running)
             && filters.begins("id", &task.id)
@@ -133,10 +133,10 @@ pub fn shown(task: &Task) -> Response {
     let (path, args) = (words.next().unwrap_or_default(), words.collect::<Vec<_>>());
     let is_running = task.state() == TaskState::Running;
     let [started, finished] =
-        [is_running, !is_running].map(|it| time::shown(if it { status.timestamp_ns } else { 0 }));
+        [is_running, !is_running].map(|it| time::rfc3339(if it { status.timestamp_ns } else { 0 }));
     let container = json!({
         "Id": task.id,
-        "Created": time::shown(created(task)),
+        "Created": time::rfc3339(created(task)),
         "Path": path,
         "Args": args,
         "State": {
@@ -160,7 +160,7 @@ pub fn shown(task: &Task) -> Response {
         },
         "NetworkSettings": { "Networks": {} },
     });
-    let mut all = shown::task(task, &BTreeMap::new());
+    let mut all = response::task(task, &BTreeMap::new());
     if let (Value::Object(all), Value::Object(container)) = (&mut all, container) {
         all.extend(container);
     }

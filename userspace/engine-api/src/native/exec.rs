@@ -15,6 +15,7 @@ use axum::response::{IntoResponse as _, Response};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use serde_json::json;
+use shoal_docker_model::object;
 use tokio::io::{
     AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadHalf, WriteHalf, split,
 };
@@ -23,14 +24,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::body::{Json, json, ok};
 use crate::daemon::Daemon;
+use crate::disconnect::Disconnect;
 use crate::error::Error;
 use crate::execs::{Exec, Here, Kept};
-use crate::gone::Gone;
-use crate::object::object;
-use crate::routes::logs::frame;
+use crate::logs::frame;
 use crate::stall::IsStream;
-
-use super::terminal::{Sides, Terminal};
+use crate::terminal::{Sides, Terminal};
 
 /// Exit code of one that was killed.
 const KILLED: i32 = 137;
@@ -39,7 +38,7 @@ const PIECE: usize = 32 << 10;
 
 object! {
     /// What a client wants to run.
-    Wish {
+    ExecConfig {
         argv: Vec<String> = "Cmd",
         env: Vec<String> = "Env",
         dir: String = "WorkingDir",
@@ -66,19 +65,19 @@ pub async fn create(
     task_dir: String,
     request: Request,
 ) -> Result<Response, Error> {
-    let Json(wish) = Json::<Wish>::from_request(request, &()).await?;
-    if wish.argv.is_empty() {
+    let Json(config) = Json::<ExecConfig>::from_request(request, &()).await?;
+    if config.argv.is_empty() {
         return Err(Error::bad("No exec command specified"));
     }
     let exec = Exec {
         task_dir,
-        argv: wish.argv,
-        env: wish.env,
-        dir: wish.dir,
-        user: wish.user,
-        terminal: wish.terminal,
-        size: wish.size,
-        stdin: wish.stdin,
+        argv: config.argv,
+        env: config.env,
+        dir: config.dir,
+        user: config.user,
+        terminal: config.terminal,
+        size: config.size,
+        stdin: config.stdin,
     };
     let id = daemon.execs.add(Kept::Here(Here { container, exec, ..Here::default() }));
     Ok(json(StatusCode::CREATED, &json!({ "Id": id })))
@@ -92,7 +91,7 @@ pub async fn start(
     mut request: Request,
 ) -> Result<Response, Error> {
     let client = hyper::upgrade::on(&mut request);
-    let gone = request.extensions().get().map(|Gone(gone)| gone.clone()).unwrap_or_default();
+    let gone = request.extensions().get().map(|Disconnect(gone)| gone.clone()).unwrap_or_default();
     let wants = request.headers().get(UPGRADE).cloned();
     let Json(start) = Json::<Start>::from_request(request, &()).await?;
     if !start.detach && wants.is_none() {

@@ -16,11 +16,11 @@ use shoal_api::{
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::ask::{Login, Query, Word};
 use crate::body::ok;
 use crate::daemon::Daemon;
 use crate::error::Error;
 use crate::filters::Filters;
+use crate::request::{Login, Query, Word};
 use crate::stall::IsStream;
 use crate::time;
 
@@ -74,7 +74,7 @@ pub async fn inspect(State(daemon): State<Daemon>, Word(path): Word) -> Result<R
     let image = answer.image.ok_or_else(|| Error::unexpected("image"))?;
     let config: Value = serde_json::from_slice(&image.config).unwrap_or_default();
     let mut shown = shown(&image);
-    shown["Created"] = time::shown(image.created_at_ns).into();
+    shown["Created"] = time::rfc3339(image.created_at_ns).into();
     shown["Architecture"] = config["architecture"].clone();
     shown["Os"] = config["os"].clone();
     shown["Config"] = config["config"].clone();
@@ -91,7 +91,7 @@ pub async fn remove(
     Word(image): Word,
     query: Query,
 ) -> Result<Response, Error> {
-    let request = RemoveImageRequest { image, force: query.says("force") };
+    let request = RemoveImageRequest { image, force: query.is_true("force") };
     let removed = daemon.images().remove(request).await?.into_inner();
     let mut shown: Vec<Value> =
         removed.untagged.iter().map(|name| json!({ "Untagged": name })).collect();

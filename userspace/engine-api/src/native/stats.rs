@@ -13,10 +13,10 @@ use serde_json::{Map, Value, json};
 use shoal_api::Task;
 
 use super::containers::one;
-use crate::ask::{Query, Word};
 use crate::body::ok;
 use crate::daemon::Daemon;
 use crate::error::Error;
+use crate::request::{Query, Word};
 use crate::stall::IsStream;
 use crate::time;
 
@@ -30,8 +30,8 @@ pub async fn stats(
 ) -> Result<Response, Error> {
     let task = one(&daemon, &id).await?;
     let first = read(&task);
-    if !query.get("stream").is_empty() && !query.says("stream") {
-        if query.says("one-shot") {
+    if !query.get("stream").is_empty() && !query.is_true("stream") {
+        if query.is_true("one-shot") {
             return Ok(ok(&with(first, &Value::Null)));
         }
         tokio::time::sleep(PERIOD).await;
@@ -83,7 +83,7 @@ fn read(task: &Task) -> Value {
     let limit = resources.limits.map_or(0, |limits| limits.memory_bytes);
     let total = fs::read_to_string("/proc/meminfo").ok().and_then(|it| field(&it, "MemTotal:"));
     json!({
-        "read": time::shown(time::now()),
+        "read": time::rfc3339(time::now()),
         "name": format!("/{}.{}", task.name(), task.id),
         "id": task.id,
         "num_procs": 0,

@@ -15,14 +15,14 @@ use shoal_api::{
     Meta, RemoveConfigRequest, RemoveSecretRequest, Secret, UpdateConfigRequest,
     UpdateSecretRequest,
 };
+use shoal_docker_model::FileSpec;
 
-use crate::ask::{Query, Word};
 use crate::body::{Json, json, ok};
 use crate::daemon::Daemon;
 use crate::error::Error;
 use crate::filters::Filters;
-use crate::shown;
-use crate::spec::FileSpec;
+use crate::request::{Query, Word};
+use crate::response;
 
 pub fn routes() -> Router<Daemon> {
     ["/secrets", "/configs"].into_iter().fold(Router::new(), |router, path| {
@@ -83,8 +83,8 @@ impl File {
             && filters.labels("label", &self.spec.labels)
     }
 
-    fn show(&self) -> shown::File {
-        shown::File::of(&self.id, self.meta.as_ref(), &self.spec)
+    fn show(&self) -> response::File {
+        response::File::of(&self.id, self.meta.as_ref(), &self.spec)
     }
 }
 

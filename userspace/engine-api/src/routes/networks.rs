@@ -9,18 +9,18 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
 use serde_json::{Value, json};
 use shoal_api::{CreateNetworkRequest, Everybody, Network, Predefined, RemoveNetworkRequest};
+use shoal_docker_model::NetworkRequest;
 use tokio::time::Instant;
 use tracing::debug;
 
-use crate::ask::{Query, Word};
 use crate::body::{Json, json, ok};
 use crate::daemon::Daemon;
 use crate::engine::object;
 use crate::error::Error;
 use crate::filters::Filters;
-use crate::spec::NetworkRequest;
+use crate::request::{Query, Word};
 use crate::version::Version;
-use crate::{shown, time};
+use crate::{response, time};
 
 pub fn routes() -> Router<Daemon> {
     Router::new()
@@ -85,7 +85,7 @@ async fn list(
     let is_shown = |network: &&Network| others.is_none() || network.predefined().is_none();
     let wanted = networks.iter().filter(|network| is_wanted(network, &filters)).filter(is_shown);
     let mut listed: Vec<Value> =
-        wanted.map(|network| json!(shown::Network::of(network, version))).collect();
+        wanted.map(|network| json!(response::Network::of(network, version))).collect();
     if let Some(Value::Array(others)) = others {
         listed.extend(others);
     }
@@ -150,8 +150,8 @@ async fn inspect(
         Ok(network) => network,
         Err(response) => return Ok(response),
     };
-    let mut shown = json!(shown::Network::of(&network, version));
-    if query.says("verbose") {
+    let mut shown = json!(response::Network::of(&network, version));
+    if query.is_true("verbose") {
         let tasks = daemon.tasks(Vec::new(), Vec::new()).await?;
         let (services, nodes) = (daemon.services().await?.services, daemon.nodes().await?.nodes);
         let everybody = Everybody::new(services, tasks, nodes);
@@ -216,7 +216,7 @@ fn is_prunable(network: &Network, filters: &Filters, until: Option<u64>) -> bool
 
 /// How long a network's last tasks may take to end, and how often they are looked at.
 const ENDING: Duration = Duration::from_secs(30);
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Waits for tasks that end: clients such as `docker stack rm` remove a service and, at once, its
 /// network. One that a service is on is refused at once.
@@ -236,7 +236,7 @@ async fn remove(
         match daemon.control().remove_network(request).await {
             Ok(_) => return Ok(StatusCode::NO_CONTENT.into_response()),
             Err(status) if is_ending(&status) && Instant::now() < late => {
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             Err(status) => return Err(status.into()),
         }

@@ -6,15 +6,15 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use axum::routing::{get, post};
 use shoal_api::{Node, RemoveNodeRequest, UpdateNodeRequest};
+use shoal_docker_model::NodeSpec;
 
-use crate::ask::{Query, Word};
 use crate::body::{Json, ok};
 use crate::daemon::Daemon;
 use crate::error::Error;
 use crate::filters::Filters;
 use crate::find::find;
-use crate::shown::{self, Managers, Roots};
-use crate::spec::{NodeSpec, ROLE};
+use crate::request::{Query, Word};
+use crate::response::{self, Managers, Roots};
 
 pub fn routes() -> Router<Daemon> {
     Router::new()
@@ -35,7 +35,7 @@ fn is_wanted(node: &Node, filters: &Filters) -> bool {
         && filters.labels("label", &description.labels)
         && filters.labels("node.label", &spec.labels)
         && filters.is("membership", "accepted")
-        && filters.is("role", &ROLE.of(spec.role()))
+        && filters.is("role", spec.role().word())
 }
 
 async fn list(State(daemon): State<Daemon>, query: Query) -> Result<Response, Error> {
@@ -43,7 +43,7 @@ async fn list(State(daemon): State<Daemon>, query: Query) -> Result<Response, Er
     let (cluster, listed) = tokio::try_join!(daemon.cluster(), daemon.nodes())?;
     let (managers, roots) = (Managers::of(&listed), Roots::of(&cluster));
     let nodes = listed.nodes.iter().filter(|node| is_wanted(node, &filters));
-    Ok(ok(&nodes.map(|node| shown::node(node, &managers, &roots)).collect::<Vec<_>>()))
+    Ok(ok(&nodes.map(|node| response::node(node, &managers, &roots)).collect::<Vec<_>>()))
 }
 
 async fn inspect(State(daemon): State<Daemon>, Word(id): Word) -> Result<Response, Error> {
@@ -51,7 +51,7 @@ async fn inspect(State(daemon): State<Daemon>, Word(id): Word) -> Result<Respons
     let (cluster, listed) = tokio::try_join!(daemon.cluster(), daemon.nodes())?;
     let managers = Managers::of(&listed);
     let node = find(&id, listed.nodes)?;
-    Ok(ok(&shown::node(&node, &managers, &Roots::of(&cluster))))
+    Ok(ok(&response::node(&node, &managers, &Roots::of(&cluster))))
 }
 
 async fn remove(
@@ -60,7 +60,7 @@ async fn remove(
     query: Query,
 ) -> Result<StatusCode, Error> {
     let node: Node = daemon.find(&id).await?;
-    let request = RemoveNodeRequest { node_id: node.id, force: query.says("force") };
+    let request = RemoveNodeRequest { node_id: node.id, force: query.is_true("force") };
     daemon.control().remove_node(request).await?;
     Ok(StatusCode::OK)
 }
@@ -72,7 +72,7 @@ async fn update(
     Json(spec): Json<NodeSpec>,
 ) -> Result<StatusCode, Error> {
     let version = query.version("node")?;
-    let mut spec = spec.into_cluster()?;
+    let mut spec = shoal_api::NodeSpec::try_from(spec)?;
     let node: Node = daemon.find(&id).await?;
     if spec.name.is_empty() {
         spec.name = node.spec.map(|stored| stored.name).unwrap_or_default();

@@ -10,16 +10,18 @@ use shoal_api::{
     CreateServiceRequest, Network, NetworkAttachmentConfig, Platform, PullOptions, Reference,
     RemoveServiceRequest, Service, ServiceSpec, UpdateServiceRequest,
 };
+use shoal_docker_model as docker;
 
-use super::{images, logs};
-use crate::ask::{Login, Query, Word};
+use super::images;
 use crate::body::{Json, json, ok};
 use crate::daemon::Daemon;
 use crate::error::Error;
 use crate::filters::Filters;
 use crate::find::place;
+use crate::logs;
+use crate::request::{Login, Query, Word};
+use crate::response;
 use crate::version::Version;
-use crate::{shown, spec};
 
 pub fn routes() -> Router<Daemon> {
     Router::new()
@@ -60,9 +62,9 @@ async fn list(
     let both = listed.services.iter().zip(&listed.statuses);
     let shown =
         both.filter(|(service, _)| is_wanted(service, &filters)).map(|(service, status)| {
-            let mut shown = shown::service(service, false);
+            let mut shown = response::service(service, false);
             if counts {
-                shown["ServiceStatus"] = shown::status(status);
+                shown["ServiceStatus"] = response::status(status);
             }
             shown
         });
@@ -75,7 +77,7 @@ async fn inspect(
     query: Query,
 ) -> Result<Response, Error> {
     let defaults = query.flag("insertDefaults")?;
-    Ok(ok(&shown::service(&daemon.find(&id).await?, defaults)))
+    Ok(ok(&response::service(&daemon.find(&id).await?, defaults)))
 }
 
 async fn remove(State(daemon): State<Daemon>, Word(id): Word) -> Result<StatusCode, Error> {
@@ -116,7 +118,7 @@ async fn complete(
     daemon: &Daemon,
     version: Version,
     login: String,
-    sent: spec::ServiceSpec,
+    sent: docker::ServiceSpec,
     stored: Option<&ServiceSpec>,
 ) -> Result<(ServiceSpec, Vec<String>), Error> {
     let mut warnings = Vec::new();
@@ -124,7 +126,7 @@ async fn complete(
         warnings.push(NO_STDIN.to_owned());
     }
     let mut spec = sent.into_cluster(stored)?;
-    spec::fit(&mut spec, stored, version);
+    docker::keep_newer_fields(&mut spec, stored, version.0);
     let Some(task) = spec.task.as_deref_mut() else { return Ok((spec, warnings)) };
     identify(daemon, &mut task.networks).await?;
     let Some(container) = &mut task.container else { return Ok((spec, warnings)) };
@@ -165,7 +167,7 @@ async fn create(
     State(daemon): State<Daemon>,
     version: Version,
     Login(login): Login,
-    Json(sent): Json<spec::ServiceSpec>,
+    Json(sent): Json<docker::ServiceSpec>,
 ) -> Result<Response, Error> {
     let (spec, warnings) = complete(&daemon, version, login, sent, None).await?;
     let answer = daemon.control().create_service(CreateServiceRequest { spec: Some(spec) }).await?;
@@ -183,7 +185,7 @@ async fn update(
     Word(id): Word,
     Login(login): Login,
     query: Query,
-    Json(sent): Json<spec::ServiceSpec>,
+    Json(sent): Json<docker::ServiceSpec>,
 ) -> Result<Response, Error> {
     let rollback = match query.get("rollback") {
         "" => false,

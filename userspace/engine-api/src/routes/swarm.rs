@@ -7,17 +7,16 @@ use axum::response::Response;
 use axum::routing::{get, post};
 use serde_json::json;
 use shoal_api::{
-    GetUnlockKeyRequest, InitRequest, JoinClusterRequest, LeaveRequest, RaftSpec, UnlockRequest,
-    UpdateClusterRequest,
+    GetUnlockKeyRequest, InitRequest, JoinClusterRequest, LeaveRequest, NodeAvailability, RaftSpec,
+    UnlockRequest, UpdateClusterRequest,
 };
+use shoal_docker_model::{ClusterSpec, object, root, word_or_default};
 
-use crate::ask::Query;
 use crate::body::{Json, ok};
 use crate::daemon::Daemon;
 use crate::error::Error;
-use crate::object::object;
-use crate::shown;
-use crate::spec::{AVAILABILITY, ClusterSpec, root};
+use crate::request::Query;
+use crate::response;
 use crate::version::Version;
 
 pub fn routes() -> Router<Daemon> {
@@ -69,8 +68,8 @@ fn listen(addr: String) -> String {
 
 async fn inspect(State(daemon): State<Daemon>) -> Result<Response, Error> {
     let (cluster, listed) = tokio::try_join!(daemon.cluster(), daemon.nodes())?;
-    let mut shown = shown::cluster(&cluster, &listed.nodes);
-    shown["JoinTokens"] = shown::tokens(&cluster);
+    let mut shown = response::cluster(&cluster, &listed.nodes);
+    shown["JoinTokens"] = response::tokens(&cluster);
     Ok(ok(&shown))
 }
 
@@ -96,7 +95,7 @@ async fn init(
         data_path_port: init.data_path_port,
         address_pools: init.pools,
         subnet_size: init.subnet_size,
-        availability: AVAILABILITY.read(&init.availability)?.into(),
+        availability: word_or_default::<NodeAvailability>(&init.availability)?.into(),
         spec: Some(spec),
         force_new_cluster: init.force,
         root,
@@ -111,14 +110,14 @@ async fn join(State(daemon): State<Daemon>, Json(join): Json<Join>) -> Result<St
         advertise_addr: join.advertise,
         listen_addr: listen(join.listen),
         data_path_addr: join.data_path,
-        availability: AVAILABILITY.read(&join.availability)?.into(),
+        availability: word_or_default::<NodeAvailability>(&join.availability)?.into(),
     };
     daemon.local().join(request).await?;
     Ok(StatusCode::OK)
 }
 
 async fn leave(State(daemon): State<Daemon>, query: Query) -> Result<StatusCode, Error> {
-    daemon.local().leave(LeaveRequest { force: query.says("force") }).await?;
+    daemon.local().leave(LeaveRequest { force: query.is_true("force") }).await?;
     Ok(StatusCode::OK)
 }
 

@@ -1,34 +1,26 @@
-//! Flags about when tasks are restarted (S7), and how they are replaced in updates and rollbacks
-//! (S8, S9).
+//! Flags for the restart, update and rollback policies.
 
-use clap::ValueEnum;
-use shoal_api::{FailureAction, RestartCondition, TaskSpec, UpdateConfig, UpdateOrder};
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use shoal_api::{FailureAction, RestartCondition, TaskSpec, UpdateConfig, UpdateOrder, Words};
 
 use crate::parse;
 
-/// When a task that ended is replaced.
+/// The restart policy.
 #[derive(clap::Args, Clone, Debug, Default, PartialEq)]
 #[group(skip)]
 pub struct Restart {
-    /// When a task that ended is replaced [default: any].
-    #[arg(long, value_enum, value_name = "CONDITION")]
-    restart_condition: Option<Condition>,
-    /// How long after its end a task is replaced [default: 5s].
+    /// Condition for restarting a task that has exited [default: any].
+    #[arg(long, value_name = "CONDITION", value_parser = one_of(RestartCondition::WORDS))]
+    restart_condition: Option<RestartCondition>,
+    /// Delay before a task is restarted [default: 5s].
     #[arg(long, value_name = "DURATION", value_parser = parse::nanos)]
     restart_delay: Option<u64>,
-    /// How often a task is replaced within the window, 0 for without end.
+    /// Maximum number of restarts within the restart window; 0 for no limit.
     #[arg(long, value_name = "N")]
     restart_max_attempts: Option<u64>,
-    /// How far back replacements count, 0 for ever.
+    /// Time window in which restarts are counted; 0 counts all.
     #[arg(long, value_name = "DURATION", value_parser = parse::nanos)]
     restart_window: Option<u64>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Condition {
-    Any,
-    OnFailure,
-    None,
 }
 
 impl Restart {
@@ -39,11 +31,6 @@ impl Restart {
         }
         let policy = task.restart.get_or_insert_default();
         if let Some(condition) = self.restart_condition {
-            let condition = match condition {
-                Condition::Any => RestartCondition::Any,
-                Condition::OnFailure => RestartCondition::OnFailure,
-                Condition::None => RestartCondition::None,
-            };
             policy.condition = condition.into();
         }
         policy.delay_ns = self.restart_delay.or(policy.delay_ns);
@@ -52,43 +39,16 @@ impl Restart {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum OnUpdateFailure {
-    Pause,
-    Continue,
-    Rollback,
+/// Accepts these words, and lists them in the help.
+fn one_of<E: Words>(words: &[(&'static str, E)]) -> impl TypedValueParser<Value = E> + use<E> {
+    let parser = PossibleValuesParser::new(words.iter().map(|(word, _)| *word));
+    parser.map(|word| E::from_word(&word).expect("clap accepts only words of the table"))
 }
 
-/// Never roll back a rollback.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum OnRollbackFailure {
-    Pause,
-    Continue,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Order {
-    StopFirst,
-    StartFirst,
-}
-
-impl From<OnUpdateFailure> for FailureAction {
-    fn from(action: OnUpdateFailure) -> Self {
-        match action {
-            OnUpdateFailure::Pause => Self::Pause,
-            OnUpdateFailure::Continue => Self::Continue,
-            OnUpdateFailure::Rollback => Self::Rollback,
-        }
-    }
-}
-
-impl From<OnRollbackFailure> for FailureAction {
-    fn from(action: OnRollbackFailure) -> Self {
-        match action {
-            OnRollbackFailure::Pause => Self::Pause,
-            OnRollbackFailure::Continue => Self::Continue,
-        }
-    }
+/// A rollback is never rolled back.
+fn rollback_actions() -> Vec<(&'static str, FailureAction)> {
+    let all = FailureAction::WORDS.iter().copied();
+    all.filter(|(_, action)| *action != FailureAction::Rollback).collect()
 }
 
 /// 0 to 1.
@@ -98,35 +58,35 @@ fn ratio(text: &str) -> Result<f64, String> {
 }
 
 macro_rules! policy {
-    ($(#[$doc:meta])* $name:ident, $what:literal, $action:ty, $prefix:literal) => {
+    ($(#[$doc:meta])* $name:ident, $what:literal, $actions:expr, $prefix:literal) => {
         $(#[$doc])*
         #[derive(clap::Args, Clone, Debug, Default, PartialEq)]
         #[group(skip)]
         pub struct $name {
-            #[arg(help = concat!("How many tasks ", $what, " replaces at a time, 0 for all [default: 1]"),
+            #[arg(help = concat!("Maximum number of tasks that ", $what, " replaces at a time; 0 for all [default: 1]"),
                 id = concat!($prefix, "-parallelism"), long = concat!($prefix, "-parallelism"),
                 value_name = "N")]
             parallelism: Option<u64>,
-            #[arg(help = concat!("How long ", $what, " waits between tasks [default: 0s]"),
+            #[arg(help = concat!("Delay between tasks during ", $what, " [default: 0s]"),
                 id = concat!($prefix, "-delay"), long = concat!($prefix, "-delay"),
                 value_name = "DURATION", value_parser = parse::nanos)]
             delay: Option<u64>,
-            #[arg(help = concat!("How long a new task of ", $what, " is watched for failure [default: 5s]"),
+            #[arg(help = concat!("Time to monitor each new task for failure during ", $what, " [default: 5s]"),
                 id = concat!($prefix, "-monitor"), long = concat!($prefix, "-monitor"),
                 value_name = "DURATION", value_parser = parse::nanos)]
             monitor: Option<u64>,
-            #[arg(help = concat!("What happens when ", $what, " fails [default: pause]"),
-                id = concat!($prefix, "-failure-action"), value_enum,
+            #[arg(help = concat!("Action to take when ", $what, " fails [default: pause]"),
+                id = concat!($prefix, "-failure-action"), value_parser = one_of($actions),
                 long = concat!($prefix, "-failure-action"), value_name = "ACTION")]
-            failure_action: Option<$action>,
-            #[arg(help = concat!("Which share of tasks may fail in ", $what, ", 0 to 1 [default: 0]"),
+            failure_action: Option<FailureAction>,
+            #[arg(help = concat!("Fraction of tasks that may fail during ", $what, ", from 0 to 1 [default: 0]"),
                 id = concat!($prefix, "-max-failure-ratio"), value_parser = ratio,
                 long = concat!($prefix, "-max-failure-ratio"), value_name = "RATIO")]
             max_failure_ratio: Option<f64>,
-            /// Whether the old or the new task goes first [default: stop-first].
-            #[arg(id = concat!($prefix, "-order"), value_enum,
+            /// Whether to stop the old task or start the new one first [default: stop-first].
+            #[arg(id = concat!($prefix, "-order"), value_parser = one_of(UpdateOrder::WORDS),
                 long = concat!($prefix, "-order"), value_name = "ORDER")]
-            order: Option<Order>,
+            order: Option<UpdateOrder>,
         }
 
         impl $name {
@@ -142,13 +102,9 @@ macro_rules! policy {
                 config.max_failure_ratio =
                     self.max_failure_ratio.unwrap_or(config.max_failure_ratio);
                 if let Some(action) = self.failure_action {
-                    config.failure_action = FailureAction::from(action).into();
+                    config.failure_action = action.into();
                 }
                 if let Some(order) = self.order {
-                    let order = match order {
-                        Order::StopFirst => UpdateOrder::StopFirst,
-                        Order::StartFirst => UpdateOrder::StartFirst,
-                    };
                     config.order = order.into();
                 }
             }
@@ -158,11 +114,11 @@ macro_rules! policy {
 
 policy!(
     /// How tasks are replaced in an update.
-    Update, "an update", OnUpdateFailure, "update"
+    Update, "an update", FailureAction::WORDS, "update"
 );
 policy!(
     /// How tasks are replaced in a rollback.
-    Rollback, "a rollback", OnRollbackFailure, "rollback"
+    Rollback, "a rollback", &rollback_actions(), "rollback"
 );
 
 #[cfg(test)]
@@ -176,12 +132,12 @@ mod tests {
         assert_eq!(config, None);
         let update = Update {
             parallelism: Some(0),
-            failure_action: Some(OnUpdateFailure::Rollback),
+            failure_action: Some(FailureAction::Rollback),
             max_failure_ratio: Some(0.25),
             ..Update::default()
         };
         update.apply(&mut config);
-        Update { order: Some(Order::StartFirst), ..Update::default() }.apply(&mut config);
+        Update { order: Some(UpdateOrder::StartFirst), ..Update::default() }.apply(&mut config);
         let config = config.unwrap();
         assert_eq!((config.parallelism, config.monitor_ns), (Some(0), None));
         assert_eq!(config.failure_action(), FailureAction::Rollback);

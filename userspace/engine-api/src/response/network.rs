@@ -1,9 +1,8 @@
 //! A network, as `docker network inspect` shows it.
 
 use shoal_api::Network as Stored;
+use shoal_docker_model::{Ipam, Texts, ipam, object};
 
-use crate::object::object;
-use crate::spec::{Ipam, Texts, ipam};
 use crate::time;
 use crate::version::Version;
 
@@ -48,7 +47,7 @@ impl Network {
         Self {
             name: spec.name,
             id: network.id.clone(),
-            created: time::shown(network.meta.unwrap_or_default().created_at_ns),
+            created: time::rfc3339(network.meta.unwrap_or_default().created_at_ns),
             scope: network.scope().into(),
             driver: network.driver().into(),
             ipv4: version >= IPV4,

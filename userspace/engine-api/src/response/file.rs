@@ -1,9 +1,8 @@
 //! A secret or a config.
 
 use shoal_api::Meta;
+use shoal_docker_model::{FileSpec, object};
 
-use crate::object::object;
-use crate::spec::FileSpec;
 use crate::time;
 
 object! {
@@ -27,8 +26,8 @@ impl File {
         Self {
             id: id.to_owned(),
             version: Version { index: meta.version, ..Version::default() },
-            created: time::shown(meta.created_at_ns),
-            updated: time::shown(meta.updated_at_ns),
+            created: time::rfc3339(meta.created_at_ns),
+            updated: time::rfc3339(meta.updated_at_ns),
             spec: FileSpec::of(spec),
             ..Self::default()
         }

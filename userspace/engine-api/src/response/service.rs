@@ -1,10 +1,10 @@
-//! What Docker shows of a service.
+//! The response body of a service.
 
 use serde_json::{Value, json};
 use shoal_api::{Service, ServiceStatus, UpdateStatus, VirtualIp};
+use shoal_docker_model::{ServiceSpec, ports};
 
 use super::object;
-use crate::spec::{ServiceSpec, ports};
 use crate::time;
 
 /// The service.
@@ -12,7 +12,7 @@ use crate::time;
 /// * `defaults` - shows what holds where the user said nothing.
 pub fn service(service: &Service, defaults: bool) -> Value {
     let spec = service.spec.clone().unwrap_or_default();
-    let spec = ServiceSpec::of(&if defaults { spec.with_defaults() } else { spec });
+    let spec = ServiceSpec::from(if defaults { spec.with_defaults() } else { spec });
     // Without an address there is nothing to reach, as Docker sees it.
     let is_reached = !service.ports.is_empty() || !service.virtual_ips.is_empty();
     let mut endpoint = json!({ "Spec": if is_reached { json!(spec.endpoint) } else { json!({}) } });
@@ -25,7 +25,7 @@ pub fn service(service: &Service, defaults: bool) -> Value {
     }
     let mut rest = json!({ "Spec": spec, "Endpoint": endpoint });
     if let Some(previous) = &service.previous_spec {
-        rest["PreviousSpec"] = json!(ServiceSpec::of(previous));
+        rest["PreviousSpec"] = json!(ServiceSpec::from(previous.clone()));
     }
     if let Some(update) = service.update_status.as_ref().and_then(update) {
         rest["UpdateStatus"] = update;
@@ -33,7 +33,7 @@ pub fn service(service: &Service, defaults: bool) -> Value {
     if let Some(job) = &service.job_status {
         rest["JobStatus"] = json!({
             "JobIteration": iteration(job.iteration),
-            "LastExecution": time::shown(job.started_at_ns),
+            "LastExecution": time::rfc3339(job.started_at_ns),
         });
     }
     object(&service.id, service.meta.as_ref(), rest)
@@ -61,7 +61,7 @@ fn update(status: &UpdateStatus) -> Option<Value> {
     let mut shown = json!({ "State": status.state().word()? });
     let times = [("StartedAt", status.started_at_ns), ("CompletedAt", status.completed_at_ns)];
     for (name, at) in times.into_iter().filter(|(_, at)| *at != 0) {
-        shown[name] = time::shown(at).into();
+        shown[name] = time::rfc3339(at).into();
     }
     if !status.message.is_empty() {
         shown["Message"] = status.message.as_str().into();

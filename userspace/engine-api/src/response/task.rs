@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use shoal_api::{Attachment, Network, PortConfig, Task};
+use shoal_docker_model::{TaskSpec, generic, ipam, ports};
 
 use super::object;
 use super::service::iteration;
-use crate::spec::{TaskSpec, generic, ipam, ports};
 use crate::time;
 
 /// The task.
@@ -17,7 +17,7 @@ pub fn task(task: &Task, networks: &BTreeMap<String, Network>) -> Value {
     let status = task.status.clone().unwrap_or_default();
     let own: Vec<PortConfig> = task.ports.iter().filter(|port| port.is_host()).copied().collect();
     let mut shown = json!({
-        "Timestamp": time::shown(status.timestamp_ns),
+        "Timestamp": time::rfc3339(status.timestamp_ns),
         "State": status.state().word(),
         "Message": status.message,
         "PortStatus": if own.is_empty() { json!({}) } else { json!({ "Ports": ports(&own) }) },
@@ -32,7 +32,7 @@ pub fn task(task: &Task, networks: &BTreeMap<String, Network>) -> Value {
             "ExitCode": status.exit_code.unwrap_or(0),
         });
     }
-    let spec = task.spec.as_deref().map(TaskSpec::of).unwrap_or_default();
+    let spec = task.spec.as_deref().cloned().map(TaskSpec::from).unwrap_or_default();
     let mut rest = json!({
         "Labels": {},
         "Spec": spec,

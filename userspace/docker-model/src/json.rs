@@ -1,53 +1,56 @@
-//! Objects as Go reads and writes them: names in any case, `null` for what is not said, and what is
-//! empty left out. An object keeps what it does not know.
+//! JSON objects as Go reads and writes them: names match in any case, `null` means not set, and
+//! empty fields are omitted. An object keeps its unknown fields.
 
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
-/// What goes by a name that an object does not know.
+/// Labels, options and the like.
+pub type Texts = BTreeMap<String, String>;
+
+/// The unknown fields of an object.
 pub type Rest = Map<String, Value>;
 
-/// Whether a value says anything; what does not is left out, as Go's `omitempty` has it.
-pub trait Says {
-    /// Whether it does.
-    fn says(&self) -> bool;
+/// Go's `omitempty`: a value that is not set is omitted.
+pub trait IsSet {
+    /// Whether the value is not empty, zero or false.
+    fn is_set(&self) -> bool;
 }
 
-impl Says for String {
-    fn says(&self) -> bool {
+impl IsSet for String {
+    fn is_set(&self) -> bool {
         !self.is_empty()
     }
 }
 
-impl Says for bool {
-    fn says(&self) -> bool {
+impl IsSet for bool {
+    fn is_set(&self) -> bool {
         *self
     }
 }
 
-impl<T> Says for Option<T> {
-    fn says(&self) -> bool {
+impl<T> IsSet for Option<T> {
+    fn is_set(&self) -> bool {
         self.is_some()
     }
 }
 
-impl<T> Says for Vec<T> {
-    fn says(&self) -> bool {
+impl<T> IsSet for Vec<T> {
+    fn is_set(&self) -> bool {
         !self.is_empty()
     }
 }
 
-impl<K, V> Says for BTreeMap<K, V> {
-    fn says(&self) -> bool {
+impl<K, V> IsSet for BTreeMap<K, V> {
+    fn is_set(&self) -> bool {
         !self.is_empty()
     }
 }
 
 macro_rules! numbers {
     ($($number:ident)*) => {$(
-        impl Says for $number {
-            fn says(&self) -> bool {
+        impl IsSet for $number {
+            fn is_set(&self) -> bool {
                 *self != 0
             }
         }
@@ -55,28 +58,28 @@ macro_rules! numbers {
 }
 numbers!(u32 u64 i32 i64);
 
-impl Says for Value {
+impl IsSet for Value {
     /// Looks inside: clients send objects in which nothing is set.
-    fn says(&self) -> bool {
+    fn is_set(&self) -> bool {
         match self {
             Self::Null | Self::Bool(false) => false,
             Self::Number(number) => number.as_f64() != Some(0.0),
             Self::String(text) => !text.is_empty(),
             Self::Array(items) => !items.is_empty(),
-            Self::Object(fields) => fields.values().any(Says::says),
+            Self::Object(fields) => fields.values().any(IsSet::is_set),
             Self::Bool(true) => true,
         }
     }
 }
 
-/// Whether a field is shown.
-///
-/// * `always` - is not empty where it is shown though it says nothing.
-pub fn shows(always: &[&str], value: &impl Says) -> bool {
-    !always.is_empty() || value.says()
+/// Whether `object!` writes a field. `always` is not empty if the field has that mark.
+#[doc(hidden)]
+pub fn is_written(always: &[&str], value: &impl IsSet) -> bool {
+    !always.is_empty() || value.is_set()
 }
 
-/// Makes types of the API. Each field has its name in JSON; `always` shows it though it is empty.
+/// Defines JSON objects. Each field has its name in JSON; `always` writes it even if it is empty.
+#[macro_export]
 macro_rules! object {
     ($(
         $(#[$about:meta])*
@@ -85,9 +88,9 @@ macro_rules! object {
         $(#[$about])*
         #[derive(Clone, Debug, Default, PartialEq)]
         pub struct $name {
-            $($(#[$what])* pub $field: $type,)*
-            /// What this release does not know.
-            pub rest: $crate::object::Rest,
+            $(#[doc = concat!("`", $key, "`.")] $(#[$what])* pub $field: $type,)*
+            /// The fields that this release does not know.
+            pub rest: $crate::Rest,
         }
 
         impl serde::Serialize for $name {
@@ -95,7 +98,7 @@ macro_rules! object {
                 use serde::ser::SerializeMap as _;
                 let mut map = serializer.serialize_map(None)?;
                 $(
-                    if $crate::object::shows(&[$(stringify!($always))?], &self.$field) {
+                    if $crate::is_written(&[$(stringify!($always))?], &self.$field) {
                         map.serialize_entry($key, &self.$field)?;
                     }
                 )*
@@ -144,14 +147,13 @@ macro_rules! object {
             }
         }
 
-        impl $crate::object::Says for $name {
-            fn says(&self) -> bool {
+        impl $crate::IsSet for $name {
+            fn is_set(&self) -> bool {
                 true
             }
         }
     )*};
 }
-pub(crate) use object;
 
 #[cfg(test)]
 mod tests {
@@ -175,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_read_in_any_case_and_null_says_nothing() {
+    fn names_are_read_in_any_case_and_null_is_not_set() {
         let read = read(json!({ "name": "a", "INNER": { "cOUNT": 3 }, "Words": null }));
         assert_eq!((read.name.as_str(), read.inner.unwrap().count), ("a", 3));
         assert!(read.words.is_empty() && read.rest.is_empty());
@@ -197,8 +199,8 @@ mod tests {
     }
 
     #[test]
-    fn an_object_of_empty_things_says_nothing() {
-        assert!(!json!({ "CredentialSpec": null, "Seccomp": { "Mode": "" } }).says());
-        assert!(json!({ "NoNewPrivileges": true }).says());
+    fn an_object_of_empty_things_is_not_set() {
+        assert!(!json!({ "CredentialSpec": null, "Seccomp": { "Mode": "" } }).is_set());
+        assert!(json!({ "NoNewPrivileges": true }).is_set());
     }
 }
