@@ -298,10 +298,8 @@ impl Peer {
     /// No response has come. Returns whether that makes the peer a suspect.
     fn missed(&mut self, now: Duration) -> bool {
         let Some((first, _, misses)) = self.unanswered else { return false };
-        let patience = RETRY * MISSES + self.lag * 2;
-        if misses < MISSES
-            || now < first + patience
-            || self.suspected.is_some_and(|it| !it.responds)
+        let timeout = RETRY * MISSES + self.lag * 2;
+        if misses < MISSES || now < first + timeout || self.suspected.is_some_and(|it| !it.responds)
         {
             return false;
         }

@@ -21,7 +21,7 @@ use crate::{firewall, say};
 
 /// How long a node may take to follow a change, or to tell a new leader of itself, before that is a
 /// finding.
-const PATIENCE: Duration = Duration::from_secs(5);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Between two questions until then.
 const PAUSE: Duration = Duration::from_millis(200);
 
@@ -57,7 +57,7 @@ type Finding = (State, String);
 /// # Errors
 /// Something is wrong, or what the daemon answered.
 pub async fn run(client: &Client, output: &Output) -> anyhow::Result<()> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + SETTLE_TIMEOUT;
     let mut goals = BTreeMap::new();
     let (nodes, findings) = loop {
         let listed = client.list_nodes().await?;

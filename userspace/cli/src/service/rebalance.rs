@@ -24,7 +24,7 @@ pub struct Args {
 /// # Errors
 /// What is in the way, each with its service.
 pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
-    let patience = args.wait.begin();
+    let policy = args.wait.begin();
     let mut errors = Vec::new();
     for word in &args.services {
         let rebalance = async {
@@ -37,7 +37,7 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
             if args.wait.detach || moving(&service) == 0 {
                 return Ok(());
             }
-            rollout::wait(client, service, Operation::Change, patience).await
+            rollout::wait(client, service, Operation::Change, policy).await
         };
         match rebalance.await {
             Ok(()) => {}

@@ -16,7 +16,7 @@ use tonic::Code;
 
 use self::poll_interval::PollInterval;
 use super::convergence::{Convergence, Snapshot, evaluate};
-use super::flags::Patience;
+use super::flags::WaitPolicy;
 use super::progress::Progress;
 use crate::client::Client;
 
@@ -147,16 +147,16 @@ pub async fn wait(
     client: &Client,
     service: Service,
     operation: Operation,
-    patience: Patience,
+    policy: WaitPolicy,
 ) -> anyhow::Result<()> {
-    let mut progress = Progress::new(patience.quiet);
+    let mut progress = Progress::new(policy.quiet);
     let mut blocker = None;
     tokio::select! {
         outcome = follow(client, &service, operation, &mut progress, &mut blocker) => {
             progress.stop();
             outcome
         }
-        over = patience.over() => {
+        over = policy.over() => {
             progress.stop();
             let why = blocker.map(|why| format!(". It waits: {why}")).unwrap_or_default();
             Err(anyhow::anyhow!("service {}: {over}{why}", service.name()))

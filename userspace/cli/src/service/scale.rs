@@ -40,9 +40,9 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
         }
     }
     if !args.wait.detach {
-        let patience = args.wait.begin();
+        let policy = args.wait.begin();
         for (word, service) in changed {
-            if let Err(error) = rollout::wait(client, service, Operation::Change, patience).await {
+            if let Err(error) = rollout::wait(client, service, Operation::Change, policy).await {
                 errors.push(format!("{word}: {}", sentence(&error)));
             }
         }

@@ -146,7 +146,7 @@ async fn act(client: &Client, plan: Plan, wait: Wait) -> Result<()> {
     for step in plan.files {
         write(client, step).await?;
     }
-    let patience = wait.begin();
+    let policy = wait.begin();
     let mut awaited: Vec<Awaited> = Vec::new();
     for mut step in plan.services {
         // What it depends on is written already, for it comes before.
@@ -156,7 +156,7 @@ async fn act(client: &Client, plan: Plan, wait: Wait) -> Result<()> {
         awaited = others;
         let name = step.spec.name.clone();
         if !wait.detach && !before.is_empty() {
-            let waited = service::wait_all(client, before, patience).await;
+            let waited = service::wait_all(client, before, policy).await;
             let waited = waited.with_context(|| format!("stopped before service {name}"))?;
             ensure!(waited, "interrupted before service {name}: deploy again to go on");
         }
@@ -167,7 +167,7 @@ async fn act(client: &Client, plan: Plan, wait: Wait) -> Result<()> {
         let service = deploy(client, step).await.with_context(|| format!("service {name}"))?;
         awaited.push(Awaited { service, changed, until_complete });
     }
-    if !wait.detach && !service::wait_all(client, awaited, patience).await? {
+    if !wait.detach && !service::wait_all(client, awaited, policy).await? {
         eprintln!(
             "Operation continuing in background.\nUse `shoal stack services` to check progress."
         );

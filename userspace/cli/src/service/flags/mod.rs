@@ -97,23 +97,23 @@ pub struct Wait {
 
 impl Wait {
     /// From now on.
-    pub fn begin(self) -> Patience {
+    pub fn begin(self) -> WaitPolicy {
         let limit = self.timeout.map(Duration::from_nanos);
         let end = limit.and_then(|limit| Some((Instant::now().checked_add(limit)?, limit)));
-        Patience { quiet: self.quiet, end }
+        WaitPolicy { quiet: self.quiet, end }
     }
 }
 
 /// How a command waits, for one service after the other.
 #[derive(Clone, Copy, Debug)]
-pub struct Patience {
+pub struct WaitPolicy {
     /// Print no progress.
     pub quiet: bool,
     /// When it is over, and how long it was.
     end: Option<(Instant, Duration)>,
 }
 
-impl Patience {
+impl WaitPolicy {
     /// Comes when it is over, if ever, with what to say then.
     pub async fn over(self) -> anyhow::Error {
         let Some((end, limit)) = self.end else { return std::future::pending().await };

@@ -11,7 +11,7 @@ use shoal_api::Service;
 use super::{LEADER_TIMEOUT, Next, Operation, PollInterval, Watch, passes};
 use crate::client::Client;
 use crate::service::convergence::{Convergence, Snapshot, evaluate};
-use crate::service::flags::Patience;
+use crate::service::flags::WaitPolicy;
 use crate::service::progress::{Progress, overall};
 
 /// A service to wait for.
@@ -32,13 +32,13 @@ pub struct Awaited {
 pub async fn wait_all(
     client: &Client,
     services: Vec<Awaited>,
-    patience: Patience,
+    policy: WaitPolicy,
 ) -> anyhow::Result<bool> {
-    let mut progress = Progress::new(patience.quiet);
+    let mut progress = Progress::new(policy.quiet);
     let mut left = Unconverged::new();
     let outcome = tokio::select! {
         outcome = follow(client, services, &mut progress, &mut left) => outcome.map(|()| true),
-        over = patience.over() => Err(late(&over, &left)),
+        over = policy.over() => Err(late(&over, &left)),
         signal = tokio::signal::ctrl_c() => signal.map(|()| false).map_err(Into::into),
     };
     progress.stop();
