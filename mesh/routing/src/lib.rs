@@ -8,16 +8,16 @@
 pub mod diff;
 pub mod directory;
 pub mod keys;
+pub mod local_view;
 pub mod lower;
 pub mod names;
-pub mod outlook;
 pub mod plan;
 pub mod ring;
 pub mod suspicion;
 
 pub use diff::Step;
 pub use directory::Directory;
+pub use local_view::{Condition, LocalView, Reach, Unhealthy};
 pub use lower::{Lower, NAME_SERVER, NAME_SERVER_PORT, TaskLink, TaskPort, Teller, Told};
 pub use names::Names;
-pub use outlook::{Condition, Outlook, Reach, Unhealthy};
 pub use plan::{Gap, Plan, Problem, State};

@@ -9,8 +9,8 @@
 //! refuses connections to the port, so a client need not wait for a timeout. If all backends of a
 //! service drain, they still get new connections until they are gone.
 //!
-//! The node's own [`Outlook`] takes further backends out of the rings. If it leaves a service none,
-//! the service's frontends refuse new connections.
+//! The node's own [`LocalView`] takes further backends out of the rings. If it leaves a service
+//! none, the service's frontends refuse new connections.
 //!
 //! A port in host mode is a frontend on the task's own node only. It names the task instead of a
 //! ring.
@@ -39,8 +39,8 @@ use shoal_datapath::abi::{
 
 use crate::directory::Directory;
 use crate::keys::{address_bytes, frontend_key, parse_mac};
+use crate::local_view::{Condition, LocalView, Reach, Unhealthy};
 use crate::names::Names;
-use crate::outlook::{Condition, Outlook, Reach, Unhealthy};
 use crate::ring::{self, Member};
 
 mod former;
@@ -110,7 +110,7 @@ pub struct State {
     /// The last plan's backends, which the numbers in its rings refer to.
     named: BTreeMap<u32, Backend>,
     problems: Vec<Problem>,
-    outlook: Outlook,
+    local_view: LocalView,
     /// Why the last plan has no health endpoint.
     unhealthy: Option<Unhealthy>,
 }
@@ -231,9 +231,9 @@ impl State {
     }
 
     /// Sets what the node knows by itself, for the next plans. Returns whether that is news.
-    pub fn set_outlook(&mut self, outlook: Outlook) -> bool {
-        let is_news = self.outlook != outlook;
-        self.outlook = outlook;
+    pub fn set_local_view(&mut self, local_view: LocalView) -> bool {
+        let is_news = self.local_view != local_view;
+        self.local_view = local_view;
         is_news
     }
 
@@ -277,7 +277,7 @@ impl State {
         let mut unreached = BTreeMap::new();
         for (number, ring) in &mut members {
             let node_of = |backend| backends.get(&backend).map_or(0, |backend| backend.node);
-            unreached.extend(self.outlook.choose(ring, node_of).map(|reach| (*number, reach)));
+            unreached.extend(self.local_view.choose(ring, node_of).map(|reach| (*number, reach)));
         }
         let mut plan = Plan { index: self.index, node, nodes, backends, ..Plan::default() };
         if node != 0 {
@@ -464,7 +464,7 @@ impl State {
                 continue;
             };
             let active = backend.state() == BackendState::Active;
-            let has_ended = self.outlook.backends.get(number) == Some(&Condition::Ended);
+            let has_ended = self.local_view.backends.get(number) == Some(&Condition::Ended);
             let flags = self.services.get(&planned.service.into()).map_or(0, restricted)
                 | if has_ended { REFUSES_NEW } else { 0 };
             for port in single_ports(&backend.host_ports) {

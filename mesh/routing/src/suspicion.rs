@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use shoal_api::Reachability;
 
-use crate::outlook::Reach;
+use crate::local_view::Reach;
 
 /// Between two probes of a watched node.
 pub const PERIOD: Duration = Duration::from_millis(100);

@@ -23,7 +23,7 @@ use shoal_api::{Assignments, KernelReport};
 use shoal_loops::supervise;
 use shoal_routing::lower::Filter;
 use shoal_routing::plan::Gap;
-use shoal_routing::{Directory, Lower, Names, Outlook, TaskLink, Unhealthy};
+use shoal_routing::{Directory, LocalView, Lower, Names, TaskLink, Unhealthy};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use self::owner::{Outputs, Owner};
@@ -86,7 +86,7 @@ pub(crate) struct Setup {
     /// What is known of this node's own tasks.
     pub(crate) conditions: watch::Receiver<ByTask>,
     /// What is known of the other nodes.
-    pub(crate) outlook: watch::Receiver<Outlook>,
+    pub(crate) local_view: watch::Receiver<LocalView>,
     pub(crate) resync_every: Duration,
 }
 
@@ -97,7 +97,7 @@ impl Setup {
             node_id: node_id.to_owned(),
             file: state_dir.join(ROUTES),
             conditions: watch::channel(ByTask::new()).1,
-            outlook: watch::channel(Outlook::default()).1,
+            local_view: watch::channel(LocalView::default()).1,
             resync_every: RESYNC_INTERVAL,
         }
     }

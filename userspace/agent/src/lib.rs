@@ -388,10 +388,10 @@ fn start_routing<L: Lower>(
     lower: L,
     (notifications, conditions): (&Notifications, &Conditions),
 ) -> (Kernel, Peers) {
-    let (outlook, responses) = (watch::Sender::default(), lower.probe_responses());
+    let (local_view, responses) = (watch::Sender::default(), lower.probe_responses());
     let setup = Setup {
         conditions: conditions.subscribe(),
-        outlook: outlook.subscribe(),
+        local_view: local_view.subscribe(),
         ..Setup::new(node_id, state_dir)
     };
     let kernel = Kernel::start(lower, setup);
@@ -399,7 +399,7 @@ fn start_routing<L: Lower>(
         routes: kernel.routes(),
         conditions: conditions.subscribe(),
         alone_since: notifications.alone_since.subscribe(),
-        outlook,
+        local_view,
     };
     (kernel, Peers::watch(own, responses, wiring))
 }

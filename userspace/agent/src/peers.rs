@@ -1,8 +1,8 @@
 //! Peer failure detection without managers: whether other hosts respond ([`Detector`]), and whether
 //! their tasks can take connections ([`queries`]).
 //!
-//! The result is an [`Outlook`], which the rings follow. A thread of its own does the work, so that
-//! neither a disk nor a busy runtime delays it.
+//! The result is an [`LocalView`], which the rings follow. A thread of its own does the work, so
+//! that neither a disk nor a busy runtime delays it.
 
 mod message;
 mod queries;
@@ -18,7 +18,7 @@ use std::time::{Instant, SystemTime};
 use parking_lot::Mutex;
 use shoal_api::Reachability;
 use shoal_loops::supervise_thread;
-use shoal_routing::Outlook;
+use shoal_routing::LocalView;
 use shoal_routing::lower::ProbeResponses;
 use shoal_routing::suspicion::Detector;
 use tokio::sync::watch;
@@ -38,7 +38,7 @@ pub(crate) struct Wiring {
     pub(crate) conditions: watch::Receiver<ByTask>,
     /// Since when the node has had no manager.
     pub(crate) alone_since: watch::Receiver<Option<SystemTime>>,
-    pub(crate) outlook: watch::Sender<Outlook>,
+    pub(crate) local_view: watch::Sender<LocalView>,
 }
 
 /// A handle to the thread, which ends when the last handle is dropped.

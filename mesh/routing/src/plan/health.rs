@@ -5,7 +5,7 @@ use shoal_datapath::abi::Frontend;
 
 use super::{Plan, State};
 use crate::keys::frontend_key;
-use crate::outlook::Unhealthy;
+use crate::local_view::Unhealthy;
 
 impl State {
     /// Why the node failed health checks in the last plan, or would with a health port.
@@ -25,9 +25,9 @@ impl State {
     ///   last survivor of a cluster is a minority, too, and must keep its clients.
     pub(super) fn plan_health(&mut self, plan: &mut Plan, serves_all: bool) {
         let is_drained = self.nodes.get(&plan.node.into()).is_some_and(|node| node.drained);
-        let is_isolated = !serves_all && self.outlook.is_in_minority(plan.nodes.len());
+        let is_isolated = !serves_all && self.local_view.is_in_minority(plan.nodes.len());
         self.unhealthy = self
-            .outlook
+            .local_view
             .unhealthy
             .or_else(|| is_drained.then_some(Unhealthy::Drained))
             .or_else(|| is_isolated.then_some(Unhealthy::Isolated));

@@ -5,7 +5,7 @@ use shoal_api::{PortConfig, PublishMode};
 use super::*;
 use crate::diff::Step;
 
-mod outlook;
+mod local_view;
 
 fn node(number: u32, id: &str, address: &str) -> Item {
     Item::Node(RouteNode {

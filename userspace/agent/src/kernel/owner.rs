@@ -98,8 +98,8 @@ impl<L: Lower> Owner<L> {
             tokio::select! {
                 // Clients wait for the first two, however many commands do.
                 biased;
-                Ok(()) = self.setup.outlook.changed() => self.follow_outlook().await,
-                Ok(()) = self.setup.conditions.changed() => self.follow_outlook().await,
+                Ok(()) = self.setup.local_view.changed() => self.follow_local_view().await,
+                Ok(()) = self.setup.conditions.changed() => self.follow_local_view().await,
                 () = sleep_until(save_at.unwrap_or_else(Instant::now)), if save_at.is_some() => {
                     self.saved.write(&self.state);
                 }
@@ -217,19 +217,21 @@ impl<L: Lower> Owner<L> {
 
     fn read_routes(&mut self) {
         self.routes = Some(Arc::new(Routes::of(&self.state, &self.setup.node_id)));
-        self.read_outlook();
+        self.read_local_view();
     }
 
     /// Returns whether the next plan may be another.
-    fn read_outlook(&mut self) -> bool {
+    fn read_local_view(&mut self) -> bool {
         let Some(routes) = &self.routes else { return false };
-        let mut outlook = self.setup.outlook.borrow_and_update().clone();
-        outlook.backends.extend(routes.own_conditions(&self.setup.conditions.borrow_and_update()));
-        self.state.set_outlook(outlook)
+        let mut local_view = self.setup.local_view.borrow_and_update().clone();
+        local_view
+            .backends
+            .extend(routes.own_conditions(&self.setup.conditions.borrow_and_update()));
+        self.state.set_local_view(local_view)
     }
 
-    async fn follow_outlook(&mut self) {
-        if self.read_outlook() {
+    async fn follow_local_view(&mut self) {
+        if self.read_local_view() {
             self.apply().await;
         }
     }

@@ -1,4 +1,4 @@
-//! The thread that sends probes, notices and queries, and turns the responses into an outlook.
+//! The thread that sends probes, notices and queries, and turns the responses into an local view.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use shoal_loops::{End, may_fail};
 use shoal_routing::lower::ProbeResponses;
 use shoal_routing::suspicion::{Detector, RETRY};
-use shoal_routing::{Condition, Outlook, Reach, Unhealthy};
+use shoal_routing::{Condition, LocalView, Reach, Unhealthy};
 use socket2::{Domain, Protocol, Socket, Type};
 use tracing::{info, warn};
 
@@ -249,9 +249,9 @@ impl Watcher {
             true => Some(Unhealthy::ShuttingDown),
             false => is_stale.then_some(Unhealthy::Stale),
         };
-        let outlook = Outlook { nodes, backends: self.queries.conditions(), unhealthy };
-        if *self.wiring.outlook.borrow() != outlook {
-            self.wiring.outlook.send_replace(outlook);
+        let local_view = LocalView { nodes, backends: self.queries.conditions(), unhealthy };
+        if *self.wiring.local_view.borrow() != local_view {
+            self.wiring.local_view.send_replace(local_view);
         }
     }
 

@@ -52,7 +52,7 @@ pub enum Unhealthy {
 
 /// All that a node knows better than its assignments say. Empty while all is well.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Outlook {
+pub struct LocalView {
     /// By node number.
     pub nodes: BTreeMap<u16, Reach>,
     /// By backend number.
@@ -61,7 +61,7 @@ pub struct Outlook {
     pub unhealthy: Option<Unhealthy>,
 }
 
-impl Outlook {
+impl LocalView {
     /// Leaves only the most promising members of a ring active; a ring is never emptied. Returns
     /// how these are reached, if not as they should be.
     ///
@@ -126,8 +126,8 @@ mod tests {
         let mut members: Vec<_> = (1..).zip(states).map(member).collect();
         let (nodes, backends) =
             (nodes.iter().copied().collect(), backends.iter().copied().collect());
-        let outlook = Outlook { nodes, backends, unhealthy: None };
-        let reach = outlook.choose(&mut members, |number| u16::try_from(number).unwrap());
+        let local_view = LocalView { nodes, backends, unhealthy: None };
+        let reach = local_view.choose(&mut members, |number| u16::try_from(number).unwrap());
         (members.iter().filter(|it| it.state == Active).map(|it| it.number).collect(), reach)
     }
 
@@ -162,9 +162,9 @@ mod tests {
 
     #[test]
     fn half_of_the_nodes_are_no_minority() {
-        let silent = |count| Outlook {
+        let silent = |count| LocalView {
             nodes: (1..=count).map(|number| (number, Silent)).collect(),
-            ..Outlook::default()
+            ..LocalView::default()
         };
         assert!(!silent(1).is_in_minority(2) && !silent(2).is_in_minority(4));
         assert!(silent(2).is_in_minority(3) && silent(3).is_in_minority(5));

@@ -22,7 +22,10 @@ fn three() -> State {
 }
 
 fn suspecting(state: &mut State, nodes: &[(u16, Reach)]) -> Plan {
-    state.set_outlook(Outlook { nodes: nodes.iter().copied().collect(), ..Outlook::default() });
+    state.set_local_view(LocalView {
+        nodes: nodes.iter().copied().collect(),
+        ..LocalView::default()
+    });
     state.plan("n1")
 }
 
