@@ -15,9 +15,9 @@ use crate::at::{self, At, Error, Note};
 use crate::budget::Budget;
 use crate::dotenv;
 use crate::fields::Fields;
+use crate::host_context::HostContext;
 use crate::interpolate::Variables;
 use crate::node::{Map, NODE_BYTES, Node, Value};
-use crate::outside::Outside;
 use crate::{ports, units, volumes};
 
 /// Bytes of a file of variables: one more than a process could ever have.
@@ -28,7 +28,7 @@ pub(crate) struct Origin<'a> {
     /// Its relative paths begin there.
     pub folder: &'a Path,
     pub variables: &'a Variables<'a>,
-    pub outside: &'a Outside<'a>,
+    pub outside: &'a HostContext<'a>,
     /// What is worth a word in files of variables; once, however many services name them.
     pub notes: &'a RefCell<BTreeSet<Note>>,
     pub budget: &'a Budget,

@@ -1,6 +1,6 @@
 //! Compose files, read as the services, networks, secrets and configs of a stack.
 //!
-//! Texts and an [`Outside`] in, specs of `shoal-api` and [`Note`]s out: this crate opens no file
+//! Texts and a [`HostContext`] in, specs of `shoal-api` and [`Note`]s out: this crate opens no file
 //! and asks no environment but through what it is handed. [`Project::read`] gives the merged files,
 //! as `stack config` shows them, [`Project::stack`] what the cluster is to have.
 //!
@@ -23,12 +23,12 @@ mod deploy;
 mod dotenv;
 mod fields;
 mod forms;
+mod host_context;
 mod interpolate;
 mod merge;
 mod names;
 mod node;
 mod objects;
-mod outside;
 mod ports;
 mod print;
 mod project;
@@ -41,9 +41,9 @@ mod yaml;
 
 pub use at::{At, Error, Note};
 pub use dotenv::surprise;
+pub use host_context::HostContext;
 pub use names::{IMAGE_LABEL, NAMESPACE_LABEL, check_name};
 pub use objects::{File, Network, Origin};
-pub use outside::Outside;
 pub use project::{Project, SERVICES_MAX, Text};
 pub use secret_versions::{DATA_LABEL, FILE_LABEL};
 pub use service::{Condition, Service};

@@ -9,9 +9,9 @@ use shoal_api::{FileKind, FileSpec, Mount, NetworkSpec, validate};
 
 use crate::at::{At, Error, Note};
 use crate::fields::Fields;
+use crate::host_context::HostContext;
 use crate::names::{NAMESPACE_LABEL, scoped};
 use crate::node::{Node, Value};
-use crate::outside::Outside;
 
 /// A network that services of the stack are on.
 #[derive(Clone, Debug, PartialEq)]
@@ -136,7 +136,7 @@ pub(crate) fn file(
     stack: &str,
     key: &str,
     node: &Node,
-    outside: &Outside<'_>,
+    outside: &HostContext<'_>,
 ) -> Result<File, Error> {
     let what = format!("{} {key}", kind.word());
     let mut fields = Fields::of(node, &what)?;

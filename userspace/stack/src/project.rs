@@ -14,9 +14,9 @@ use crate::at::{self, At, Error, Note};
 use crate::budget::Budget;
 use crate::fields::Fields;
 use crate::forms::{self, Origin};
+use crate::host_context::HostContext;
 use crate::interpolate::Variables;
 use crate::node::{Map, Node, Value};
-use crate::outside::Outside;
 use crate::{dotenv, merge, print, volumes, yaml};
 
 /// Services of one stack. More are a mistake of whatever wrote the file, and each takes its share
@@ -55,7 +55,7 @@ struct File {
 }
 
 struct Loader<'a> {
-    outside: &'a Outside<'a>,
+    outside: &'a HostContext<'a>,
     variables: Variables<'a>,
     budget: Budget,
     /// Files that services extend, read once.
@@ -69,7 +69,7 @@ impl Project {
     ///
     /// # Errors
     /// The first part that means nothing.
-    pub fn read(files: &[Text], outside: &Outside<'_>) -> Result<Self, Error> {
+    pub fn read(files: &[Text], outside: &HostContext<'_>) -> Result<Self, Error> {
         let loader = Loader::new(outside)?;
         let mut sections: BTreeMap<&'static str, Map> = BTreeMap::new();
         let mut notes = Vec::new();
@@ -151,7 +151,7 @@ fn is_wanted(service: &Node, profiles: &[String]) -> bool {
 }
 
 impl<'a> Loader<'a> {
-    fn new(outside: &'a Outside<'a>) -> Result<Self, Error> {
+    fn new(outside: &'a HostContext<'a>) -> Result<Self, Error> {
         let path = outside.folder.join(".env");
         let mut variables = Variables::new(outside.variable);
         let budget = Budget::default();

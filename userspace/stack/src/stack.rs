@@ -7,9 +7,9 @@ use shoal_api::FileKind;
 
 use crate::at::{Error, Note};
 use crate::budget::Budget;
+use crate::host_context::HostContext;
 use crate::node::{Map, Node, Value};
 use crate::objects::{self, File, Network};
-use crate::outside::Outside;
 use crate::project::Project;
 use crate::service::{self, Service};
 
@@ -35,7 +35,7 @@ impl Project {
     /// # Errors
     /// The first part that means nothing.
     pub fn check(&self) -> Result<Vec<Note>, Error> {
-        let outside = Outside {
+        let outside = HostContext {
             folder: Path::new("/"),
             profiles: &[],
             variable: &|_| Some("data".to_owned()),
@@ -48,7 +48,7 @@ impl Project {
     ///
     /// # Errors
     /// The first part that means nothing, or that no cluster can have.
-    pub fn stack(&self, name: &str, outside: &Outside<'_>) -> Result<Stack, Error> {
+    pub fn stack(&self, name: &str, outside: &HostContext<'_>) -> Result<Stack, Error> {
         let mut notes = self.notes.clone();
         let networks = self.networks(name)?;
         let budget = Budget::default();

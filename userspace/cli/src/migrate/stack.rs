@@ -7,7 +7,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result, anyhow};
 use serde_json::{Value, json};
 use shoal_api::escape::{file_name, terminal, yaml_scalar};
-use shoal_stack::{Error, Note, Outside, Project, Text};
+use shoal_stack::{Error, HostContext, Note, Project, Text};
 
 use super::names::Stack;
 use super::notes::Notes;
@@ -70,12 +70,12 @@ pub fn refusal(object: &Object<'_>) -> Option<String> {
 }
 
 /// No variables, and the data of secrets and configs is not at hand.
-fn with_outside<T>(then: impl FnOnce(&Outside<'_>) -> T) -> T {
+fn with_outside<T>(then: impl FnOnce(&HostContext<'_>) -> T) -> T {
     let read = |path: &Path, _| match path.ends_with(".env") {
         true => Err(io::ErrorKind::NotFound.into()),
         false => Ok(b"data".to_vec()),
     };
-    then(&Outside { folder: Path::new("."), profiles: &[], variable: &|_| None, read: &read })
+    then(&HostContext { folder: Path::new("."), profiles: &[], variable: &|_| None, read: &read })
 }
 
 fn read(path: &str, yaml: String) -> Result<Project, Error> {

@@ -11,7 +11,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use shoal_api::escape::is_control;
 use shoal_api::{ContainerSpec, ServiceSpec, Task, template};
-use shoal_stack::{NAMESPACE_LABEL, Outside, Project, Stack, Text};
+use shoal_stack::{HostContext, NAMESPACE_LABEL, Project, Stack, Text};
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixListener;
@@ -133,7 +133,7 @@ impl Moved {
     /// The stacks that the script deploys.
     fn stacks(&self) -> Vec<Stack> {
         let out = self.out();
-        let outside = Outside {
+        let outside = HostContext {
             folder: &out,
             profiles: &[],
             variable: &|_| None,

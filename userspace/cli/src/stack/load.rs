@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use shoal_stack::{Outside, Project, Stack, Text, check_name};
+use shoal_stack::{HostContext, Project, Stack, Text, check_name};
 
 /// Bytes of a file: more than what is refused.
 const BYTES_MAX: u64 = (4 << 20) + 1;
@@ -56,7 +56,7 @@ impl Files {
 
     fn with_outside<T>(
         &self,
-        then: impl FnOnce(&[Text], &Outside<'_>) -> anyhow::Result<T>,
+        then: impl FnOnce(&[Text], &HostContext<'_>) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
         let text = |name: &String| {
             let bytes = match name.as_str() {
@@ -73,7 +73,7 @@ impl Files {
         let first = if first == "-" { Path::new("x") } else { Path::new(first) };
         let first = std::path::absolute(first).context("cannot tell the current folder")?;
         let folder = first.parent().map_or_else(|| PathBuf::from("/"), Path::to_owned);
-        let outside = Outside {
+        let outside = HostContext {
             folder: &folder,
             profiles: &self.profile,
             variable: &|name| std::env::var(name).ok(),

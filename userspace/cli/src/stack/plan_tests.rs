@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 
 use shoal_api::Network;
-use shoal_stack::{Outside, Project, Text};
+use shoal_stack::{HostContext, Project, Text};
 
 use super::*;
 
@@ -22,7 +22,7 @@ secrets:
 ";
 
 pub fn stack(text: &str) -> Stack {
-    let outside = Outside {
+    let outside = HostContext {
         folder: Path::new("/srv"),
         profiles: &[],
         variable: &|_| None,

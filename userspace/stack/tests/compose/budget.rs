@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use shoal_stack::{Outside, Project, Stack, Text};
+use shoal_stack::{HostContext, Project, Stack, Text};
 
 /// Reads a text beside a `.env`; every other file holds `other`.
 fn read(text: &str, dotenv: &str, other: &str) -> Result<Stack, String> {
@@ -11,7 +11,7 @@ fn read(text: &str, dotenv: &str, other: &str) -> Result<Stack, String> {
         Ok(if path.ends_with(".env") { dotenv } else { other }.into())
     };
     let outside =
-        Outside { folder: Path::new("/srv"), profiles: &[], variable: &|_| None, read: &read };
+        HostContext { folder: Path::new("/srv"), profiles: &[], variable: &|_| None, read: &read };
     let text = Text { name: "a.yml".to_owned(), bytes: text.into() };
     let stack = Project::read(&[text], &outside).and_then(|project| project.stack("s", &outside));
     stack.map_err(|error| error.to_string())

@@ -5,7 +5,7 @@ use std::io::{self, Read as _};
 use std::path::Path;
 
 use shoal_api::{ContainerSpec, ServiceSpec, TaskSpec};
-use shoal_stack::{Outside, Project, Stack, Text};
+use shoal_stack::{HostContext, Project, Stack, Text};
 
 /// Reads texts as files of an empty folder.
 pub fn read(texts: &[&str], variables: &[(&str, &str)]) -> Result<(Project, Stack), String> {
@@ -31,8 +31,12 @@ pub fn with_env_file(text: &str, variables: &str) -> Stack {
 /// What `stack config` says of a text beside showing it.
 pub fn checked(text: &str) -> Result<Vec<String>, String> {
     let missing = |_: &Path, _| Err(io::Error::from(io::ErrorKind::NotFound));
-    let outside =
-        Outside { folder: Path::new("/srv"), profiles: &[], variable: &|_| None, read: &missing };
+    let outside = HostContext {
+        folder: Path::new("/srv"),
+        profiles: &[],
+        variable: &|_| None,
+        read: &missing,
+    };
     let text = Text { name: "a.yml".to_owned(), bytes: text.into() };
     let notes = Project::read(&[text], &outside).and_then(|project| project.check());
     Ok(notes.map_err(|error| error.to_string())?.iter().map(ToString::to_string).collect())
@@ -79,7 +83,7 @@ fn load(
     let variables: BTreeMap<&str, &str> = variables.iter().copied().collect();
     let variable = |name: &str| variables.get(name).map(|&value| value.to_owned());
     let profiles: Vec<String> = profiles.iter().map(|&name| name.to_owned()).collect();
-    let outside = Outside { folder, profiles: &profiles, variable: &variable, read };
+    let outside = HostContext { folder, profiles: &profiles, variable: &variable, read };
     let project = Project::read(texts, &outside).map_err(|error| error.to_string())?;
     let stack = project.stack("s", &outside).map_err(|error| error.to_string())?;
     Ok((project, stack))

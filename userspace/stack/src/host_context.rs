@@ -1,11 +1,11 @@
-//! What this crate sees of the machine that it runs on.
+//! The host context: the variables and files that this crate may read.
 
 use std::io;
 use std::path::Path;
 
 /// Files and variables, as the caller hands them in.
 #[derive(Clone, Copy)]
-pub struct Outside<'a> {
+pub struct HostContext<'a> {
     /// Relative paths begin there: the folder of the first file, absolute.
     pub folder: &'a Path,
     /// Services that have one of these profiles are wanted, beside those without any.
