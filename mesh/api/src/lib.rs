@@ -10,7 +10,6 @@ pub mod defaults;
 pub mod duration;
 pub mod escape;
 pub mod events;
-mod everybody;
 pub mod features;
 mod files;
 pub mod id;
@@ -18,6 +17,7 @@ pub mod labels;
 pub mod limits;
 pub mod linux;
 mod network;
+mod network_members;
 mod objects;
 pub mod pieces;
 mod ports;
@@ -47,11 +47,11 @@ pub mod v1 {
 }
 
 pub use cluster::{ADDRESS_POOL, REMOVED_NODE, SUBNET_SIZE, TASK_HISTORY};
-pub use everybody::Everybody;
 pub use files::FileKind;
 pub use network::{
     HOST_GATEWAY, MTU_OPTION, OTHER_FAMILY, Predefined, VNI_MAX, VNI_MIN, ipv4_of, ipv6_of,
 };
+pub use network_members::Everybody;
 pub use objects::DATA_PATH_PORT;
 pub use ports::single_ports;
 pub use reference::{InvalidReference, Reference};

@@ -1,4 +1,4 @@
-//! Who is on a network, as `docker network inspect --verbose` shows it.
+//! The members of a network, as `docker network inspect --verbose` shows it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
