@@ -1,4 +1,4 @@
-//! What users read of an event, with Docker's words and attributes.
+//! Events as users read them, with Docker's words and attributes.
 //!
 //! Source: moby, daemon/events.go and daemon/cluster/events.go, for the names of the attributes.
 

@@ -1,4 +1,4 @@
-//! What secrets and configs have in common: a task reads both as files.
+//! Common code of secrets and configs: a task reads both as files.
 //!
 //! They differ in who may read them, how large they may be, and where their files are in a task.
 //! [`FileKind`] says which one is meant.

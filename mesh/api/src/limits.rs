@@ -1,4 +1,4 @@
-//! How many objects a cluster can have: most have a number in the data plane's tables.
+//! Limits on the objects of a cluster: most have a number in the data plane's tables.
 //!
 //! The tables' sizes are in `shoal_datapath::abi`. Number 0 means "none" there, so each limit
 //! is the highest number, and one less than the size.

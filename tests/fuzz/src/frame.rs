@@ -1,4 +1,4 @@
-//! What comes in on the managers' port once TLS is through: Raft's messages, requests, log records.
+//! Input on the managers' port once TLS is through: Raft's messages, requests, log records.
 
 use prost::Message as _;
 use shoal_api::{

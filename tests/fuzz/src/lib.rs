@@ -1,4 +1,4 @@
-//! What reads bytes of strangers, run on any bytes.
+//! Fuzz targets: the parsers of untrusted input.
 //!
 //! Each target is a function that panics when something is wrong: a panic of the code under test,
 //! or a promise that does not hold. `cargo xtask fuzz` gives the targets to cargo-fuzz, whose

@@ -1,4 +1,4 @@
-//! What a task asks its name server, and what other name servers answer to it.
+//! DNS queries of a task, and the responses of upstream servers.
 
 use shoal_agent::fuzzing;
 

@@ -1,4 +1,4 @@
-//! Where something stands in the user's files, and what is wrong or ignored there.
+//! Positions in the user's files, and what is wrong or ignored there.
 
 use std::fmt;
 use std::sync::Arc;

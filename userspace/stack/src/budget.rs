@@ -1,4 +1,4 @@
-//! How large the user's files may become, all together.
+//! The size limit of the user's files, all together.
 //!
 //! A few lines of aliases, variables, port ranges or `extends` can stand for more than any memory
 //! holds. So whoever copies takes from a budget, and refuses when it is spent. Reading the files

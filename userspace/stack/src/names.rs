@@ -1,4 +1,4 @@
-//! What the objects of a stack are called, and the labels that tell whose they are.
+//! Names of a stack's objects, and the labels that tell whose they are.
 
 /// Docker's label for the stack that an object belongs to.
 pub const NAMESPACE_LABEL: &str = shoal_api::labels::STACK;

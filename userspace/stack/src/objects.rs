@@ -1,4 +1,4 @@
-//! What a stack has beside its services: networks, secrets, configs and volumes.
+//! The objects of a stack beside its services: networks, secrets, configs and volumes.
 //!
 //! Each is called `STACK_NAME` unless the file gives it a `name`, and bears the stack's label. What
 //! is `external` belongs to somebody else and keeps its name.

@@ -1,4 +1,4 @@
-//! What a service publishes: `8080:80/udp`, ranges, and the long form.
+//! Published ports of a service: `8080:80/udp`, ranges, and the long form.
 //!
 //! Source: `docker/go-connections`, nat/parse.go.
 

@@ -1,4 +1,4 @@
-//! What the cluster is to have: the joined files as specs, in the order in which services start.
+//! The desired state of a stack: the joined files as specs, in the order in which services start.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

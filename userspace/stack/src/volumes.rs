@@ -1,4 +1,4 @@
-//! What a service mounts: `data:/var/lib/data:ro`, `./conf:/etc/conf`, and the long form.
+//! Mounts of a service: `data:/var/lib/data:ro`, `./conf:/etc/conf`, and the long form.
 //!
 //! Source: `docker/cli`, internal/volumespec and cli/compose/convert/volume.go.
 

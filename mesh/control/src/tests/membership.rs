@@ -1,4 +1,4 @@
-//! Who may join, in which role, who becomes a manager, and who may leave.
+//! Membership: who may join, in which role, who becomes a manager, and who may leave.
 
 use std::time::Duration;
 

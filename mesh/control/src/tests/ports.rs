@@ -1,4 +1,4 @@
-//! Which ports a service may publish, and which one it gets.
+//! Port allocation: which ports a service may publish, and which one it gets.
 
 use shoal_api::assignment_change::Item;
 use shoal_api::{Affinity, PortConfig, PublishMode, ServiceSpec, write};

@@ -1,4 +1,5 @@
-//! How tasks behave on a node: they start, fail, get stuck, complete and stop at random times.
+//! The behaviour of tasks on a node: they start, fail, get stuck, complete and stop at random
+//! times.
 
 use shoal_api::{Task, TaskState};
 

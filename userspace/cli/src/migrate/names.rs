@@ -1,4 +1,4 @@
-//! What stacks and services are called in the new cluster: as before, wherever that is possible.
+//! Names of stacks and services in the new cluster: as before, wherever that is possible.
 
 use std::collections::BTreeSet;
 

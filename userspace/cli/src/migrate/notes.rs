@@ -1,4 +1,4 @@
-//! What the user must know before running the script: each difference from the Swarm.
+//! Notes for the user to read before running the script: each difference from the Swarm.
 
 use std::fmt::Display;
 

@@ -1,4 +1,4 @@
-//! What a Swarm has, by the API of one of its managers.
+//! The objects of a Swarm, read by the API of one of its managers.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! What changes between two specs of a service, in the words of a Compose file.
+//! The differences between two specs of a service, in the words of a Compose file.
 
 use shoal_api::ServiceSpec;
 

@@ -1,5 +1,5 @@
-//! What must be done so that the cluster has a stack as its files describe it: a plain function of
-//! both.
+//! The deployment plan, which gives the cluster a stack as its files describe it: a plain function
+//! of both.
 //!
 //! What cannot be done is an error here, before anything is. Services are compared by the names of
 //! what they refer to; ids are put in their place when all of it is there.

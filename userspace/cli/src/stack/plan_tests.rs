@@ -1,4 +1,4 @@
-//! What a deployment does, from Compose files and what the cluster has.
+//! Deployment plans, from Compose files and what the cluster has.
 
 use std::io;
 use std::path::Path;

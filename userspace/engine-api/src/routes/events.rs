@@ -1,4 +1,4 @@
-//! What happens in the cluster and to the host's containers, an object in JSON for each event, for
+//! Events of the cluster and of the host's containers, an object in JSON for each event, for
 //! as long as the client listens.
 
 use std::convert::Infallible;

@@ -1,4 +1,4 @@
-//! What clients read.
+//! Read requests of clients.
 
 use axum::body::Body;
 use axum::http::Request;

@@ -1,4 +1,4 @@
-//! What clients write.
+//! Write requests of clients.
 
 use axum::body::Body;
 use axum::http::Request;

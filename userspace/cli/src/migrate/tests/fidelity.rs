@@ -1,4 +1,4 @@
-//! What ran in the Swarm runs in the new cluster, or a note says what differs.
+//! Fidelity: what ran in the Swarm runs in the new cluster, or a note says what differs.
 
 use super::*;
 

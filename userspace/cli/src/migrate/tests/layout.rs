@@ -1,4 +1,4 @@
-//! What the files of an ordinary Swarm look like.
+//! The layout of the files for an ordinary Swarm.
 
 use super::*;
 

@@ -1,4 +1,5 @@
-//! What a new name, new node ids and the flags of the commands would change is kept or named.
+//! Notes: what a new name, new node ids and the flags of the commands would change is kept or
+//! named.
 
 use super::*;
 
