@@ -1,8 +1,8 @@
 //! A Debian machine of a test's own, to install the package in: systemd boots it in a container.
 //!
 //! It has a copy of a root that was made once, a network of its own, and this machine's kernel. All
-//! of it is in one folder and one cgroup, which go with it; what a killed test left goes before the
-//! next one.
+//! of it is in one directory and one cgroup, which go with it; what a killed test left goes before
+//! the next one.
 
 use std::fs;
 use std::path::{Path, PathBuf};

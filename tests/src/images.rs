@@ -1,7 +1,7 @@
 //! Images and a registry for tests: what `docker save` would write, and Debian's `docker-registry`.
 //!
 //! Images are pushed by `skopeo`, so a client that knows nothing of us makes what we pull. The
-//! registry has a folder and a port of its own and ends with its value.
+//! registry has a directory and a port of its own and ends with its value.
 
 use std::fs;
 use std::net::{SocketAddr, TcpStream};
@@ -160,7 +160,7 @@ pub struct Registry {
     dir: tempfile::TempDir,
     process: Child,
     is_closed: bool,
-    /// The folder with the one certificate that it takes from clients.
+    /// The directory with the one certificate that it takes from clients.
     client: Option<PathBuf>,
 }
 
@@ -177,7 +177,7 @@ impl Registry {
     /// The same, with TLS.
     ///
     /// * `certificate` - its file, and its key's.
-    /// * `client` - a folder with `client.cert` and `client.key`; it answers nobody else.
+    /// * `client` - a directory with `client.cert` and `client.key`; it answers nobody else.
     ///
     /// # Errors
     /// As for the others.
@@ -219,8 +219,8 @@ impl Registry {
         if let Some([certificate, key]) = tls {
             text["http"]["tls"] = json!({ "certificate": certificate, "key": key });
         }
-        if let Some(folder) = client {
-            text["http"]["tls"]["clientcas"] = json!([folder.join("client.cert")]);
+        if let Some(directory) = client {
+            text["http"]["tls"]["clientcas"] = json!([directory.join("client.cert")]);
         }
         fs::write(&config, text.to_string())?;
         let log = fs::File::create(dir.path().join("log"))?;
@@ -258,8 +258,8 @@ impl Registry {
         if self.is_closed {
             skopeo.arg(format!("--dest-creds={}:{}", LOGIN.0, LOGIN.1));
         }
-        if let Some(folder) = &self.client {
-            skopeo.arg("--dest-cert-dir").arg(folder);
+        if let Some(directory) = &self.client {
+            skopeo.arg("--dest-cert-dir").arg(directory);
         }
         let output = skopeo
             .arg(format!("docker-archive:{}", file.display()))
@@ -272,12 +272,12 @@ impl Registry {
     /// The files of all blobs that it holds, the largest first.
     ///
     /// # Errors
-    /// Its folder cannot be read.
+    /// Its directory cannot be read.
     pub fn blobs(&self) -> Result<Vec<PathBuf>> {
         let root = self.dir.path().join("storage/docker/registry/v2/blobs/sha256");
         let mut blobs = Vec::new();
-        for folder in children(&root)? {
-            blobs.extend(children(&folder)?.into_iter().map(|blob| blob.join("data")));
+        for directory in children(&root)? {
+            blobs.extend(children(&directory)?.into_iter().map(|blob| blob.join("data")));
         }
         ensure!(!blobs.is_empty(), "the registry is empty");
         blobs.sort_by_key(|blob| std::cmp::Reverse(fs::metadata(blob).map_or(0, |it| it.len())));
@@ -292,7 +292,7 @@ impl Drop for Registry {
     }
 }
 
-fn children(folder: &Path) -> Result<Vec<PathBuf>> {
-    let entries = fs::read_dir(folder).with_context(|| format!("no {}", folder.display()))?;
+fn children(directory: &Path) -> Result<Vec<PathBuf>> {
+    let entries = fs::read_dir(directory).with_context(|| format!("no {}", directory.display()))?;
     Ok(entries.map(|entry| entry.map(|entry| entry.path())).collect::<Result<_, _>>()?)
 }

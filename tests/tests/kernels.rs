@@ -34,8 +34,8 @@ fn a_program_that_fails_in_a_guest_is_told_with_its_status_and_words() {
 
 #[test]
 fn a_kernel_that_panics_ends_its_guest() {
-    let folder = tempfile::tempdir().unwrap();
-    let crash = folder.path().join("crash");
+    let directory = tempfile::tempdir().unwrap();
+    let crash = directory.path().join("crash");
     std::fs::write(&crash, "c").unwrap();
     let command = ["/bin/cp", crash.to_str().unwrap(), "/proc/sysrq-trigger"];
     check(&command, &[&crash], 120, "the kernel ended before the program");
@@ -88,9 +88,9 @@ fn check_a_service(version: &str) {
             return;
         }
     };
-    let folder = tempfile::tempdir_in(shoal_tests::root().join("target"))
-        .expect("there is a folder for what is built");
-    let root = folder.path().join("root");
+    let directory = tempfile::tempdir_in(shoal_tests::root().join("target"))
+        .expect("there is a directory for what is built");
+    let root = directory.path().join("root");
     let run = |command: &mut Command| {
         assert!(command.status().is_ok_and(|status| status.success()), "{command:?}");
     };

@@ -17,7 +17,7 @@ fn main() {
         match fs::read(&object) {
             Ok(bytes) => {
                 digest.write(&bytes);
-                fs::write(Path::new(&out).join(name), bytes).expect("cargo made the folder");
+                fs::write(Path::new(&out).join(name), bytes).expect("cargo made the directory");
             }
             Err(error) => println!(
                 "cargo::error=no ebpf/objects/{name} ({error}): run `cargo xtask build-ebpf`"

@@ -16,10 +16,10 @@ use crate::shell::{root, run};
 /// The binary cannot be built.
 pub fn write() -> Result<()> {
     let shoal = build::shoal(false)?;
-    let folder = root().join("docs/reference");
-    if folder.exists() {
-        fs::remove_dir_all(&folder)?;
+    let directory = root().join("docs/reference");
+    if directory.exists() {
+        fs::remove_dir_all(&directory)?;
     }
-    fs::create_dir_all(&folder)?;
-    run(Command::new(shoal).arg("reference").arg(folder))
+    fs::create_dir_all(&directory)?;
+    run(Command::new(shoal).arg("reference").arg(directory))
 }

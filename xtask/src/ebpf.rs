@@ -260,7 +260,7 @@ impl fmt::Display for Compiler {
     }
 }
 
-/// Builds all objects in the target folder.
+/// Builds all objects in the target directory.
 fn compile(root: &Path, compiler: &Compiler) -> Result<Vec<(&'static str, PathBuf)>> {
     let started = Instant::now();
     let intermediate = root.join("target/ebpf-build");
@@ -273,7 +273,7 @@ fn compile(root: &Path, compiler: &Compiler) -> Result<Vec<(&'static str, PathBu
         made.push((name, object));
         Ok(())
     };
-    // First: the flags name the folders that crates lie in.
+    // First: the flags name the directories that crates lie in.
     let mut fetch = compiler.cargo();
     run(fetch.current_dir(root.join("ebpf/programs")).args(["fetch", "--quiet", "--locked"]))?;
     let traced = ["--bin", "shoal", "--features", "traced"];

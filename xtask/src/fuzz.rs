@@ -76,7 +76,7 @@ fn why_not() -> Option<String> {
 /// One target. Whether it found nothing.
 fn fuzz(target: &str, seconds: u32, corpus: &Path) -> Result<bool> {
     let found = root().join("tests/fuzz/regressions").join(target);
-    std::fs::create_dir_all(&found).context("cannot make a folder")?;
+    std::fs::create_dir_all(&found).context("cannot make a directory")?;
     let mut fuzz = free("cargo");
     fuzz.current_dir(root());
     fuzz.args(["+nightly", "fuzz", "run", "--fuzz-dir", "tests/fuzz/fuzz"]);
@@ -88,7 +88,7 @@ fn fuzz(target: &str, seconds: u32, corpus: &Path) -> Result<bool> {
     // A few lines at the end, instead of one for each input that taught something.
     fuzz.args(["-print_final_stats=1", "-verbosity=0", "-max_len=8192"]);
     let passed = fuzz.status().context("cannot run cargo fuzz")?.success();
-    // An empty folder is of no use to anyone.
+    // An empty directory is of no use to anyone.
     let _ = std::fs::remove_dir(&found);
     Ok(passed)
 }

@@ -19,10 +19,10 @@ const NAME: &str = "compile-and-lint";
 /// What a build needs in its environment to lint what it compiles. All that follow it need the
 /// same, or cargo compiles the workspace anew.
 pub fn environment() -> Result<(&'static str, PathBuf)> {
-    let folder = target().join("lints");
-    std::fs::create_dir_all(&folder)?;
+    let directory = target().join("lints");
+    std::fs::create_dir_all(&directory)?;
     // A copy: the build puts another file in this program's place.
-    let compiler = folder.join(NAME);
+    let compiler = directory.join(NAME);
     std::fs::copy(std::env::current_exe()?, &compiler)?;
     Ok(("RUSTC_WORKSPACE_WRAPPER", compiler))
 }
@@ -39,28 +39,28 @@ pub fn compile() -> Option<Result<ExitCode>> {
 }
 
 /// * `call` - rustc and its arguments, as cargo gives them.
-/// * `folder` - for what clippy writes.
-fn compile_and_lint(call: &[OsString], folder: &Path) -> Result<ExitCode> {
+/// * `directory` - for what clippy writes.
+fn compile_and_lint(call: &[OsString], directory: &Path) -> Result<ExitCode> {
     let (rustc, args) = call.split_first().context("cargo names rustc")?;
     let mut status = Command::new(rustc).args(args).status().context("cannot run rustc")?;
     // Without this, cargo only asks rustc about itself.
     if status.success() && args.iter().any(|arg| arg == "--out-dir") {
         let mut clippy = Command::new("clippy-driver");
-        clippy.arg(rustc).args(for_clippy(args, folder)).arg("--deny=warnings");
+        clippy.arg(rustc).args(for_clippy(args, directory)).arg("--deny=warnings");
         status = clippy.status().context("cannot run clippy-driver")?;
     }
     Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// The same arguments for a run whose results nobody uses: cargo hears of no file from it.
-fn for_clippy(args: &[OsString], folder: &Path) -> Vec<OsString> {
+fn for_clippy(args: &[OsString], directory: &Path) -> Vec<OsString> {
     let mut out = Vec::new();
     let mut args = args.iter();
     while let Some(arg) = args.next() {
         let text = arg.to_string_lossy();
         if text == "--out-dir" {
             args.next();
-            out.extend([arg.clone(), folder.into()]);
+            out.extend([arg.clone(), directory.into()]);
         } else if text.starts_with("--emit=") {
             out.push("--emit=metadata".into());
         } else if text.starts_with("--json=") {

@@ -7,14 +7,14 @@ use anyhow::{Context as _, Result};
 /// Where [`fnv`] begins.
 pub const FNV_OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
 
-/// A hash of all sources under some folders, and of what else the result depends on.
+/// A hash of all sources under some directories, and of what else the result depends on.
 ///
 /// # Errors
 /// They cannot be read.
-pub fn hash(root: &Path, folders: &[&str], also: &[u8]) -> Result<u64> {
+pub fn hash(root: &Path, directories: &[&str], also: &[u8]) -> Result<u64> {
     let mut files = Vec::new();
-    for folder in folders {
-        collect(&root.join(folder), &mut files)?;
+    for directory in directories {
+        collect(&root.join(directory), &mut files)?;
     }
     files.sort();
     let mut hash = fnv(FNV_OFFSET, also);
@@ -31,8 +31,8 @@ pub fn fnv(hash: u64, bytes: &[u8]) -> u64 {
     bytes.iter().fold(hash, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3))
 }
 
-fn collect(folder: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
-    for entry in std::fs::read_dir(folder).with_context(|| format!("{}", folder.display()))? {
+fn collect(directory: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
+    for entry in std::fs::read_dir(directory).with_context(|| format!("{}", directory.display()))? {
         let path = entry?.path();
         if path.is_dir() {
             collect(&path, files)?;
@@ -54,20 +54,20 @@ mod tests {
     #[test]
     fn an_edit_a_new_file_and_a_new_name_are_other_sources() {
         let root = std::env::temp_dir().join(format!("shoal-made-from-{}", std::process::id()));
-        let folder = root.join("code");
-        std::fs::create_dir_all(&folder).unwrap();
+        let directory = root.join("code");
+        std::fs::create_dir_all(&directory).unwrap();
         let mut seen = Vec::new();
         let mut look = || seen.push(hash(&root, &["code"], b"flags").unwrap());
-        std::fs::write(folder.join("a.rs"), "one").unwrap();
+        std::fs::write(directory.join("a.rs"), "one").unwrap();
         look();
-        std::fs::write(folder.join("a.rs"), "two").unwrap();
+        std::fs::write(directory.join("a.rs"), "two").unwrap();
         look();
-        std::fs::write(folder.join("b.rs"), "").unwrap();
+        std::fs::write(directory.join("b.rs"), "").unwrap();
         look();
-        std::fs::rename(folder.join("b.rs"), folder.join("c.rs")).unwrap();
+        std::fs::rename(directory.join("b.rs"), directory.join("c.rs")).unwrap();
         look();
         // Nothing is built from it.
-        std::fs::write(folder.join("notes.txt"), "three").unwrap();
+        std::fs::write(directory.join("notes.txt"), "three").unwrap();
         look();
         seen.push(hash(&root, &["code"], b"other flags").unwrap());
         std::fs::remove_dir_all(&root).unwrap();

@@ -12,7 +12,7 @@ use crate::made_from;
 use crate::shell::{cargo, run, target};
 
 /// What the types are made from, and the types: an edit by hand is noticed, too.
-const FOLDERS: [&str; 3] = ["mesh/api/generated", "mesh/api/proto", "xtask/protos"];
+const DIRECTORIES: [&str; 3] = ["mesh/api/generated", "mesh/api/proto", "xtask/protos"];
 /// Holds the hash of all that.
 const MADE_FROM: &str = "mesh/api/generated/made-from";
 
@@ -42,5 +42,5 @@ pub fn is_current(root: &Path) -> Result<bool> {
 }
 
 fn record(root: &Path) -> Result<String> {
-    Ok(format!("source {:016x}\n", made_from::hash(root, &FOLDERS, &[])?))
+    Ok(format!("source {:016x}\n", made_from::hash(root, &DIRECTORIES, &[])?))
 }

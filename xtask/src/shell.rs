@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, ensure};
 /// The workspace's root.
 pub fn root() -> PathBuf {
     let own = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let root = own.parent().expect("xtask is a folder of the workspace");
+    let root = own.parent().expect("xtask is a directory of the workspace");
     root.canonicalize().unwrap_or_else(|_| root.to_owned())
 }
 
@@ -61,7 +61,7 @@ pub fn git(checkout: &Path, args: &[&str]) -> Result<Vec<String>> {
     Ok(String::from_utf8_lossy(&output.stdout).lines().map(str::to_owned).collect())
 }
 
-/// Finds a program as a shell would, cargo's own folder included.
+/// Finds a program as a shell would, cargo's own directory included.
 pub fn which(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let home = std::env::var_os("CARGO_HOME")
@@ -71,7 +71,7 @@ pub fn which(program: &str) -> Option<PathBuf> {
     std::env::split_paths(&path)
         .chain(home.map(|home| home.join("bin")))
         .chain(usual)
-        .map(|folder| folder.join(program))
+        .map(|directory| directory.join(program))
         .find(|candidate| candidate.is_file())
 }
 
@@ -96,10 +96,10 @@ fn shown(command: &Command) -> String {
     line
 }
 
-/// Cargo's target folder.
+/// Cargo's target directory.
 pub fn target() -> PathBuf {
     match std::env::var_os("CARGO_TARGET_DIR") {
-        Some(folder) => root().join(folder),
+        Some(directory) => root().join(directory),
         None => root().join("target"),
     }
 }

@@ -12,8 +12,8 @@ use shoal_tests::{needs_root, root, unique};
 /// Everything on this machine that carries the lab's prefix.
 fn traces(lab: &Lab) -> Vec<String> {
     let mut found = Vec::new();
-    for folder in ["/run/netns".into(), daemon::cgroup_mount().unwrap_or_default()] {
-        for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+    for directory in ["/run/netns".into(), daemon::cgroup_mount().unwrap_or_default()] {
+        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
             if name.starts_with(&format!("{}-", lab.prefix())) {
                 found.push(name);

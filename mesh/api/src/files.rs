@@ -34,8 +34,8 @@ impl FileKind {
         }
     }
 
-    /// The folder in a task for files whose target is a relative path.
-    fn folder(self) -> &'static str {
+    /// The directory in a task for files whose target is a relative path.
+    fn directory(self) -> &'static str {
         match self {
             Self::Secret => "/run/secrets",
             Self::Config => "/",
@@ -56,8 +56,8 @@ impl FileReference {
     /// Path of the file in the task.
     #[must_use]
     pub fn path(&self, kind: FileKind) -> String {
-        let folder = if self.target.starts_with('/') { "" } else { kind.folder() };
-        format!("/{}", plain_path(&format!("{folder}/{}", self.target)))
+        let directory = if self.target.starts_with('/') { "" } else { kind.directory() };
+        format!("/{}", plain_path(&format!("{directory}/{}", self.target)))
     }
 
     /// Permissions of the file.

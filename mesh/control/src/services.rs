@@ -118,7 +118,8 @@ fn keep_login(spec: &mut ServiceSpec, stored: Option<&ServiceSpec>) {
     }
 }
 
-/// The registry that a container's image comes from; `None` if the image is a folder of the node.
+/// The registry that a container's image comes from; `None` if the image is a directory of the
+/// node.
 fn registry(container: &ContainerSpec) -> Option<String> {
     Reference::parse(&container.image).ok().map(|image| image.domain().to_owned())
 }

@@ -18,7 +18,7 @@ mod token;
 /// Something to run on any bytes.
 #[derive(Clone, Copy)]
 pub struct Target {
-    /// Name of its program and of its folders.
+    /// Name of its program and of its directories.
     pub name: &'static str,
     /// Panics when something is wrong.
     pub run: fn(&[u8]),

@@ -14,9 +14,9 @@ const TIME: Duration = Duration::from_secs(2);
 #[test]
 fn what_was_found_stays_fixed() {
     for target in TARGETS {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("regressions").join(target.name);
-        // No folder: nothing was found yet.
-        for file in std::fs::read_dir(folder).into_iter().flatten().flatten() {
+        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("regressions").join(target.name);
+        // No directory: nothing was found yet.
+        for file in std::fs::read_dir(directory).into_iter().flatten().flatten() {
             let input = std::fs::read(file.path()).unwrap();
             assert!(catch_unwind(|| (target.run)(&input)).is_ok(), "{:?}", file.path());
         }

@@ -17,10 +17,10 @@ const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 const DISK: &str = "/dev/vda";
 
 fn main() -> Result<()> {
-    for (folder, kind) in [("/dev", "devtmpfs"), ("/proc", "proc"), ("/sys", "sysfs")] {
-        fs::create_dir_all(folder)?;
-        mount(Some(kind), folder, Some(kind), MsFlags::empty(), None::<&str>)
-            .with_context(|| format!("cannot mount {folder}"))?;
+    for (directory, kind) in [("/dev", "devtmpfs"), ("/proc", "proc"), ("/sys", "sysfs")] {
+        fs::create_dir_all(directory)?;
+        mount(Some(kind), directory, Some(kind), MsFlags::empty(), None::<&str>)
+            .with_context(|| format!("cannot mount {directory}"))?;
     }
     fs::create_dir_all("/tmp")?;
     load_modules()?;
@@ -69,10 +69,10 @@ fn enter_disk() -> Result<()> {
     let root = Path::new("/disk");
     fs::create_dir_all(root)?;
     mount(Some(DISK), root, Some("ext4"), MsFlags::empty(), none)?;
-    for folder in ["dev", "proc", "sys"] {
+    for directory in ["dev", "proc", "sys"] {
         mount(
-            Some(&Path::new("/").join(folder)),
-            &root.join(folder),
+            Some(&Path::new("/").join(directory)),
+            &root.join(directory),
             none,
             MsFlags::MS_MOVE,
             none,

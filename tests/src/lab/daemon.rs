@@ -180,9 +180,9 @@ impl Lab {
     #[must_use]
     pub fn command(&self, host: &str, program: &str) -> Command {
         let path = std::env::var("PATH").unwrap_or_default();
-        let folder = self.binary().parent().unwrap_or_else(|| Path::new("/"));
+        let directory = self.binary().parent().unwrap_or_else(|| Path::new("/"));
         let mut command = Command::new(program);
-        command.env("PATH", format!("{}:{path}", folder.display()));
+        command.env("PATH", format!("{}:{path}", directory.display()));
         command.env("SHOAL_SOCKET", self.socket(host));
         command.env("DOCKER_HOST", format!("unix://{}", self.api_socket(host).display()));
         // No context and no login of this machine's user.

@@ -1,9 +1,9 @@
 //! A Docker Engine on a host of the lab.
 //!
-//! It is Debian's, and makes no bridge and no firewall rule. Its files lie in the host's folder, it
-//! and its containers in the host's cgroup, and its mounts in a mount namespace of its own: whoever
-//! takes the lab away takes it along. No registry is needed: its image is one that [`super::roots`]
-//! makes.
+//! It is Debian's, and makes no bridge and no firewall rule. Its files lie in the host's directory,
+//! it and its containers in the host's cgroup, and its mounts in a mount namespace of its own:
+//! whoever takes the lab away takes it along. No registry is needed: its image is one that
+//! [`super::roots`] makes.
 
 use std::fs::{self, OpenOptions};
 use std::os::unix::net::UnixStream;
@@ -31,8 +31,8 @@ const CONTAINERD: &str = "exec/containerd/containerd.pid";
 /// How long an engine may take to start or to stop its containers and itself.
 const DEADLINE: Duration = Duration::from_secs(30);
 
-/// Enters cgroup `$1`, gives containerd's global folder a place in `$2`, calls the host `$3`, and
-/// becomes the rest.
+/// Enters cgroup `$1`, gives containerd's global directory a place in `$2`, calls the host `$3`,
+/// and becomes the rest.
 const BEGIN: &str = "[ -z \"$1\" ] || echo $$ >\"$1\"; \
     for name in containerd docker; do \
     mkdir -p \"$2/run/$name\" \"/run/$name\" && mount --bind \"$2/run/$name\" \"/run/$name\"; \

@@ -98,14 +98,14 @@ impl Lab {
             (1..=NODES_MAX).contains(&nodes),
             "a lab has 1 to {NODES_MAX} hosts, not {nodes}: ask for fewer with --nodes"
         );
-        let folder = match prefix {
+        let directory = match prefix {
             DEFAULT_PREFIX => "lab".to_owned(),
             other => format!("lab-{other}"),
         };
         Ok(Self {
             prefix: prefix.to_owned(),
             root: root.to_owned(),
-            dir: root.join("target").join(folder),
+            dir: root.join("target").join(directory),
             nodes,
             shoal: root.join("target/debug/shoal"),
             settings: Vec::new(),
@@ -212,7 +212,7 @@ impl Lab {
         &self.prefix
     }
 
-    /// The lab's folder, `target/lab` or `target/lab-<prefix>`.
+    /// The lab's directory, `target/lab` or `target/lab-<prefix>`.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
@@ -274,7 +274,7 @@ impl Lab {
         [self.addr(host).into(), self.addr6(host).into()]
     }
 
-    /// A host's folder: state, sockets, pins and log of its daemon.
+    /// A host's directory: state, sockets, pins and log of its daemon.
     pub fn host_dir(&self, host: &str) -> PathBuf {
         self.dir.join(host)
     }

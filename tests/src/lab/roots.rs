@@ -72,8 +72,8 @@ impl Lab {
     /// have here; where the lab has engines, each gets it.
     ///
     /// # Errors
-    /// A program or folder is missing, or an engine does not take the image.
-    pub fn image_of_programs(&self, programs: &[&Path], folders: &[PathBuf]) -> Result<String> {
+    /// A program or directory is missing, or an engine does not take the image.
+    pub fn image_of_programs(&self, programs: &[&Path], directories: &[PathBuf]) -> Result<String> {
         if !self.has_engines() {
             return Ok(OWN_ROOT.to_owned());
         }
@@ -81,7 +81,7 @@ impl Lab {
         self.archive()?;
         let (root, archive) = (self.dir().join("programs"), self.dir().join("programs.tar"));
         let copy = |from: &Path, to: &Path| -> Result<()> {
-            fs::create_dir_all(to.parent().context("a folder lies in another")?)?;
+            fs::create_dir_all(to.parent().context("a directory lies in another")?)?;
             let output = Command::new("cp").arg("--archive").args([from, to]).output()?;
             checked("cp", &output).map(drop)
         };
@@ -89,8 +89,8 @@ impl Lab {
         for program in programs {
             add_program(program, &root, &program.to_string_lossy())?;
         }
-        for folder in folders {
-            copy(folder, &inside(&root, &folder.to_string_lossy()))?;
+        for directory in directories {
+            copy(directory, &inside(&root, &directory.to_string_lossy()))?;
         }
         pack(&root, &archive)?;
         for host in self.nodes() {
@@ -118,7 +118,7 @@ fn pack(root: &Path, archive: &Path) -> Result<()> {
 /// The small root cannot be made.
 pub fn image(binary: &Path, rootfs: &Path) -> Result<(String, String)> {
     let hidden = ["/tmp", "/run", "/dev", "/proc", "/sys", "/var/run"];
-    if !hidden.iter().any(|folder| binary.starts_with(folder)) {
+    if !hidden.iter().any(|directory| binary.starts_with(directory)) {
         return Ok((OWN_ROOT.to_owned(), binary.display().to_string()));
     }
     small_root(binary, rootfs)?;
@@ -127,8 +127,8 @@ pub fn image(binary: &Path, rootfs: &Path) -> Result<(String, String)> {
 
 /// Makes a root that holds a `shoal` binary, as [`BINARY`], and its libraries.
 fn small_root(binary: &Path, root: &Path) -> Result<()> {
-    for folder in ["dev", "proc", "sys", "tmp", "run", "etc"] {
-        fs::create_dir_all(root.join(folder))?;
+    for directory in ["dev", "proc", "sys", "tmp", "run", "etc"] {
+        fs::create_dir_all(root.join(directory))?;
     }
     add_program(binary, root, BINARY)
 }
@@ -166,9 +166,9 @@ fn inside(root: &Path, path: &str) -> PathBuf {
     root.join(path.trim_start_matches('/'))
 }
 
-/// Copies a file, following links and making the folders it needs.
+/// Copies a file, following links and making the directories it needs.
 fn copy_into(from: &Path, to: &Path) -> Result<()> {
-    fs::create_dir_all(to.parent().context("a file lies in a folder")?)?;
+    fs::create_dir_all(to.parent().context("a file lies in a directory")?)?;
     // Tasks may run from what is there: it goes on as they know it.
     let mut unfinished = to.as_os_str().to_owned();
     unfinished.push(".new");

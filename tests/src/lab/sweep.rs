@@ -19,7 +19,7 @@ use nix::unistd::Pid;
 use super::{CLIENT, Lab, NETNS_DIR, ROUTER, SWITCH, daemon, plain, wait_for};
 
 impl Lab {
-    /// Takes away everything that carries the lab's prefix or lies in its folder.
+    /// Takes away everything that carries the lab's prefix or lies in its directory.
     pub(super) fn sweep(&self) -> Result<()> {
         let netns = owned_names(Path::new(NETNS_DIR), &self.prefix);
         let table =
@@ -65,7 +65,7 @@ fn cgroup_mounts(table: &str) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Entries `<prefix>-n<i>`, `<prefix>-client`, … of a folder, and no others.
+/// Entries `<prefix>-n<i>`, `<prefix>-client`, … of a directory, and no others.
 fn owned_names(dir: &Path, prefix: &str) -> Vec<PathBuf> {
     let Ok(entries) = fs::read_dir(dir) else { return Vec::new() };
     entries
@@ -139,7 +139,7 @@ pub(crate) fn is_alive(pid: i32) -> bool {
         .is_ok_and(|status| !(status.contains("\nState:\tZ") && status.contains("\nThreads:\t1\n")))
 }
 
-/// Mounts at or below a folder, the innermost first.
+/// Mounts at or below a directory, the innermost first.
 fn mounts_below(dir: &Path) -> Result<Vec<PathBuf>> {
     let table = fs::read_to_string("/proc/self/mounts").context("cannot read the mount table")?;
     let mut mounts: Vec<PathBuf> = table

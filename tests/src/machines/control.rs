@@ -54,7 +54,7 @@ pub(super) fn set_link(dir: &Path, name: &str, up: bool) -> Result<()> {
     Ok(())
 }
 
-/// A socket's address holds 108 bytes, a path more: the folder goes in by descriptor.
+/// A socket's address holds 108 bytes, a path more: the directory goes in by descriptor.
 fn connect(dir: &Path, socket: &str, limit: Duration) -> Result<UnixStream> {
     let dir = File::open(dir)?;
     let path = format!("/proc/self/fd/{}/{socket}", dir.as_raw_fd());

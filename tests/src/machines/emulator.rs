@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 
 /// The host's, on its path.
 const OWN: &str = "qemu-system-x86_64";
-/// Where Debian's packages have what it loads, besides its own folder.
+/// Where Debian's packages have what it loads, besides its own directory.
 const FIRMWARE: [&str; 2] = ["/usr/share/seabios", "/usr/lib/ipxe/qemu"];
 
 /// Where `cargo xtask` unpacks a newer one, if the host's own lacks a card.
@@ -38,8 +38,8 @@ pub(super) fn qemu() -> Vec<PathBuf> {
     }
     let mut words = vec![newer.join("usr/bin").join(OWN)];
     let firmware = FIRMWARE.map(PathBuf::from);
-    for folder in std::iter::once(newer.join("usr/share/qemu")).chain(firmware) {
-        words.extend(["-L".into(), folder]);
+    for directory in std::iter::once(newer.join("usr/share/qemu")).chain(firmware) {
+        words.extend(["-L".into(), directory]);
     }
     words
 }

@@ -241,7 +241,7 @@ impl Machines {
     /// # Errors
     /// It fails.
     pub fn provision(&self, name: &str) -> Result<()> {
-        // A boot empties that folder.
+        // A boot empties that directory.
         self.run(name, "cp /root/shoal.deb /tmp")?;
         self.run(name, include_str!("../../../vagrant/provision.sh")).map(drop)
     }

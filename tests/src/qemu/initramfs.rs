@@ -10,10 +10,10 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result};
 
-const FOLDER: u32 = 0o040_755;
+const DIRECTORY: u32 = 0o040_755;
 const PROGRAM: u32 = 0o100_755;
 
-/// Folder of the modules that the first process loads.
+/// Directory of the modules that the first process loads.
 const MODULES: &str = "/modules";
 
 /// Writes an archive with `init` as the first process. The program, the other files and what they
@@ -30,13 +30,13 @@ pub(super) fn write(
     for linked in files.iter().copied().chain([init]).chain(program) {
         wanted.extend(libraries(linked)?);
     }
-    let folders: BTreeSet<&Path> =
+    let directories: BTreeSet<&Path> =
         wanted.iter().flat_map(|file| file.ancestors().skip(1)).collect();
 
     let mut archive = BufWriter::new(File::create(archive)?);
-    let folders = folders.into_iter().filter(|folder| folder.parent().is_some());
-    for folder in folders.chain([Path::new(MODULES)]) {
-        entry(&mut archive, folder, FOLDER, &[])?;
+    let directories = directories.into_iter().filter(|directory| directory.parent().is_some());
+    for directory in directories.chain([Path::new(MODULES)]) {
+        entry(&mut archive, directory, DIRECTORY, &[])?;
     }
     let modules = modules.iter().map(|module| {
         let name = module.file_name().unwrap_or_default();

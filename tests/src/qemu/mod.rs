@@ -76,7 +76,7 @@ fn can_lend(cpuinfo: &str) -> bool {
 fn init() -> Result<PathBuf> {
     let own = std::env::current_exe()?;
     let init =
-        own.ancestors().skip(1).map(|folder| folder.join("init")).find(|file| file.is_file());
+        own.ancestors().skip(1).map(|directory| directory.join("init")).find(|file| file.is_file());
     init.context("no `init` beside the tests: build them all, with `--workspace`")
 }
 
@@ -88,8 +88,8 @@ pub struct Guest<'a> {
     pub command: &'a [&'a str],
     /// What the program reads, and the programs that it calls.
     pub files: &'a [&'a Path],
-    /// A folder that becomes the guest's disk and its root, in which the program is. Without one,
-    /// all is in memory.
+    /// A directory that becomes the guest's disk and its root, in which the program is. Without
+    /// one, all is in memory.
     pub disk: Option<&'a Path>,
     /// The guest is stopped after so long.
     pub deadline: Duration,
@@ -101,20 +101,20 @@ impl Guest<'_> {
     /// # Errors
     /// With what was written: the program failed, the kernel panicked, or nothing ended in time.
     pub fn run(&self) -> Result<String> {
-        let folder = tempfile::tempdir()?;
+        let directory = tempfile::tempdir()?;
         let program = Path::new(self.command.first().context("no program")?);
-        let archive = folder.path().join("initramfs");
+        let archive = directory.path().join("initramfs");
         let files = [self.files, &[Path::new(BUSYBOX)]].concat();
         let program = Some(program).filter(|_| self.disk.is_none());
         initramfs::write(&archive, &init()?, program, &files, &self.modules()?)?;
         if let Some(root) = self.disk {
             let mut make = Command::new("mke2fs");
-            make.args(["-q", "-t", "ext4", "-d"]).arg(root).arg(folder.path().join(DISK));
+            make.args(["-q", "-t", "ext4", "-d"]).arg(root).arg(directory.path().join(DISK));
             let made = make.arg(DISK_SIZE).output().context("cannot run mke2fs")?;
             ensure!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
         }
-        let ended = self.boot(folder.path());
-        let read = |name| std::fs::read(folder.path().join(name)).unwrap_or_default();
+        let ended = self.boot(directory.path());
+        let read = |name| std::fs::read(directory.path().join(name)).unwrap_or_default();
         let log = String::from_utf8_lossy(&read("log")).replace('\r', "");
         let result = read("result");
         let outcome = ended.and_then(|()| match String::from_utf8_lossy(&result).trim() {
@@ -130,14 +130,14 @@ impl Guest<'_> {
 
     /// The kernel's modules, which the first process loads.
     fn modules(&self) -> Result<Vec<PathBuf>> {
-        let folder = modules(self.kernel);
+        let directory = modules(self.kernel);
         let entries =
-            std::fs::read_dir(&folder).with_context(|| format!("{}", folder.display()))?;
+            std::fs::read_dir(&directory).with_context(|| format!("{}", directory.display()))?;
         entries.map(|entry| Ok(entry?.path())).collect()
     }
 
     /// Waits for the machine to end by itself.
-    fn boot(&self, folder: &Path) -> Result<()> {
+    fn boot(&self, directory: &Path) -> Result<()> {
         // QEMU dies with this thread, should that be killed.
         let mut qemu = Command::new("setpriv");
         qemu.args(["--pdeathsig", "KILL", QEMU]).args(processor()).args(["-smp", "2"]);
@@ -150,8 +150,8 @@ impl Guest<'_> {
         if self.disk.is_some() {
             qemu.args(["-drive", &format!("file={DISK},format=raw,if=virtio")]);
         }
-        let complaints = folder.join("complaints");
-        qemu.current_dir(folder).stderr(File::create(&complaints)?);
+        let complaints = directory.join("complaints");
+        qemu.current_dir(directory).stderr(File::create(&complaints)?);
         let started = Instant::now();
         let mut machine = Machine(qemu.spawn().context("cannot run setpriv")?);
         loop {

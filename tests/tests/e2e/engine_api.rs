@@ -21,21 +21,21 @@ use shoal_tests::lab::engine::IMAGE;
 use shoal_tests::{needs_root, root};
 use tar::EntryType;
 
-/// Debian's command. Newer ones take no folder of a node for an image of a stack.
+/// Debian's command. Newer ones take no directory of a node for an image of a stack.
 pub const DOCKER: &str = "/usr/bin/docker";
 
-/// A folder with these packages for Python; the first run fetches them.
+/// A directory with these packages for Python; the first run fetches them.
 fn from_pypi(packages: &[&str]) -> Result<PathBuf> {
-    let folder = root().join("target").join(packages[0]);
-    if !folder.exists() {
+    let directory = root().join("target").join(packages[0]);
+    if !directory.exists() {
         let begun = tempfile::tempdir_in(root().join("target"))?;
         let mut pip = Command::new("pip3");
         pip.args(["install", "--quiet", "--disable-pip-version-check", "--no-compile", "--target"]);
         let output = pip.arg(begun.path()).args(packages).output().context("cannot run pip3")?;
         checked("pip3 install", &output)?;
-        std::fs::rename(begun.keep(), &folder)?;
+        std::fs::rename(begun.keep(), &directory)?;
     }
-    Ok(folder)
+    Ok(directory)
 }
 
 /// Makes an archive of [`IMAGE`], which has a small shell.

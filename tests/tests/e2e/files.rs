@@ -24,7 +24,7 @@ fn holds(bytes: &[u8]) -> bool {
     memchr::memmem::find(bytes, DATA.as_bytes()).is_some()
 }
 
-/// Every file below a folder that holds the data.
+/// Every file below a directory that holds the data.
 fn files_with_data(dir: &Path) -> Vec<String> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {

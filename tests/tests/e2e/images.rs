@@ -208,12 +208,12 @@ fn a_hosts_images_are_pulled_loaded_listed_and_removed_without_a_cluster() {
     std::fs::write(&file, web("two")).unwrap();
     let loaded = cluster.shoal(&["image", "load", "-i", file.to_str().unwrap()]);
     assert_eq!(loaded, "Loaded image: web:latest\n");
-    let folder = cluster.lab.dir().join("unpacked");
-    std::fs::create_dir(&folder).unwrap();
+    let directory = cluster.lab.dir().join("unpacked");
+    std::fs::create_dir(&directory).unwrap();
     let mut tar = Command::new("tar");
-    tar.args(["--extract", "--file"]).arg(&file).arg("--directory").arg(&folder);
+    tar.args(["--extract", "--file"]).arg(&file).arg("--directory").arg(&directory);
     assert!(tar.status().unwrap().success());
-    let loaded = cluster.shoal(&["image", "load", "-i", folder.to_str().unwrap()]);
+    let loaded = cluster.shoal(&["image", "load", "-i", directory.to_str().unwrap()]);
     assert_eq!(loaded, "Loaded image: web:latest\n");
     let listed = cluster.shoal(&["image", "ls"]);
     assert!(listed.starts_with("REPOSITORY "), "{listed}");

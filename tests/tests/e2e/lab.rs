@@ -72,8 +72,8 @@ fn a_cut_host_is_unreachable_until_its_link_heals() {
 /// Everything on this machine that carries a prefix.
 fn traces(lab: &Lab) -> Vec<String> {
     let mut found = Vec::new();
-    for folder in ["/run/netns".into(), daemon::cgroup_mount().unwrap_or_default()] {
-        for entry in std::fs::read_dir(&folder).into_iter().flatten().flatten() {
+    for directory in ["/run/netns".into(), daemon::cgroup_mount().unwrap_or_default()] {
+        for entry in std::fs::read_dir(&directory).into_iter().flatten().flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
             if name.starts_with(&format!("{}-", lab.prefix())) {
                 found.push(entry.path().display().to_string());
@@ -117,7 +117,7 @@ fn a_half_made_lab_is_taken_away_by_the_next_of_its_name() {
     needs_root!();
     let prefix = unique("e");
     let half = Lab::new(&root(), &prefix, 1).unwrap();
-    // What a crash between two steps would leave: a namespace, a cgroup and a folder.
+    // What a crash between two steps would leave: a namespace, a cgroup and a directory.
     let status = Command::new("ip").args(["netns", "add", &half.netns_name("n7")]).status();
     assert!(status.unwrap().success());
     if let Some(cgroup) = half.cgroup("n7") {

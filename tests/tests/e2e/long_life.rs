@@ -24,7 +24,7 @@ struct Held {
     /// Programs and their attachments in the kernel.
     pins: usize,
     /// One for each task that its managers have not forgotten.
-    task_folders: usize,
+    task_directories: usize,
     /// Of the kernel's tables that a plan fills: local tasks, backends, and addresses on networks.
     entries: [usize; 3],
 }
@@ -34,7 +34,7 @@ struct Held {
 struct Moving {
     descriptors: usize,
     memory_kib: u64,
-    /// Of the daemon's folder but the Raft log, which has its own limits.
+    /// Of the daemon's directory but the Raft log, which has its own limits.
     disk_kib: u64,
 }
 
@@ -50,10 +50,10 @@ fn entries(pins: &Path) -> Result<[usize; 3]> {
     Ok([endpoints.keys().count(), used.count(), peers.keys().count()])
 }
 
-/// KiB of all files below a folder but those of the Raft log.
-fn disk_kib(folder: &Path) -> Result<u64> {
+/// KiB of all files below a directory but those of the Raft log.
+fn disk_kib(directory: &Path) -> Result<u64> {
     let mut kib = 0;
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(directory)? {
         let entry = entry?;
         kib += entry.metadata()?.blocks() / 2;
         if entry.file_type()?.is_dir() && entry.file_name() != "raft" {
@@ -78,7 +78,7 @@ fn look(cluster: &Cluster, host: &str) -> Result<(Held, Moving)> {
         mounts: fs::read_to_string(process.join("mountinfo"))?.lines().count(),
         interfaces: cluster.lab.run(host, &["ip", "-oneline", "link"])?.lines().count(),
         pins: cluster.lab.run(host, &["find", &pins, "-type", "f"])?.lines().count(),
-        task_folders: count(&state.join("tasks"))?,
+        task_directories: count(&state.join("tasks"))?,
         entries: entries(&maps).with_context(|| format!("{}", maps.display()))?,
     };
     let descriptors = count(&process.join("fd"))?;

@@ -144,9 +144,10 @@ fn commands_of_swarm_work_as_their_page_says() {
 #[test]
 fn security_is_as_its_page_says() {
     // The page runs `shoal` as nobody, from where it was built.
-    let is_closed = |folder: &&Path| fs::metadata(folder).is_ok_and(|it| it.mode() & 0o001 == 0);
-    if let Some(folder) = root().ancestors().find(is_closed) {
-        return eprintln!("SKIPPED: other users cannot enter {}", folder.display());
+    let is_closed =
+        |directory: &&Path| fs::metadata(directory).is_ok_and(|it| it.mode() & 0o001 == 0);
+    if let Some(directory) = root().ancestors().find(is_closed) {
+        return eprintln!("SKIPPED: other users cannot enter {}", directory.display());
     }
     follow("my", "security.md");
 }

@@ -83,7 +83,7 @@ fn the_cause_why_a_service_does_not_serve_is_one_command_away() {
     create("host-port", "--replicas 2 -p published=8610,target=80,mode=host", &server);
     create("most", "--replicas 2 --replicas-max-per-node 1", &rest);
     create("crowd", "--replicas 9 --network small", &rest);
-    create("folder", "--mount type=bind,source=/no/such,target=/data", &rest);
+    create("directory", "--mount type=bind,source=/no/such,target=/data", &rest);
     create("allowed", "-p 8615:80 --allow-from 192.0.2.0/24", &server);
     create("taken", "-p 8616:80", &server);
     create("update", "--update-monitor 2s --restart-condition none", &rest);
@@ -99,7 +99,7 @@ fn the_cause_why_a_service_does_not_serve_is_one_command_away() {
         ("host-port", "host-mode port already in use"),
         ("most", "max replicas per node limit exceed"),
         ("crowd", "no address is free in network"),
-        ("folder", "bind source path does not exist"),
+        ("directory", "bind source path does not exist"),
         ("local", "but for its own loopback"),
     ];
     for (service, cause) in causes {

@@ -257,14 +257,14 @@ fn large(name: &str) -> Vec<String> {
 }
 
 /// Fills what is left of a file system.
-fn fill(folder: &Path) -> Result<()> {
-    let mut file = std::fs::File::create(folder.join("ballast"))?;
+fn fill(directory: &Path) -> Result<()> {
+    let mut file = std::fs::File::create(directory.join("ballast"))?;
     let block = vec![0x5a; 64 << 10];
     loop {
         match std::io::Write::write_all(&mut file, &block) {
             Ok(()) => {}
             Err(full) if full.kind() == std::io::ErrorKind::StorageFull => return Ok(()),
-            Err(other) => bail!("cannot fill {}: {other}", folder.display()),
+            Err(other) => bail!("cannot fill {}: {other}", directory.display()),
         }
     }
 }

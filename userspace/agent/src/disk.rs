@@ -1,7 +1,7 @@
 //! Disk state of an agent: each task as assigned, its observed status, and the managers.
 //!
-//! A task's folder holds `task.pb` (the protobuf message, so that no field is lost, but without the
-//! login for its image's registry), `status.json` and what its executor puts there. Files are
+//! A task's directory holds `task.pb` (the protobuf message, so that no field is lost, but without
+//! the login for its image's registry), `status.json` and what its executor puts there. Files are
 //! replaced by a rename. They are not flushed: after a power cut no task runs, and the managers
 //! still know what they assigned.
 
@@ -18,7 +18,7 @@ use shoal_images::remove_tree;
 const TASK: &str = "task.pb";
 const STATUS: &str = "status.json";
 
-/// The folder with one folder per task.
+/// The directory with one directory per task.
 #[derive(Clone, Debug)]
 pub(crate) struct TaskFiles {
     dir: PathBuf,
@@ -42,13 +42,13 @@ struct StatusFile {
 }
 
 impl TaskFiles {
-    /// Makes the folder, readable by root only: a task's environment may hold secrets.
+    /// Makes the directory, readable by root only: a task's environment may hold secrets.
     pub(crate) fn open(dir: PathBuf) -> io::Result<Self> {
         make_private(&dir)?;
         Ok(Self { dir })
     }
 
-    /// The folder as it is.
+    /// The directory as it is.
     pub(crate) const fn at(dir: PathBuf) -> Self {
         Self { dir }
     }
@@ -117,7 +117,7 @@ impl TaskFiles {
 fn read_task(dir: &Path) -> io::Result<(Task, TaskStatus)> {
     let task = Task::decode(fs::read(dir.join(TASK))?.as_slice()).map_err(io::Error::other)?;
     if dir.file_name().is_none_or(|name| name != task.id.as_str()) {
-        return Err(io::Error::other(format!("the folder holds task {:?}", task.id)));
+        return Err(io::Error::other(format!("the directory holds task {:?}", task.id)));
     }
     let status = match fs::read(dir.join(STATUS)) {
         Ok(json) => {
@@ -144,7 +144,7 @@ fn read_task(dir: &Path) -> io::Result<(Task, TaskStatus)> {
     Ok((task, status))
 }
 
-/// Makes a folder that only root can enter.
+/// Makes a directory that only root can enter.
 pub(crate) fn make_private(dir: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)
 }
@@ -157,10 +157,10 @@ pub(crate) fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     fs::rename(&temporary, path)
 }
 
-/// Longest id that becomes a folder's and a cgroup's name.
+/// Longest id that becomes a directory's and a cgroup's name.
 const ID_LENGTH: usize = 64;
 
-/// Ids are names of folders: letters and digits only.
+/// Ids are names of directories: letters and digits only.
 pub(crate) fn usable_id(id: &str) -> bool {
     (1..=ID_LENGTH).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_alphanumeric())
 }
@@ -172,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_that_could_leave_its_folder_is_refused() {
+    fn an_id_that_could_leave_its_directory_is_refused() {
         assert!(usable_id("0w2fs8k4hrvx3n9p1q5t7y6zb"));
         for id in ["", ".", "..", "a/b", "a b", &"a".repeat(65)] {
             assert!(!usable_id(id), "{id:?}");

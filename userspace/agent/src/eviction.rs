@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-/// Where a manager has its log, in the daemon's folder.
+/// Where a manager has its log, in the daemon's directory.
 const LOG: &str = "raft";
 /// Between two looks at the disk.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -63,7 +63,7 @@ impl fmt::Display for DiskPressure {
     }
 }
 
-/// Folders that running tasks write to, by the tasks' ids.
+/// Directories that running tasks write to, by the tasks' ids.
 type Writers = Arc<Mutex<HashMap<String, Vec<PathBuf>>>>;
 
 /// Monitors the disk until it is dropped.
@@ -100,13 +100,13 @@ impl DiskMonitor {
     /// Waits until a task has to end. It counts until the writer goes, which is for when its files
     /// are gone: else the next one would have to end for them.
     ///
-    /// * `folders` - what it writes there goes with it.
+    /// * `directories` - what it writes there goes with it.
     pub(crate) async fn evicted(
         &self,
         task_id: &str,
-        folders: Vec<PathBuf>,
+        directories: Vec<PathBuf>,
     ) -> (DiskPressure, Writer) {
-        self.writers.lock().insert(task_id.to_owned(), folders);
+        self.writers.lock().insert(task_id.to_owned(), directories);
         let writer = Writer { writers: Arc::clone(&self.writers), task_id: task_id.to_owned() };
         let mut most = self.most.clone();
         let is_it = |most: &Option<(String, DiskPressure)>| {
@@ -142,7 +142,7 @@ fn look(state_dir: &Path, writers: &Writers) -> Option<(String, DiskPressure)> {
     let disk = fs::metadata(state_dir).ok()?.dev();
     // Walking takes a while; tasks come and go meanwhile.
     let writers = writers.lock().clone();
-    let taken = writers.into_iter().map(|(id, folders)| (id, below(folders, disk)));
+    let taken = writers.into_iter().map(|(id, directories)| (id, below(directories, disk)));
     choose(taken, lacking)
 }
 
@@ -180,13 +180,13 @@ fn choose(
     (part(&taken) >= enough).then_some((id, pressure))
 }
 
-/// What all below some folders takes of a disk. Tasks nest folders as deep as they like: no call
-/// per level.
-fn below(mut folders: Vec<PathBuf>, disk: u64) -> Usage {
+/// What all below some directories takes of a disk. Tasks nest directories as deep as they like: no
+/// call per level.
+fn below(mut directories: Vec<PathBuf>, disk: u64) -> Usage {
     let mut taken = Usage::default();
-    while let Some(folder) = folders.pop() {
+    while let Some(directory) = directories.pop() {
         // What goes away meanwhile, or has a path that is too long, does not count.
-        for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
             let Ok(found) = entry.metadata() else { continue };
             if found.dev() != disk {
                 continue;
@@ -194,7 +194,7 @@ fn below(mut folders: Vec<PathBuf>, disk: u64) -> Usage {
             taken.bytes += found.blocks() * BLOCK;
             taken.files += 1;
             if found.is_dir() {
-                folders.push(entry.path());
+                directories.push(entry.path());
             }
         }
     }
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn all_files_below_a_folder_count_however_deep() {
+    fn all_files_below_a_directory_count_however_deep() {
         let dir = tempfile::tempdir().unwrap();
         let deep = dir.path().join("a/".repeat(500));
         fs::create_dir_all(&deep).unwrap();

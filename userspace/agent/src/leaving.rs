@@ -26,7 +26,7 @@ use crate::worker::KILL_TIMEOUT;
 /// * `state_dir`, `cgroup_root`, `images`, `docker_socket` - as in [`Config`](crate::Config).
 ///
 /// # Errors
-/// When the folder of the tasks cannot be read.
+/// When the directory of the tasks cannot be read.
 pub async fn remove_tasks(
     state_dir: &Path,
     cgroup_root: Option<PathBuf>,

@@ -99,7 +99,7 @@ const SHUTDOWN: (Duration, Duration) = (Duration::from_secs(1), Duration::from_s
 #[derive(Debug, thiserror::Error)]
 #[error("{path}: {source}")]
 pub struct StartError {
-    /// File or folder that could not be used.
+    /// File or directory that could not be used.
     pub path: PathBuf,
     /// What the system said.
     pub source: io::Error,
@@ -127,7 +127,7 @@ impl Agent {
     /// looks for a manager.
     ///
     /// # Errors
-    /// When the state folder cannot be used.
+    /// When the state directory cannot be used.
     pub fn start<L: Lower>(config: Config, lower: L) -> Result<Self, StartError> {
         let mut config = config;
         let error = |source| StartError { path: config.state_dir.clone(), source };
@@ -171,7 +171,7 @@ impl Agent {
     /// Starts an agent that runs its tasks by the given executor.
     ///
     /// # Errors
-    /// When the state folder cannot be used.
+    /// When the state directory cannot be used.
     pub fn start_with<L: Lower>(
         config: Config,
         lower: L,
@@ -371,7 +371,7 @@ impl Agent {
     }
 
     /// Ends the session and lets the data plane go once its current work is done. Tasks run on, and
-    /// the next agent on the same state folder takes them over.
+    /// the next agent on the same state directory takes them over.
     pub async fn shutdown(mut self) {
         self.session.abort();
         // Its loops must not use the data plane after this returns.

@@ -34,7 +34,7 @@ pub enum LookupError {
 /// Where a running task is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RunningTask {
-    /// Its folder.
+    /// Its directory.
     pub dir: PathBuf,
     /// Its container's id, where a Docker Engine runs it.
     pub container_id: Option<String>,
@@ -45,7 +45,7 @@ pub struct RunningTask {
 /// * `state_dir` - as in [`Config`](crate::Config).
 #[must_use]
 pub fn own_tasks(state_dir: &Path) -> Vec<Task> {
-    // A node without the folder has no tasks.
+    // A node without the directory has no tasks.
     let tasks = TaskFiles::at(state_dir.join(TASKS)).load().unwrap_or_default();
     tasks.into_iter().map(|(task, status)| Task { status: Some(status), ..task }).collect()
 }
@@ -58,7 +58,7 @@ pub fn own_tasks(state_dir: &Path) -> Vec<Task> {
 /// None or several are meant.
 pub fn running_task(state_dir: &Path, word: &str) -> Result<RunningTask, LookupError> {
     let dir = state_dir.join(TASKS);
-    // A node without the folder has no tasks.
+    // A node without the directory has no tasks.
     let tasks = TaskFiles::at(dir.clone()).load().unwrap_or_default();
     let (task, status) = choose(&tasks, word)?;
     let dir = dir.join(&task.id);

@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::eviction;
 use crate::executor::docker;
-use crate::executor::native::spec::is_folder;
+use crate::executor::native::spec::is_directory;
 
 /// Between two looks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -42,7 +42,7 @@ pub(crate) struct Obstacles {
     _looking: JoinSet<()>,
 }
 
-/// Folders on the disks that tasks need.
+/// Directories on the disks that tasks need.
 #[derive(Clone, Debug)]
 struct Disks(Arc<Mutex<Vec<PathBuf>>>);
 
@@ -65,7 +65,7 @@ impl Obstacles {
             return found;
         }
         let told = *self.seen.borrow();
-        let needs_none = told == Obstacle::NoRuntime && is_folder(image);
+        let needs_none = told == Obstacle::NoRuntime && is_directory(image);
         if needs_none { Obstacle::None } else { told }
     }
 }
@@ -100,9 +100,9 @@ async fn look(engine: Option<PathBuf>, disks: Disks, tell: watch::Sender<Obstacl
 impl Disks {
     /// The first obstacle on any of them. One that does not answer must not hold anything else up.
     async fn look(&self, was_full: bool) -> Obstacle {
-        let folders = self.0.lock().clone();
+        let directories = self.0.lock().clone();
         let look = move || {
-            let mut found = folders.iter().map(|folder| on_disk(folder, was_full));
+            let mut found = directories.iter().map(|directory| on_disk(directory, was_full));
             found.find(|found| *found != Obstacle::None).unwrap_or_default()
         };
         spawn_blocking(look).await.unwrap_or_default()
@@ -138,8 +138,8 @@ impl Debounce {
     }
 }
 
-fn on_disk(folder: &Path, was_full: bool) -> Obstacle {
-    statvfs(folder).map_or(Obstacle::None, |disk| of_disk(&disk, was_full))
+fn on_disk(directory: &Path, was_full: bool) -> Obstacle {
+    statvfs(directory).map_or(Obstacle::None, |disk| of_disk(&disk, was_full))
 }
 
 fn of_disk(disk: &StatVfs, was_full: bool) -> Obstacle {

@@ -131,7 +131,7 @@ impl Publisher {
     /// The output of all tasks of a subscription, in order for each of them.
     fn output(&self, subscription: &Subscription) -> impl Stream<Item = PublishRequest> + use<> {
         let options = subscription.options.clone().unwrap_or_default();
-        // What is no id names no task, and no folder either.
+        // What is no id names no task, and no directory either.
         let ids = subscription.task_ids.iter().filter(|id| usable_id(id));
         let tasks = ids.map(|task_id| {
             let (node_id, task_id) = (self.node_id.clone(), task_id.clone());

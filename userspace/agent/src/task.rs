@@ -343,15 +343,15 @@ impl TaskLoop {
         let (eviction, id) = (Arc::clone(&self.eviction), self.task.id.clone());
         let runner = self.controller.runner();
         async move {
-            let folders = match runner {
+            let directories = match runner {
                 Some(runner) => runner.writes_to().await,
                 None => Ok(Vec::new()),
             };
-            let folders = folders.unwrap_or_else(|error| {
+            let directories = directories.unwrap_or_else(|error| {
                 tracing::warn!(task.id = %id, %error, "nobody knows where the task writes to");
                 Vec::new()
             });
-            eviction.evicted(&id, folders).await
+            eviction.evicted(&id, directories).await
         }
     }
 

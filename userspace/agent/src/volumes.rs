@@ -26,7 +26,7 @@ pub(crate) struct Volumes(Arc<Mutex<BTreeMap<String, Writer>>>);
 struct Writer {
     /// `db.1`: also the same service, removed and created again, has the same volumes.
     name: String,
-    /// Names of volumes and folders of the host.
+    /// Names of volumes and directories of the host.
     sources: BTreeSet<String>,
     desired: watch::Receiver<DesiredTask>,
 }

@@ -1,6 +1,6 @@
 //! Registry credentials of the Docker client: `docker login` works for `shoal`, too.
 //!
-//! Reads `config.json` in the folder that `DOCKER_CONFIG` names, or in `~/.docker`; where that
+//! Reads `config.json` in the directory that `DOCKER_CONFIG` names, or in `~/.docker`; where that
 //! leaves logins to a helper program, asks it. `DOCKER_AUTH_CONFIG` may hold logins, too. Writes
 //! nothing.
 //!
@@ -103,13 +103,13 @@ pub fn of_image(image: &str) -> anyhow::Result<Option<PullOptions>> {
     {
         return Ok(Some(login));
     }
-    let folder = std::env::var_os("DOCKER_CONFIG").map(PathBuf::from);
+    let directory = std::env::var_os("DOCKER_CONFIG").map(PathBuf::from);
     let home = || Some(PathBuf::from(std::env::var_os("HOME")?).join(".docker"));
-    folder.or_else(home).map_or(Ok(None), |folder| in_folder(&folder, name.domain()))
+    directory.or_else(home).map_or(Ok(None), |directory| in_directory(&directory, name.domain()))
 }
 
-fn in_folder(folder: &Path, registry: &str) -> anyhow::Result<Option<PullOptions>> {
-    let path = folder.join("config.json");
+fn in_directory(directory: &Path, registry: &str) -> anyhow::Result<Option<PullOptions>> {
+    let path = directory.join("config.json");
     let bytes = match std::fs::read(&path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         read => read.with_context(|| format!("cannot read {}", path.display()))?,
@@ -207,10 +207,10 @@ mod tests {
 
     #[test]
     fn a_file_that_cannot_be_read_is_not_taken_for_none() {
-        let folder = tempfile::tempdir().unwrap();
-        assert_eq!(in_folder(folder.path(), "docker.io").unwrap(), None);
-        std::fs::create_dir(folder.path().join("config.json")).unwrap();
-        let error = in_folder(folder.path(), "docker.io").unwrap_err().to_string();
+        let directory = tempfile::tempdir().unwrap();
+        assert_eq!(in_directory(directory.path(), "docker.io").unwrap(), None);
+        std::fs::create_dir(directory.path().join("config.json")).unwrap();
+        let error = in_directory(directory.path(), "docker.io").unwrap_err().to_string();
         assert!(error.starts_with("cannot read ") && error.ends_with("config.json"), "{error}");
     }
 
@@ -232,7 +232,7 @@ mod tests {
         check("\n", "docker.io", None);
         check(r#"{"auths":null,"credsStore":null}"#, "docker.io", None);
         check(r#"{"credsStore":"no-such-helper"}"#, "docker.io", None);
-        assert!(in_folder(Path::new("/nonexistent"), "docker.io").unwrap().is_none());
+        assert!(in_directory(Path::new("/nonexistent"), "docker.io").unwrap().is_none());
     }
 
     #[test]

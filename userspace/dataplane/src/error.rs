@@ -20,7 +20,7 @@ pub enum LoadError {
     /// There is no bpffs where pins should be, and none could be mounted.
     #[error("{}: not a bpffs, and none can be mounted there: {cause}", dir.display())]
     Bpffs {
-        /// The pin folder.
+        /// The pin directory.
         dir: PathBuf,
         /// Why.
         cause: io::Error,

@@ -1,6 +1,6 @@
 //! Puts maps and programs into the kernel, or takes over those of the last process.
 //!
-//! 1. Privileges, pin folder, uplink: what cannot work is said before anything is made.
+//! 1. Privileges, pin directory, uplink: what cannot work is said before anything is made.
 //! 2. Maps: pinned ones of this ABI are used as they are, with all flows. Those of another ABI are
 //!    put aside; the programs attached keep forwarding with them until the first plan has filled
 //!    the new maps, then all links change over. The flows pass to the new programs.

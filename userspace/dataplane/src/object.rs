@@ -79,7 +79,7 @@ fn fragments_max(processors: usize) -> u32 {
     FRAGMENTS_MAX.max(each)
 }
 
-/// Makes the folder for this build's programs, and forgets those of others.
+/// Makes the directory for this build's programs, and forgets those of others.
 fn make_only(all: &Path, own: &Path) -> std::io::Result<()> {
     fs::create_dir_all(own)?;
     for entry in fs::read_dir(all)? {

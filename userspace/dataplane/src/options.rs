@@ -11,8 +11,8 @@ use crate::net::Interface;
 /// Where and how the data plane lives on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// Folder of the pins. If it is not on a bpffs, one is mounted there. Forwarding outlives this
-    /// process only if its mount namespace does.
+    /// Directory of the pins. If it is not on a bpffs, one is mounted there. Forwarding outlives
+    /// this process only if its mount namespace does.
     pub pin_dir: PathBuf,
     /// Interfaces that clients and nodes are reached through, by name; in a name, `*` stands for
     /// anything, and what it fits must have an address. By default all that have an address.

@@ -1,7 +1,7 @@
 //! Pins in bpffs, which keep maps, programs and links while no process holds them.
 //!
-//! `maps/NAME`, `programs/BUILD/NAME`, `links/NAME-IFINDEX`, and a folder for each setting of the
-//! host's that was changed, so that whoever unloads puts it back: see [`vlan`](crate::vlan) and
+//! `maps/NAME`, `programs/BUILD/NAME`, `links/NAME-IFINDEX`, and a directory for each setting of
+//! the host's that was changed, so that whoever unloads puts it back: see [`vlan`](crate::vlan) and
 //! [`loopback`](crate::loopback). The maps of another release are put aside as `maps-old` until the
 //! first plan has filled the new ones: see [`Pins::put_aside`].
 
@@ -22,17 +22,17 @@ const KERNELS_OWN: [&str; 2] = ["maps.debug", "progs.debug"];
 /// What the names of notes about changed settings begin with.
 const NOTE: &str = "was-";
 
-/// The pin folder.
+/// The pin directory.
 #[derive(Clone, Debug)]
 pub(crate) struct Pins {
     dir: PathBuf,
 }
 
 impl Pins {
-    /// Opens the folder, mounting a bpffs on it if it is on none.
+    /// Opens the directory, mounting a bpffs on it if it is on none.
     pub(crate) fn open(dir: &Path) -> Result<Self, LoadError> {
         let bpffs = |cause| LoadError::Bpffs { dir: dir.to_owned(), cause };
-        // On a bpffs, only folders can be made, and only there would it be found again.
+        // On a bpffs, only directories can be made, and only there would it be found again.
         fs::create_dir_all(dir).map_err(bpffs)?;
         if !is_bpffs(dir).map_err(bpffs)? {
             mount(Some("bpf"), dir, Some("bpf"), MsFlags::empty(), Some("mode=0700"))
@@ -45,7 +45,7 @@ impl Pins {
         Ok(pins)
     }
 
-    /// The folder as it is, without mounting or making anything. `None` if there is nothing.
+    /// The directory as it is, without mounting or making anything. `None` if there is nothing.
     pub(crate) fn find(dir: &Path) -> Option<Self> {
         is_bpffs(dir).ok()?.then(|| Self { dir: dir.to_owned() })
     }
@@ -76,13 +76,13 @@ impl Pins {
         } else {
             fs::rename(self.maps(), self.old_maps()).map_err(Error::io("put old maps aside"))?;
         }
-        fs::create_dir_all(self.maps()).map_err(Error::io("make the folder for maps"))
+        fs::create_dir_all(self.maps()).map_err(Error::io("make the directory for maps"))
     }
 
     /// Removes maps that nothing forwards with.
     pub(crate) fn remove_maps(&self) -> Result<(), Error> {
         remove_dir(&self.maps())?;
-        fs::create_dir_all(self.maps()).map_err(Error::io("make the folder for maps"))
+        fs::create_dir_all(self.maps()).map_err(Error::io("make the directory for maps"))
     }
 
     /// Whether maps of another release wait for the first plan.
@@ -168,9 +168,9 @@ impl Pins {
                 remove_dir(&entry.path())?;
             }
         }
-        if is_mount_point(&self.dir).map_err(Error::io("look at the pin folder"))? {
+        if is_mount_point(&self.dir).map_err(Error::io("look at the pin directory"))? {
             let others = fs::read_dir(&self.dir)
-                .map_err(Error::io("list the pin folder"))?
+                .map_err(Error::io("list the pin directory"))?
                 .filter_map(Result::ok)
                 .any(|entry| !KERNELS_OWN.iter().any(|own| entry.file_name() == *own));
             if others {
@@ -179,10 +179,10 @@ impl Pins {
             nix::mount::umount(&self.dir)
                 .map_err(|error| Error::io("unmount the bpffs")(error.into()))?;
         }
-        // Whoever keeps other things in it keeps the folder.
+        // Whoever keeps other things in it keeps the directory.
         match fs::remove_dir(&self.dir) {
             Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => Ok(()),
-            result => ignore_missing(result).map_err(Error::io("remove the pin folder")),
+            result => ignore_missing(result).map_err(Error::io("remove the pin directory")),
         }
     }
 }

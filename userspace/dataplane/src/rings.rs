@@ -31,7 +31,7 @@ pub(crate) struct Rings<const SIZE: usize> {
 }
 
 impl<const SIZE: usize> Rings<SIZE> {
-    /// Takes the map out of the object, whose pins are in the folder `pins`.
+    /// Takes the map out of the object, whose pins are in the directory `pins`.
     pub(crate) fn take(ebpf: &mut Ebpf, pins: &Path, name: &'static str) -> Result<Self, Error> {
         let inner = take(ebpf, name)?;
         let data = MapData::from_pin(pins.join(name)).map_err(failed(name))?;

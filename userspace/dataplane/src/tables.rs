@@ -84,7 +84,7 @@ pub(crate) fn endpoint_key(mac: Mac) -> EndpointKey {
 }
 
 impl Tables {
-    /// Takes the maps out of the object, whose pins are in the folder `pins`.
+    /// Takes the maps out of the object, whose pins are in the directory `pins`.
     pub(crate) fn take(ebpf: &mut Ebpf, pins: &Path) -> Result<Self, Error> {
         Ok(Self {
             frontends: take(ebpf, maps::FRONTENDS)?,

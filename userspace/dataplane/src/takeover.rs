@@ -110,7 +110,7 @@ fn share_flows(pins: &Pins) -> Result<(), Error> {
     Ok(())
 }
 
-/// Leaves no maps but this release's in their folder. True: others wait for the first plan.
+/// Leaves no maps but this release's in their directory. True: others wait for the first plan.
 fn put_others_aside(pins: &Pins) -> Result<bool, LoadError> {
     let pinned = pins.maps().join(maps::CONFIG);
     if !pinned.exists() {

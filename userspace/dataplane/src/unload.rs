@@ -13,7 +13,7 @@ use crate::pins::Pins;
 use crate::takeover::release_all;
 
 /// Detaches all programs and removes all pins, interfaces and tasks' attachments of these options'
-/// pin folder and prefix, in the network namespace of the caller. Nothing there is no error.
+/// pin directory and prefix, in the network namespace of the caller. Nothing there is no error.
 ///
 /// # Errors
 /// Something could not be removed; what comes after it is still there.

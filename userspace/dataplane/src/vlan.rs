@@ -2,7 +2,7 @@
 //!
 //! A driver with receive offload takes a frame's tag off before XDP sees it, so a frame of another
 //! VLAN would look like one of ours, and what XDP sends back would leave without its tag. The
-//! offload is off while XDP is native; the stack then takes tags off itself. A folder beside the
+//! offload is off while XDP is native; the stack then takes tags off itself. A directory beside the
 //! pins notes that it was on, so that whoever ends XDP there, also another process, turns it on.
 
 use std::io;

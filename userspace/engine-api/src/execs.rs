@@ -14,13 +14,13 @@ const KEPT: usize = 256;
 /// A command for a task.
 #[derive(Clone, Debug, Default)]
 pub struct Exec {
-    /// Folder in which the executor keeps the task.
+    /// Directory in which the executor keeps the task.
     pub task_dir: String,
     /// The command and its arguments.
     pub argv: Vec<String>,
     /// `NAME=value`, beside what the task has.
     pub env: Vec<String>,
-    /// Working folder; empty means the task's.
+    /// Working directory; empty means the task's.
     pub dir: String,
     /// `USER[:GROUP]`; empty means the task's.
     pub user: String,

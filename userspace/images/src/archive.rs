@@ -49,7 +49,7 @@ pub enum ArchiveError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     File,
-    Folder,
+    Directory,
     /// To `link`, by its text.
     Symlink,
     /// Another name of `link`.
@@ -163,14 +163,14 @@ impl<R: Read> Archive<R> {
         let path = own.or(notes.path).unwrap_or_else(|| header.path_bytes().into_owned());
         let is_sparse = kind == EntryType::GNUSparse;
         let (kind, size) = match kind {
-            EntryType::Directory => (Kind::Folder, 0),
+            EntryType::Directory => (Kind::Directory, 0),
             EntryType::Symlink => (Kind::Symlink, 0),
             EntryType::Link => (Kind::HardLink, 0),
             EntryType::Char => (Kind::Character, 0),
             EntryType::Block => (Kind::Block, 0),
             EntryType::Fifo => (Kind::Pipe, 0),
             // Version 7 had no other way to say it.
-            _ if path.ends_with(b"/") => (Kind::Folder, 0),
+            _ if path.ends_with(b"/") => (Kind::Directory, 0),
             _ => (Kind::File, notes.size.unwrap_or(size)),
         };
         let holes = is_sparse.then(|| sparse::of_header(header, &mut self.reader)).transpose()?;
@@ -374,7 +374,7 @@ mod tests {
 
     #[test]
     fn long_names_and_attributes_belong_to_the_entry_after_them() {
-        let name = "folder/".repeat(30) + "file";
+        let name = "nested/".repeat(30) + "file";
         let bytes = one(&name, b"text");
         let mut archive = Archive::new(&*bytes);
         let entry = archive.next().unwrap().unwrap();

@@ -1,12 +1,12 @@
 //! Budget for the unpacked size of an image.
 //!
-//! A few kilobytes can unpack to as many terabytes, in one file or in a million folders. Whatever
-//! an image makes this host keep is taken from its budget first.
+//! A few kilobytes can unpack to as many terabytes, in one file or in a million directories.
+//! Whatever an image makes this host keep is taken from its budget first.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What any file, folder or link is taken to cost beside its content.
+/// What any file, directory or link is taken to cost beside its content.
 pub(crate) const ENTRY_BYTES: u64 = 4 << 10;
 
 /// What is left to one image; all of its layers share it.

@@ -48,9 +48,9 @@ pub struct RunConfig {
     pub entrypoint: Option<Vec<String>>,
     /// Its end.
     pub cmd: Option<Vec<String>>,
-    /// Working folder.
+    /// Working directory.
     pub working_dir: Option<String>,
-    /// Folders that are volumes.
+    /// Directories that are volumes.
     pub volumes: Option<BTreeMap<String, serde_json::Value>>,
     /// What it is labelled with.
     pub labels: Option<BTreeMap<String, String>>,

@@ -46,13 +46,13 @@ pub struct Described {
 /// How a node deals with images.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The folder that holds them.
+    /// The directory that holds them.
     pub dir: PathBuf,
     /// `HOST[:PORT]` and networks of registries that need no certificate, beside the loopback's.
     pub insecure_registries: Vec<String>,
     /// `http[s]://HOST[:PORT]` of mirrors of Docker Hub, which are asked first.
     pub registry_mirrors: Vec<String>,
-    /// Docker's folder of registries' certificates.
+    /// Docker's directory of registries' certificates.
     pub registry_certificates: PathBuf,
     /// Most bytes that one image may unpack to.
     pub size_max: u64,
@@ -67,7 +67,7 @@ pub struct Images(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     dir: PathBuf,
-    /// `None` until the folder could be opened.
+    /// `None` until the directory could be opened.
     store: Mutex<Option<Arc<Store>>>,
     registries: Registries,
     size_max: u64,
@@ -97,7 +97,7 @@ pub struct Upload {
 }
 
 impl Images {
-    /// The images in a folder, which is opened when they are first asked for.
+    /// The images in a directory, which is opened when they are first asked for.
     #[must_use]
     pub fn new(options: Options) -> Self {
         Self(Arc::new(Inner {
@@ -116,7 +116,7 @@ impl Images {
         }))
     }
 
-    /// Opens the folder, or makes it, and removes what a crash left in it.
+    /// Opens the directory, or makes it, and removes what a crash left in it.
     ///
     /// # Errors
     /// It cannot be used.
@@ -126,14 +126,15 @@ impl Images {
         Ok(images)
     }
 
-    /// The folder. One that could not be opened, as on a disk that fails, is tried again each time.
+    /// The directory. One that could not be opened, as on a disk that fails, is tried again each
+    /// time.
     fn store(&self) -> Result<Arc<Store>, ImageError> {
         let mut opened = self.0.store.lock();
         if let Some(store) = &*opened {
             return Ok(Arc::clone(store));
         }
         let store = Store::open(self.0.dir.clone())
-            .map_err(|source| ImageError::Store { what: "open the images' folder", source })?;
+            .map_err(|source| ImageError::Store { what: "open the images' directory", source })?;
         Ok(Arc::clone(opened.insert(Arc::new(store))))
     }
 

@@ -1,4 +1,4 @@
-//! Opens what lies inside of a folder, wherever the links on the way lead.
+//! Opens what lies inside of a directory, wherever the links on the way lead.
 
 use std::os::fd::{AsFd, OwnedFd};
 
@@ -9,16 +9,16 @@ use rustix::path::Arg;
 /// Searches before the host counts as too busy for one.
 const TRIES: usize = 1_000;
 
-/// Opens `path` below `folder`; `within` says what becomes of links that lead out: `BENEATH`
-/// refuses them, `IN_ROOT` follows them as if the folder were the root.
+/// Opens `path` below `directory`; `within` says what becomes of links that lead out: `BENEATH`
+/// refuses them, `IN_ROOT` follows them as if the directory were the root.
 ///
 /// The kernel breaks off at a `..` if anything on the host was renamed or mounted meanwhile, since
-/// that may have moved the folder itself. The search then begins anew.
+/// that may have moved the directory itself. The search then begins anew.
 ///
 /// # Errors
 /// The system refuses.
 pub fn open_inside(
-    folder: impl AsFd,
+    directory: impl AsFd,
     path: impl Arg + Copy,
     flags: OFlags,
     within: ResolveFlags,
@@ -27,7 +27,8 @@ pub fn open_inside(
     let mut tries = 0;
     loop {
         tries += 1;
-        match rustix::fs::openat2(&folder, path, flags | OFlags::CLOEXEC, Mode::empty(), resolve) {
+        match rustix::fs::openat2(&directory, path, flags | OFlags::CLOEXEC, Mode::empty(), resolve)
+        {
             Err(Errno::AGAIN) if tries < TRIES => {}
             opened => return opened,
         }
@@ -43,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn folders_open_while_others_rename_files() {
+    fn directories_open_while_others_rename_files() {
         let dir = tempfile::tempdir_in("/dev/shm").unwrap();
         let root = dir.path().join("root");
         fs::create_dir(&root).unwrap();

@@ -2,7 +2,7 @@
 //! kept until neither a name nor a task needs them.
 //!
 //! [`Images`] is the way in for the executor and for the command line. Images lie unpacked, one
-//! folder for each layer; putting them over each other is for whoever runs a task.
+//! directory for each layer; putting them over each other is for whoever runs a task.
 
 mod archive;
 mod budget;

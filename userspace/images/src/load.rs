@@ -1,8 +1,8 @@
 //! Images out of an archive: what `docker save` writes, and OCI layouts.
 //!
-//! The archive is taken apart into a folder of ours first, since what describes its images may come
-//! last. Nothing is written by the names in it. An archive of `docker save` lists its images in
-//! `manifest.json`, a layout in `index.json`; where both are there, the first one has the names.
+//! The archive is taken apart into a directory of ours first, since what describes its images may
+//! come last. Nothing is written by the names in it. An archive of `docker save` lists its images
+//! in `manifest.json`, a layout in `index.json`; where both are there, the first one has the names.
 //!
 //! Source: OCI image-spec, `image-layout.md`; moby, `image/tarexport`.
 
@@ -108,8 +108,8 @@ fn keep(store: &Store, found: Found, host: &Platform, size_max: u64) -> Result<L
 }
 
 impl Files {
-    /// Writes the files of an archive to numbers in `folder`.
-    fn take(archive: File, folder: &Path, budget: &Budget) -> Result<Self, ImageError> {
+    /// Writes the files of an archive to numbers in `directory`.
+    fn take(archive: File, directory: &Path, budget: &Budget) -> Result<Self, ImageError> {
         let load = |error: &dyn std::fmt::Display| ImageError::Load(error.to_string());
         let reader = decompress(archive).map_err(|error| load(&error))?;
         let mut archive = Archive::new(reader);
@@ -119,7 +119,7 @@ impl Files {
             let name = plain(&String::from_utf8_lossy(&entry.path));
             match entry.kind {
                 Kind::File => {
-                    let path = folder.join(taken.files.len().to_string());
+                    let path = directory.join(taken.files.len().to_string());
                     let written = File::create(&path).and_then(|file| archive.write(&entry, &file));
                     written.map_err(|error| match error.kind() {
                         io::ErrorKind::UnexpectedEof => load(&"it ends too early"),

@@ -1,8 +1,8 @@
-//! Removes what images and tasks wrote, however deep its folders are.
+//! Removes what images and tasks wrote, however deep its directories are.
 //!
-//! `std::fs::remove_dir_all` calls itself once for each level, so whoever may make folders may make
-//! enough of them to overflow its caller's stack. Here, folders below a few levels are moved up
-//! before they are emptied: stack, descriptors and the lengths of paths stay bounded.
+//! `std::fs::remove_dir_all` calls itself once for each level, so whoever may make directories may
+//! make enough of them to overflow its caller's stack. Here, directories below a few levels are
+//! moved up before they are emptied: stack, descriptors and the lengths of paths stay bounded.
 
 use std::ffi::CStr;
 use std::io;
@@ -13,31 +13,31 @@ use rustix::fs::{AtFlags, CWD, Dir, Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
 use rustix::path::Arg;
 
-/// Levels of folders that are emptied where they are.
+/// Levels of directories that are emptied where they are.
 const LEVELS: usize = 16;
 
-/// Removes a file, or a folder with all that is in it. What is not there is removed.
+/// Removes a file, or a directory with all that is in it. What is not there is removed.
 ///
 /// # Errors
-/// The system refuses, or something is mounted in the folder: that stays as it is.
+/// The system refuses, or something is mounted in the directory: that stays as it is.
 pub fn remove_tree(path: &Path) -> io::Result<()> {
     remove_tree_at(CWD, path)
 }
 
-/// The same for a name in a folder.
-pub(crate) fn remove_tree_at(folder: impl AsFd, name: impl Arg + Copy) -> io::Result<()> {
-    match rustix::fs::unlinkat(&folder, name, AtFlags::empty()) {
+/// The same for a name in a directory.
+pub(crate) fn remove_tree_at(directory: impl AsFd, name: impl Arg + Copy) -> io::Result<()> {
+    match rustix::fs::unlinkat(&directory, name, AtFlags::empty()) {
         Err(Errno::ISDIR) => {}
         Err(Errno::NOENT) => return Ok(()),
         removed => return Ok(removed?),
     }
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let top = rustix::fs::openat(&folder, name, flags, Mode::empty())?;
+    let top = rustix::fs::openat(&directory, name, flags, Mode::empty())?;
     let mut removal = Removal { top, moved: 0 };
     loop {
         let before = removal.moved;
         removal.empty(&removal.top.try_clone()?, LEVELS)?;
-        match rustix::fs::unlinkat(&folder, name, AtFlags::REMOVEDIR) {
+        match rustix::fs::unlinkat(&directory, name, AtFlags::REMOVEDIR) {
             // A listing need not show what was moved up while it was read.
             Err(Errno::NOTEMPTY) if removal.moved > before => {}
             removed => return Ok(removed?),
@@ -46,42 +46,42 @@ pub(crate) fn remove_tree_at(folder: impl AsFd, name: impl Arg + Copy) -> io::Re
 }
 
 struct Removal {
-    /// The folder that is removed with all below it.
+    /// The directory that is removed with all below it.
     top: OwnedFd,
-    /// Folders that were moved there; the last one's name.
+    /// Directories that were moved there; the last one's name.
     moved: u64,
 }
 
 impl Removal {
-    fn empty(&mut self, folder: &OwnedFd, levels: usize) -> io::Result<()> {
-        for entry in Dir::read_from(folder)? {
+    fn empty(&mut self, directory: &OwnedFd, levels: usize) -> io::Result<()> {
+        for entry in Dir::read_from(directory)? {
             let entry = entry?;
             let name = entry.file_name();
             if matches!(name.to_bytes(), b"." | b"..") {
                 continue;
             }
-            match rustix::fs::unlinkat(folder, name, AtFlags::empty()) {
+            match rustix::fs::unlinkat(directory, name, AtFlags::empty()) {
                 Err(Errno::ISDIR) => {}
                 Ok(()) | Err(Errno::NOENT) => continue,
                 Err(errno) => return Err(errno.into()),
             }
             if levels == 0 {
-                self.move_up(folder, name)?;
+                self.move_up(directory, name)?;
                 continue;
             }
             let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
             let resolve = ResolveFlags::NO_XDEV;
-            let below = rustix::fs::openat2(folder, name, flags, Mode::empty(), resolve)?;
+            let below = rustix::fs::openat2(directory, name, flags, Mode::empty(), resolve)?;
             self.empty(&below, levels - 1)?;
-            rustix::fs::unlinkat(folder, name, AtFlags::REMOVEDIR)?;
+            rustix::fs::unlinkat(directory, name, AtFlags::REMOVEDIR)?;
         }
         Ok(())
     }
 
-    fn move_up(&mut self, folder: &OwnedFd, name: &CStr) -> io::Result<()> {
+    fn move_up(&mut self, directory: &OwnedFd, name: &CStr) -> io::Result<()> {
         loop {
             self.moved += 1;
-            match rustix::fs::renameat(folder, name, &self.top, self.moved.to_string()) {
+            match rustix::fs::renameat(directory, name, &self.top, self.moved.to_string()) {
                 // Something has this name already.
                 Err(Errno::NOTEMPTY | Errno::EXIST | Errno::NOTDIR) => {}
                 moved => return Ok(moved?),
@@ -97,21 +97,21 @@ mod tests {
 
     use super::*;
 
-    /// Makes folders called `name` in each other.
+    /// Makes directories called `name` in each other.
     fn nest(top: &Path, name: &str, levels: usize) {
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let mut folder = rustix::fs::open(top, flags, Mode::empty()).unwrap();
+        let mut directory = rustix::fs::open(top, flags, Mode::empty()).unwrap();
         for _ in 0..levels {
-            rustix::fs::mkdirat(&folder, name, Mode::RWXU).unwrap();
-            folder = rustix::fs::openat(&folder, name, flags, Mode::empty()).unwrap();
+            rustix::fs::mkdirat(&directory, name, Mode::RWXU).unwrap();
+            directory = rustix::fs::openat(&directory, name, flags, Mode::empty()).unwrap();
         }
         let flags = OFlags::CREATE | OFlags::WRONLY | OFlags::CLOEXEC;
-        rustix::fs::openat(&folder, "file", flags, Mode::RUSR).unwrap();
+        rustix::fs::openat(&directory, "file", flags, Mode::RUSR).unwrap();
     }
 
     #[test]
-    fn a_hundred_thousand_folders_in_each_other_are_removed_with_little_stack() {
-        // In memory: some disks take a millisecond for each folder.
+    fn a_hundred_thousand_directories_in_each_other_are_removed_with_little_stack() {
+        // In memory: some disks take a millisecond for each directory.
         let dir = tempfile::tempdir_in("/dev/shm").unwrap();
         let tree = dir.path().join("tree");
         fs::create_dir(&tree).unwrap();

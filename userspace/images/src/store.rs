@@ -4,7 +4,7 @@
 //! images/names.json        which name means which image
 //! images/blobs/HEX         images' configurations, by their digest
 //! images/layers/HEX/files  one layer's files, by the digest of its archive; overlayfs reads them
-//! images/layers/HEX/implied  folders of it that wait for the layers below
+//! images/layers/HEX/implied  directories of it that wait for the layers below
 //! images/held/TASK         the image that a task runs from
 //! images/new/              what is being written
 //! ```
@@ -46,12 +46,12 @@ const BLOBS: &str = "blobs";
 const LAYERS: &str = "layers";
 const HELD: &str = "held";
 const NEW: &str = "new";
-/// In a layer's folder: its files.
+/// In a layer's directory: its files.
 const FILES: &str = "files";
-/// In a layer's folder: how many bytes they have.
+/// In a layer's directory: how many bytes they have.
 const SIZE: &str = "size";
 
-/// The folder, and what is known of it.
+/// The directory, and what is known of it.
 #[derive(Debug)]
 pub(crate) struct Store {
     dir: PathBuf,
@@ -63,7 +63,7 @@ pub(crate) struct Store {
     next: AtomicU64,
 }
 
-/// A folder below `new`, removed when dropped.
+/// A directory below `new`, removed when dropped.
 #[derive(Debug)]
 pub(crate) struct Scratch(PathBuf);
 
@@ -82,13 +82,13 @@ impl Drop for Scratch {
 }
 
 impl Store {
-    /// Opens the folder, or makes it, and removes what a crash left.
+    /// Opens the directory, or makes it, and removes what a crash left.
     pub(crate) fn open(dir: PathBuf) -> io::Result<Self> {
         make_private(&dir)?;
         for name in [BLOBS, LAYERS, HELD, NEW] {
             make_private(&dir.join(name))?;
         }
-        // The folder itself stays: a full disk has no room for another.
+        // The directory itself stays: a full disk has no room for another.
         for left in fs::read_dir(dir.join(NEW))? {
             remove_tree(&left?.path())?;
         }
@@ -111,7 +111,7 @@ impl Store {
         Arc::clone(&self.using).read_owned().await
     }
 
-    /// A new folder to write in.
+    /// A new directory to write in.
     pub(crate) fn scratch(&self) -> io::Result<Scratch> {
         let scratch = Scratch(self.new_path());
         make_private(scratch.path())?;
@@ -199,9 +199,9 @@ impl Store {
         }
         fs::write(scratch.path().join(SIZE), unpacked.bytes.to_string()).map_err(failed)?;
         implied::note(scratch.path(), &unpacked.implied).map_err(failed)?;
-        let folder = File::open(scratch.path()).map_err(failed)?;
+        let directory = File::open(scratch.path()).map_err(failed)?;
         // A layer has thousands of files: all at once is much faster than one by one.
-        rustix::fs::syncfs(&folder).map_err(|errno| failed(errno.into()))?;
+        rustix::fs::syncfs(&directory).map_err(|errno| failed(errno.into()))?;
         match fs::rename(scratch.path(), self.dir.join(LAYERS).join(layer.hex())) {
             // Another pull was faster.
             Err(_) if self.has_layer(layer) => Ok(()),
@@ -296,10 +296,10 @@ impl Store {
         self.unlisted(BLOBS, &used)?.into_iter().try_for_each(fs::remove_file)
     }
 
-    /// What lies in a folder beside these names.
-    fn unlisted(&self, folder: &str, names: &HashSet<&str>) -> io::Result<Vec<PathBuf>> {
+    /// What lies in a directory beside these names.
+    fn unlisted(&self, directory: &str, names: &HashSet<&str>) -> io::Result<Vec<PathBuf>> {
         let mut paths = Vec::new();
-        for entry in fs::read_dir(self.dir.join(folder))? {
+        for entry in fs::read_dir(self.dir.join(directory))? {
             let entry = entry?;
             if !names.contains(&*entry.file_name().to_string_lossy()) {
                 tracing::debug!(path = %entry.path().display(), "not used any more");
@@ -360,7 +360,7 @@ fn packed(with: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
 
-/// Makes a folder that only root can enter.
+/// Makes a directory that only root can enter.
 fn make_private(dir: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)
 }
@@ -370,9 +370,9 @@ pub(crate) fn now_s() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
-/// Makes a folder's names last.
-fn flush(folder: &Path) -> io::Result<()> {
-    File::open(folder)?.sync_all()
+/// Makes a directory's names last.
+fn flush(directory: &Path) -> io::Result<()> {
+    File::open(directory)?.sync_all()
 }
 
 #[cfg(test)]

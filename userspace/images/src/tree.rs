@@ -1,12 +1,12 @@
-//! Writes one layer's files below a folder, and nothing outside of it.
+//! Writes one layer's files below a directory, and nothing outside of it.
 //!
-//! The kernel takes that folder for the root of every path that is opened here (`openat2` with
+//! The kernel takes that directory for the root of every path that is opened here (`openat2` with
 //! `RESOLVE_IN_ROOT`), so neither a link that a layer brings nor one that changes meanwhile leads
 //! out of it. What a layer takes away from those below it is written as overlayfs reads it: a
-//! device 0:0 for a file, an attribute of the folder for all that was in one.
+//! device 0:0 for a file, an attribute of the directory for all that was in one.
 //!
-//! Devices are made as Docker makes them. They open nothing: this folder is root's alone, and what
-//! a task sees of it is mounted `nodev`.
+//! Devices are made as Docker makes them. They open nothing: this directory is root's alone, and
+//! what a task sees of it is mounted `nodev`.
 //!
 //! Source: the kernel's `Documentation/filesystems/overlayfs.rst`; OCI image-spec, `layer.md`.
 
@@ -30,11 +30,11 @@ use crate::removal::remove_tree_at;
 
 /// What the name of a file that is taken away comes after.
 const WHITEOUT: &[u8] = b".wh.";
-/// Stands for all that the layers below have in a folder.
+/// Stands for all that the layers below have in a directory.
 const OPAQUE: &[u8] = b".wh..wh..opq";
 /// Other names that begin so were notes of a file system that Docker no longer uses.
 const NOTES: &[u8] = b".wh..wh.";
-/// Says that a folder hides those below it.
+/// Says that a directory hides those below it.
 const OPAQUE_ATTRIBUTE: &str = "trusted.overlay.opaque";
 /// Bytes of a path that the kernel takes.
 const PATH_MAX: usize = 4_096;
@@ -81,11 +81,11 @@ pub enum UnpackError {
     },
 }
 
-/// The folder that a layer is written to.
+/// The directory that a layer is written to.
 struct Tree<'a> {
     root: OwnedFd,
     budget: &'a Budget,
-    /// Folders that no entry has named yet.
+    /// Directories that no entry has named yet.
     implied: RefCell<BTreeSet<Vec<u8>>>,
 }
 
@@ -94,18 +94,18 @@ struct Tree<'a> {
 pub(crate) struct Unpacked {
     /// Of its files.
     pub(crate) bytes: u64,
-    /// Folders that it puts something into without naming them: what they are, the layers below
+    /// Directories that it puts something into without naming them: what they are, the layers below
     /// say.
     pub(crate) implied: Vec<Vec<u8>>,
 }
 
-/// Where an entry goes: its folder, and its name there.
+/// Where an entry goes: its directory, and its name there.
 struct Place {
-    folder: OwnedFd,
+    directory: OwnedFd,
     name: CString,
 }
 
-/// Writes all of an archive below `root`, an empty folder.
+/// Writes all of an archive below `root`, an empty directory.
 pub(crate) fn unpack<R: Read>(
     archive: &mut Archive<R>,
     root: &Path,
@@ -115,8 +115,8 @@ pub(crate) fn unpack<R: Read>(
     let root = rustix::fs::open(root, flags, Mode::empty())
         .map_err(|errno| UnpackError::Write { name: "/".into(), source: errno.into() })?;
     let tree = Tree { root, budget, implied: RefCell::default() };
-    // What is written to a folder changes its time, so that is set at last.
-    let mut folders = Vec::new();
+    // What is written to a directory changes its time, so that is set at last.
+    let mut directories = Vec::new();
     let mut bytes = 0;
     while let Some(entry) = archive.next()? {
         let attributes = entry.attributes.iter().map(|(name, value)| name.len() + value.len());
@@ -126,16 +126,16 @@ pub(crate) fn unpack<R: Read>(
             parts(&entry.path).ok_or_else(|| UnpackError::Outside { name: shown(&entry.path) })?;
         tree.put(&entry, &parts, archive)?;
         bytes += entry.filled();
-        if entry.kind == Kind::Folder {
+        if entry.kind == Kind::Directory {
             let path = parts.join(&b'/');
             tree.implied.borrow_mut().remove(&path);
-            folders.push((path, entry.modified));
+            directories.push((path, entry.modified));
         }
     }
-    for (path, modified) in folders {
+    for (path, modified) in directories {
         // One that a later entry took the place of needs none.
-        if let Ok(folder) = tree.open(&path) {
-            let _ = rustix::fs::utimensat(&folder, ".", &times(modified), AtFlags::empty());
+        if let Ok(directory) = tree.open(&path) {
+            let _ = rustix::fs::utimensat(&directory, ".", &times(modified), AtFlags::empty());
         }
     }
     Ok(Unpacked { bytes, implied: tree.implied.into_inner().into_iter().collect() })
@@ -155,14 +155,14 @@ impl Tree<'_> {
                 Err(source) => UnpackError::Write { name: shown(&entry.path), source },
             },
         };
-        let Some((name, folder)) = parts.split_last() else {
+        let Some((name, directory)) = parts.split_last() else {
             // The root itself.
             let root = self.open(b"").map_err(failed)?;
             return own(&root, entry).map_err(failed);
         };
-        let folder = self.folder(folder).map_err(failed)?;
+        let directory = self.directory(directory).map_err(failed)?;
         if *name == OPAQUE {
-            return hide_below(&folder).map_err(failed);
+            return hide_below(&directory).map_err(failed);
         }
         if name.starts_with(NOTES) {
             return Ok(());
@@ -171,11 +171,11 @@ impl Tree<'_> {
             if matches!(gone, b"" | b"." | b"..") {
                 return Err(UnpackError::Whiteout { name: shown(&entry.path) });
             }
-            return Place::new(folder, gone).and_then(|place| place.take_away()).map_err(failed);
+            return Place::new(directory, gone).and_then(|place| place.take_away()).map_err(failed);
         }
-        let place = Place::new(folder, name).map_err(failed)?;
+        let place = Place::new(directory, name).map_err(failed)?;
         match entry.kind {
-            Kind::Folder => place.put_folder(entry),
+            Kind::Directory => place.put_directory(entry),
             Kind::File => place.put_file(entry, content),
             Kind::HardLink => return self.link(&place, entry),
             Kind::Symlink => place.put_symlink(entry),
@@ -186,24 +186,24 @@ impl Tree<'_> {
         .map_err(failed)
     }
 
-    /// Opens a folder, with this tree's root as that of all links.
+    /// Opens a directory, with this tree's root as that of all links.
     fn open(&self, path: &[u8]) -> io::Result<OwnedFd> {
         let path = if path.is_empty() { b"." } else { path };
         let flags = OFlags::RDONLY | OFlags::DIRECTORY;
         Ok(open_inside(&self.root, path, flags, ResolveFlags::IN_ROOT)?)
     }
 
-    /// Opens a folder, and makes what is missing of it.
-    fn folder(&self, parts: &[&[u8]]) -> io::Result<OwnedFd> {
+    /// Opens a directory, and makes what is missing of it.
+    fn directory(&self, parts: &[&[u8]]) -> io::Result<OwnedFd> {
         match self.open(&parts.join(&b'/')) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             found => return found,
         }
         let Some((name, above)) = parts.split_last() else { return self.open(b"") };
-        let above = self.folder(above)?;
+        let above = self.directory(above)?;
         let name = CString::new(*name)?;
         self.budget.spend(ENTRY_BYTES)?;
-        make_folder(&above, &name, Mode::from_raw_mode(0o755))?;
+        make_directory(&above, &name, Mode::from_raw_mode(0o755))?;
         // The mask of this process may have taken something away.
         rustix::fs::chmodat(&above, &name, Mode::from_raw_mode(0o755), AtFlags::empty())?;
         self.implied.borrow_mut().insert(parts.join(&b'/'));
@@ -217,16 +217,16 @@ impl Tree<'_> {
             let (name, link) = names();
             UnpackError::Link { name, link }
         };
-        let (file, folder) = target.split_last().ok_or_else(missing)?;
-        let folder = self.open(&folder.join(&b'/')).map_err(|_| missing())?;
-        let linked = Place::new(folder, file).and_then(|target| {
+        let (file, directory) = target.split_last().ok_or_else(missing)?;
+        let directory = self.open(&directory.join(&b'/')).map_err(|_| missing())?;
+        let linked = Place::new(directory, file).and_then(|target| {
             // A file may be said to be a link to itself.
             if target.same(place) {
                 return Ok(());
             }
-            rustix::fs::statat(&target.folder, &target.name, AtFlags::SYMLINK_NOFOLLOW)?;
+            rustix::fs::statat(&target.directory, &target.name, AtFlags::SYMLINK_NOFOLLOW)?;
             place.clear()?;
-            let (from, to) = ((&target.folder, &target.name), (&place.folder, &place.name));
+            let (from, to) = ((&target.directory, &target.name), (&place.directory, &place.name));
             Ok(rustix::fs::linkat(from.0, from.1, to.0, to.1, AtFlags::empty())?)
         });
         linked.map_err(|source| match source.kind() {
@@ -237,18 +237,18 @@ impl Tree<'_> {
 }
 
 impl Place {
-    fn new(folder: OwnedFd, name: &[u8]) -> io::Result<Self> {
-        Ok(Self { folder, name: CString::new(name)? })
+    fn new(directory: OwnedFd, name: &[u8]) -> io::Result<Self> {
+        Ok(Self { directory, name: CString::new(name)? })
     }
 
     fn kind(&self) -> Option<FileType> {
-        let stat = rustix::fs::statat(&self.folder, &self.name, AtFlags::SYMLINK_NOFOLLOW);
+        let stat = rustix::fs::statat(&self.directory, &self.name, AtFlags::SYMLINK_NOFOLLOW);
         stat.ok().map(|stat| FileType::from_raw_mode(stat.st_mode))
     }
 
     /// Whether this layer takes the file away from those below it.
     fn is_whiteout(&self) -> bool {
-        let stat = rustix::fs::statat(&self.folder, &self.name, AtFlags::SYMLINK_NOFOLLOW);
+        let stat = rustix::fs::statat(&self.directory, &self.name, AtFlags::SYMLINK_NOFOLLOW);
         stat.is_ok_and(|stat| {
             FileType::from_raw_mode(stat.st_mode) == FileType::CharacterDevice && stat.st_rdev == 0
         })
@@ -256,7 +256,7 @@ impl Place {
 
     fn same(&self, other: &Self) -> bool {
         let id = |place: &Self| {
-            let stat = rustix::fs::fstat(&place.folder).ok()?;
+            let stat = rustix::fs::fstat(&place.directory).ok()?;
             Some((stat.st_dev, stat.st_ino, place.name.clone()))
         };
         id(self).is_some_and(|own| Some(own) == id(other))
@@ -264,36 +264,36 @@ impl Place {
 
     /// Removes what an earlier entry put there.
     fn clear(&self) -> io::Result<()> {
-        remove_tree_at(&self.folder, self.name.as_c_str())
+        remove_tree_at(&self.directory, self.name.as_c_str())
     }
 
     /// Hides what the layers below have there; what this one has stays.
     fn take_away(&self) -> io::Result<()> {
         match self.kind() {
-            Some(FileType::Directory) => hide_below(&self.open_folder()?),
+            Some(FileType::Directory) => hide_below(&self.open_directory()?),
             Some(_) => Ok(()),
             None => self.make(FileType::CharacterDevice, 0),
         }
     }
 
-    fn put_folder(&self, entry: &Entry) -> io::Result<()> {
+    fn put_directory(&self, entry: &Entry) -> io::Result<()> {
         let hides = self.is_whiteout();
         if self.kind() != Some(FileType::Directory) {
             self.clear()?;
-            make_folder(&self.folder, &self.name, Mode::RWXU)?;
+            make_directory(&self.directory, &self.name, Mode::RWXU)?;
         }
-        let folder = self.open_folder()?;
+        let directory = self.open_directory()?;
         if hides {
-            hide_below(&folder)?;
+            hide_below(&directory)?;
         }
-        own(&folder, entry)
+        own(&directory, entry)
     }
 
     fn put_file<R: Read>(&self, entry: &Entry, content: &mut Archive<R>) -> io::Result<()> {
         self.clear()?;
         let flags =
             OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let file = File::from(rustix::fs::openat(&self.folder, &self.name, flags, Mode::RUSR)?);
+        let file = File::from(rustix::fs::openat(&self.directory, &self.name, flags, Mode::RUSR)?);
         content.write(entry, &file)?;
         own(&file, entry)?;
         Ok(rustix::fs::futimens(&file, &times(entry.modified))?)
@@ -301,7 +301,7 @@ impl Place {
 
     fn put_symlink(&self, entry: &Entry) -> io::Result<()> {
         self.clear()?;
-        rustix::fs::symlinkat(CString::new(entry.link.as_slice())?, &self.folder, &self.name)?;
+        rustix::fs::symlinkat(CString::new(entry.link.as_slice())?, &self.directory, &self.name)?;
         self.own_by_name(entry)
     }
 
@@ -314,23 +314,23 @@ impl Place {
         )?;
         self.own_by_name(entry)?;
         let mode = Mode::from_raw_mode(entry.mode);
-        Ok(rustix::fs::chmodat(&self.folder, &self.name, mode, AtFlags::empty())?)
+        Ok(rustix::fs::chmodat(&self.directory, &self.name, mode, AtFlags::empty())?)
     }
 
     fn make(&self, kind: FileType, device: u64) -> io::Result<()> {
-        Ok(rustix::fs::mknodat(&self.folder, &self.name, kind, Mode::empty(), device)?)
+        Ok(rustix::fs::mknodat(&self.directory, &self.name, kind, Mode::empty(), device)?)
     }
 
     fn own_by_name(&self, entry: &Entry) -> io::Result<()> {
         let (user, group) = owner(entry);
         let flags = AtFlags::SYMLINK_NOFOLLOW;
-        rustix::fs::chownat(&self.folder, &self.name, user, group, flags)?;
-        Ok(rustix::fs::utimensat(&self.folder, &self.name, &times(entry.modified), flags)?)
+        rustix::fs::chownat(&self.directory, &self.name, user, group, flags)?;
+        Ok(rustix::fs::utimensat(&self.directory, &self.name, &times(entry.modified), flags)?)
     }
 
-    fn open_folder(&self) -> io::Result<OwnedFd> {
+    fn open_directory(&self) -> io::Result<OwnedFd> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        Ok(rustix::fs::openat(&self.folder, &self.name, flags, Mode::empty())?)
+        Ok(rustix::fs::openat(&self.directory, &self.name, flags, Mode::empty())?)
     }
 }
 
@@ -348,20 +348,20 @@ fn parts(path: &[u8]) -> Option<Vec<&[u8]>> {
     Some(parts)
 }
 
-/// Makes a folder, unless no path would be long enough to name it: entries may go through links,
+/// Makes a directory, unless no path would be long enough to name it: entries may go through links,
 /// each to a place far below the one before.
-fn make_folder(above: &OwnedFd, name: &CStr, mode: Mode) -> io::Result<()> {
+fn make_directory(above: &OwnedFd, name: &CStr, mode: Mode) -> io::Result<()> {
     let path = fs::read_link(format!("/proc/self/fd/{}", above.as_raw_fd()));
     let is_named = path.is_ok_and(|path| path.as_os_str().len() + name.count_bytes() < PATH_MAX);
     if !is_named {
-        return Err(io::Error::new(io::ErrorKind::InvalidFilename, "its folders are too deep"));
+        return Err(io::Error::new(io::ErrorKind::InvalidFilename, "its directories are too deep"));
     }
     Ok(rustix::fs::mkdirat(above, name, mode)?)
 }
 
-/// Takes away all that the layers below have in a folder.
-fn hide_below(folder: &OwnedFd) -> io::Result<()> {
-    Ok(rustix::fs::fsetxattr(folder, OPAQUE_ATTRIBUTE, b"y", XattrFlags::empty())?)
+/// Takes away all that the layers below have in a directory.
+fn hide_below(directory: &OwnedFd) -> io::Result<()> {
+    Ok(rustix::fs::fsetxattr(directory, OPAQUE_ATTRIBUTE, b"y", XattrFlags::empty())?)
 }
 
 /// The owner first: changing it takes bits of the permissions and capabilities away.

@@ -179,7 +179,7 @@ async fn backups(tasks: u64) {
     })
     .await;
     let key = BackupKey::from_bytes([1; 32]);
-    let file: PathBuf = host.folder.path().join("backup");
+    let file: PathBuf = host.directory.path().join("backup");
     let started = Instant::now();
     let mut pieces =
         std::pin::pin!(host.manager().backup(key.clone(), NodeFiles::default()).await.unwrap());

@@ -6,9 +6,9 @@
 //! key: whoever holds both file and key can become the cluster.
 //!
 //! Restoring reads the file to its end and believes nothing of it before; then it writes a new
-//! folder beside the wanted one and renames it. What comes out is a manager that must go on alone
-//! ([`Manager::force_new_cluster`](crate::Manager::force_new_cluster)): the cluster that it was of
-//! may have gone on since.
+//! directory beside the wanted one and renames it. What comes out is a manager that must go on
+//! alone ([`Manager::force_new_cluster`](crate::Manager::force_new_cluster)): the cluster that it
+//! was of may have gone on since.
 //!
 //! File, little endian: magic, version `u32`, and the stream that `shoal_identity::stream` seals
 //! with these as context. In it: length of the manifest `u32`, manifest (protobuf), snapshot.
@@ -82,7 +82,7 @@ impl From<StreamError> for BackupError {
     }
 }
 
-/// Who a manager is: what the daemon keeps beside the Raft folder.
+/// Who a manager is: what the daemon keeps beside the Raft directory.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct NodeFiles {
     /// Certificate chain.
@@ -308,55 +308,57 @@ impl Restored {
         UnlockKey::parse(&cluster.unlock_key).ok()
     }
 
-    /// Makes the Raft folder and gives the vault that it is sealed by, locked by the cluster's
-    /// unlock key if there is one. The folder appears whole or not at all.
+    /// Makes the Raft directory and gives the vault that it is sealed by, locked by the cluster's
+    /// unlock key if there is one. The directory appears whole or not at all.
     ///
     /// # Errors
-    /// The folder is there and not empty, or the disk refuses.
-    pub fn write(&self, folder: &Path) -> Result<Vault, ManagerError> {
-        let failed = |e: io::Error| ManagerError::io("write", folder, e);
-        match fs::read_dir(folder).map(|mut entries| entries.next().is_some()) {
-            Ok(true) => return Err(ManagerError::InUse { folder: folder.into() }),
-            Ok(false) => fs::remove_dir(folder).map_err(failed)?,
+    /// The directory is there and not empty, or the disk refuses.
+    pub fn write(&self, directory: &Path) -> Result<Vault, ManagerError> {
+        let failed = |e: io::Error| ManagerError::io("write", directory, e);
+        match fs::read_dir(directory).map(|mut entries| entries.next().is_some()) {
+            Ok(true) => return Err(ManagerError::InUse { directory: directory.into() }),
+            Ok(false) => fs::remove_dir(directory).map_err(failed)?,
             Err(missing) if missing.kind() == io::ErrorKind::NotFound => {}
             Err(failure) => return Err(failed(failure)),
         }
-        let parent = folder.parent().expect("a Raft folder lies in a state directory");
-        files::make_folder(parent).map_err(failed)?;
-        let temporary = files::beside(folder);
+        let parent = directory.parent().expect("a Raft directory lies in a state directory");
+        files::make_directory(parent).map_err(failed)?;
+        let temporary = files::beside(directory);
         clear(&temporary).map_err(failed)?;
         let written = self.fill(&temporary).and_then(|()| {
-            Os.rename(&temporary, folder).and_then(|()| Os.sync_folder(parent)).map_err(failed)
+            Os.rename(&temporary, directory)
+                .and_then(|()| Os.sync_directory(parent))
+                .map_err(failed)
         });
         if let Err(refused) = written {
             drop(clear(&temporary));
             return Err(refused);
         }
-        Ok(Vault::open(folder, self.unlock_key().as_ref())?)
+        Ok(Vault::open(directory, self.unlock_key().as_ref())?)
     }
 
-    fn fill(&self, folder: &Path) -> Result<(), ManagerError> {
-        let vault = Vault::create(folder, self.unlock_key().as_ref())?;
-        let path = folder.join(snapshot::FILE);
-        snapshot::save(folder, &vault, &self.snapshot)
+    fn fill(&self, directory: &Path) -> Result<(), ManagerError> {
+        let vault = Vault::create(directory, self.unlock_key().as_ref())?;
+        let path = directory.join(snapshot::FILE);
+        snapshot::save(directory, &vault, &self.snapshot)
             .map_err(|e| ManagerError::io("write", &path, e))?;
         let Manifest { node_id, raft_id, .. } = &self.manifest;
         let owner = Identity { node_id: node_id.clone(), raft_id: *raft_id };
         let last = self.meta.last_log_id;
         let term = last.map_or(0, |last| last.leader_id.term);
         let vote = Some(Vote::new(term, *raft_id));
-        let log = folder.join(LOG);
+        let log = directory.join(LOG);
         let beginning = Beginning { owner: owner.clone(), purged: last, vote };
         LogStore::create(&log, &vault, &beginning).map_err(|e| explain(e, &log))?;
-        let path = folder.join(identity::FILE);
+        let path = directory.join(identity::FILE);
         files::replace(&Os, &path, identity::text(&owner).as_bytes())
             .map_err(|e| ManagerError::io("write", &path, e))
     }
 }
 
-/// Takes a folder away that an earlier try left behind.
-fn clear(folder: &PathBuf) -> io::Result<()> {
-    match fs::remove_dir_all(folder) {
+/// Takes a directory away that an earlier try left behind.
+fn clear(directory: &PathBuf) -> io::Result<()> {
+    match fs::remove_dir_all(directory) {
         Err(failure) if failure.kind() != io::ErrorKind::NotFound => Err(failure),
         _ => Ok(()),
     }

@@ -11,7 +11,7 @@ use crate::vault::Vault;
 /// What a manager is started with.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Folder of this manager's own; made if it is not there.
+    /// Directory of this manager's own; made if it is not there.
     pub state_dir: PathBuf,
     /// Id of the node that the manager runs on.
     pub node_id: String,
@@ -19,7 +19,7 @@ pub struct Config {
     pub advertise_addr: String,
     /// Timings.
     pub timings: Timings,
-    /// The folder's own; seals what lies in it.
+    /// The directory's own; seals what lies in it.
     pub vault: Vault,
     /// Who this manager is to the others, and whom it trusts.
     pub credentials: Credentials,

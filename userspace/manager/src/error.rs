@@ -56,27 +56,27 @@ pub enum ManagerError {
     /// The keys that seal the state cannot be had.
     #[error(transparent)]
     Vault(#[from] VaultError),
-    /// The folder holds another node's state.
-    #[error("{} belongs to node {found}, this is node {expected}", folder.display())]
+    /// The directory holds another node's state.
+    #[error("{} belongs to node {found}, this is node {expected}", directory.display())]
     AnotherNode {
-        /// The folder.
-        folder: PathBuf,
+        /// The directory.
+        directory: PathBuf,
         /// Whose state it is.
         found: String,
         /// Who wanted it.
         expected: String,
     },
-    /// A new manager needs an empty folder.
-    #[error("{} holds a manager's state already", folder.display())]
+    /// A new manager needs an empty directory.
+    #[error("{} holds a manager's state already", directory.display())]
     InUse {
-        /// The folder.
-        folder: PathBuf,
+        /// The directory.
+        directory: PathBuf,
     },
     /// There is nothing to restart.
-    #[error("{} holds no manager's state", folder.display())]
+    #[error("{} holds no manager's state", directory.display())]
     NoState {
-        /// The folder.
-        folder: PathBuf,
+        /// The directory.
+        directory: PathBuf,
     },
     /// Another process has the log open.
     #[error("{} is in use by another process", path.display())]

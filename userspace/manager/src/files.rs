@@ -1,7 +1,8 @@
 //! Replaces a file so that a crash or a power cut leaves the old one or the new one, each whole.
 //!
-//! Written beside the old one, flushed, renamed over it, and the folder flushed: only then is the
-//! new one acknowledged. What lies in such a file, and whether it is sealed, is its owner's matter.
+//! Written beside the old one, flushed, renamed over it, and the directory flushed: only then is
+//! the new one acknowledged. What lies in such a file, and whether it is sealed, is its owner's
+//! matter.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Read, Write};
@@ -25,17 +26,18 @@ pub trait Disk {
     /// The disk refused.
     fn sync(&self, file: &mut Self::File) -> io::Result<()>;
 
-    /// Names in one folder change at once; which of them last through a power cut is not said yet.
+    /// Names in one directory change at once; which of them last through a power cut is not said
+    /// yet.
     ///
     /// # Errors
     /// The disk refused.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
-    /// The names in the folder last through a power cut from now on.
+    /// The names in the directory last through a power cut from now on.
     ///
     /// # Errors
     /// The disk refused.
-    fn sync_folder(&self, folder: &Path) -> io::Result<()>;
+    fn sync_directory(&self, directory: &Path) -> io::Result<()>;
 
     /// Takes a file away; none is fine too.
     ///
@@ -63,8 +65,8 @@ impl Disk for Os {
         fs::rename(from, to)
     }
 
-    fn sync_folder(&self, folder: &Path) -> io::Result<()> {
-        File::open(folder)?.sync_all()
+    fn sync_directory(&self, directory: &Path) -> io::Result<()> {
+        File::open(directory)?.sync_all()
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
@@ -103,7 +105,7 @@ pub fn replace_with<D: Disk>(
         drop(disk.remove(&temporary));
         return Err(refused);
     }
-    disk.sync_folder(path.parent().expect("a file of ours lies in a folder of ours"))
+    disk.sync_directory(path.parent().expect("a file of ours lies in a directory of ours"))
 }
 
 /// The file's bytes; `None` where there is no such file.
@@ -121,16 +123,16 @@ pub fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
     Ok(Some(bytes))
 }
 
-/// Makes a folder that only its owner may enter, and those above it.
+/// Makes a directory that only its owner may enter, and those above it.
 ///
 /// # Errors
 /// The disk refused.
-pub fn make_folder(folder: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+pub fn make_directory(directory: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
     // It may have been there, and open to others.
-    fs::set_permissions(folder, Permissions::from_mode(0o700))?;
-    match folder.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => Os.sync_folder(parent),
+    fs::set_permissions(directory, Permissions::from_mode(0o700))?;
+    match directory.parent() {
+        Some(parent) if !parent.as_os_str().is_empty() => Os.sync_directory(parent),
         _ => Ok(()),
     }
 }
@@ -152,9 +154,9 @@ mod tests {
 
     #[test]
     fn a_file_is_its_owners_and_nothing_stays_beside_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let deep = folder.path().join("a/b");
-        make_folder(&deep).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let deep = directory.path().join("a/b");
+        make_directory(&deep).unwrap();
         assert_eq!(fs::metadata(&deep).unwrap().permissions().mode() & 0o777, 0o700);
         let path = deep.join("file");
         replace(&Os, &path, b"one").unwrap();
@@ -167,8 +169,8 @@ mod tests {
 
     #[test]
     fn what_cannot_be_written_leaves_the_old_file_and_no_rest() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("file");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("file");
         replace(&Os, &path, b"old").unwrap();
         let full = replace_with(&Os, &path, |file| {
             file.write_all(b"ne")?;
@@ -176,7 +178,7 @@ mod tests {
         });
         assert_eq!(full.unwrap_err().kind(), io::ErrorKind::StorageFull);
         assert_eq!(read(&path).unwrap().unwrap(), b"old");
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
     }
 
     /// Cuts the power after each number of steps, under many seeds: what was acknowledged is there,

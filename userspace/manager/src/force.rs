@@ -35,7 +35,7 @@ const ENDING: &str = ".forced";
 /// What a crash can come between.
 pub type Steps<'a> = &'a mut dyn FnMut(&'static str) -> io::Result<()>;
 
-/// Rewrites the state in `folder` and gives its new owner.
+/// Rewrites the state in `directory` and gives its new owner.
 ///
 /// * `node` - this manager's own.
 /// * `addr` - `host:port` that it is reached by.
@@ -43,15 +43,15 @@ pub type Steps<'a> = &'a mut dyn FnMut(&'static str) -> io::Result<()>;
 /// # Errors
 /// The state is damaged, or never held the cluster; the disk refused.
 pub fn rewrite(
-    folder: &Path,
+    directory: &Path,
     vault: &Vault,
     old: &Identity,
     node: &JoinRequest,
     addr: &str,
     steps: Steps<'_>,
 ) -> Result<Identity, ManagerError> {
-    let failed = |e: io::Error| ManagerError::io("write", folder, e);
-    let state = read(folder, vault, old)?;
+    let failed = |e: io::Error| ManagerError::io("write", directory, e);
+    let state = read(directory, vault, old)?;
     let members = state.store.nodes().filter_map(|node| node.manager.as_ref());
     let given = members.map(|manager| manager.raft_id).chain(state.members).chain([old.raft_id]);
     let cursor = state.store.cluster().and_then(|cluster| cluster.last.as_ref());
@@ -73,20 +73,20 @@ pub fn rewrite(
     };
 
     steps("node").map_err(failed)?;
-    identity::force(&staged(folder, identity::FORCED), vault, node)?;
+    identity::force(&staged(directory, identity::FORCED), vault, node)?;
     steps("snapshot").map_err(failed)?;
     let bytes = snapshot::encode(&meta, &state.store).map_err(failed)?;
-    snapshot::save_as(&Os, &staged(folder, snapshot::FILE), vault, &bytes).map_err(failed)?;
+    snapshot::save_as(&Os, &staged(directory, snapshot::FILE), vault, &bytes).map_err(failed)?;
     steps("log").map_err(failed)?;
-    let log = staged(folder, LOG);
+    let log = staged(directory, LOG);
     LogStore::create(&log, vault, &beginning).map_err(|e| explain(e, &log))?;
     steps("identity").map_err(failed)?;
     let text = identity::text(&new);
-    files::replace(&Os, &staged(folder, identity::FILE), text.as_bytes()).map_err(failed)?;
+    files::replace(&Os, &staged(directory, identity::FILE), text.as_bytes()).map_err(failed)?;
     steps("marker").map_err(failed)?;
-    files::replace(&Os, &folder.join(MARKER), b"version=1\n").map_err(failed)?;
+    files::replace(&Os, &directory.join(MARKER), b"version=1\n").map_err(failed)?;
     warn!(raft.id = new.raft_id, index = state.last.index, "goes on as the only manager");
-    finish_with(folder, steps)?;
+    finish_with(directory, steps)?;
     Ok(new)
 }
 
@@ -94,40 +94,40 @@ pub fn rewrite(
 ///
 /// # Errors
 /// The disk refused; the next start tries again.
-pub fn finish(folder: &Path) -> Result<(), ManagerError> {
-    finish_with(folder, &mut |_| Ok(()))
+pub fn finish(directory: &Path) -> Result<(), ManagerError> {
+    finish_with(directory, &mut |_| Ok(()))
 }
 
-fn finish_with(folder: &Path, steps: Steps<'_>) -> Result<(), ManagerError> {
-    let marker = folder.join(MARKER);
+fn finish_with(directory: &Path, steps: Steps<'_>) -> Result<(), ManagerError> {
+    let marker = directory.join(MARKER);
     let mut finish = || -> io::Result<()> {
         let counts = files::read(&marker)?.is_some();
         for name in FILES {
-            let new = staged(folder, name);
+            let new = staged(directory, name);
             if !counts {
                 Os.remove(&new)?;
             } else if new.try_exists()? {
                 steps("rename")?;
-                Os.rename(&new, &folder.join(name))?;
+                Os.rename(&new, &directory.join(name))?;
             }
         }
         if counts {
-            Os.sync_folder(folder)?;
+            Os.sync_directory(directory)?;
             steps("unmark")?;
             Os.remove(&marker)?;
-            Os.sync_folder(folder)?;
+            Os.sync_directory(directory)?;
             info!("the state of a single manager is in its place");
         }
         Ok(())
     };
-    if !folder.exists() {
+    if !directory.exists() {
         return Ok(());
     }
-    finish().map_err(|e| ManagerError::io("write", folder, e))
+    finish().map_err(|e| ManagerError::io("write", directory, e))
 }
 
-fn staged(folder: &Path, name: &str) -> PathBuf {
-    folder.join(format!("{name}{ENDING}"))
+fn staged(directory: &Path, name: &str) -> PathBuf {
+    directory.join(format!("{name}{ENDING}"))
 }
 
 /// All that the manager has stored.
@@ -135,18 +135,18 @@ struct State {
     store: Store,
     last: LogId,
     vote: Option<Vote>,
-    /// Raft ids of whoever was a member at any time that the folder remembers.
+    /// Raft ids of whoever was a member at any time that the directory remembers.
     members: Vec<u64>,
 }
 
-fn read(folder: &Path, vault: &Vault, owner: &Identity) -> Result<State, ManagerError> {
-    let path = folder.join(snapshot::FILE);
-    let bytes = snapshot::load(folder, vault).map_err(|e| snapshot::explain(e, &path))?;
+fn read(directory: &Path, vault: &Vault, owner: &Identity) -> Result<State, ManagerError> {
+    let path = directory.join(snapshot::FILE);
+    let bytes = snapshot::load(directory, vault).map_err(|e| snapshot::explain(e, &path))?;
     let (meta, mut store) = match bytes {
         Some(bytes) => snapshot::decode(&bytes).map_err(|e| snapshot::explain(e, &path))?,
         None => (SnapshotMeta::default(), Store::default()),
     };
-    let log = folder.join(LOG);
+    let log = directory.join(LOG);
     let contents = LogStore::read(&log, vault, owner).map_err(|e| explain(e, &log))?;
     let Contents { entries, vote, purged } = contents;
     let mut last = meta.last_log_id;

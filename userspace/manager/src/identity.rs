@@ -1,7 +1,7 @@
 //! Identity of a Raft directory's owner, so that no manager runs on another's log.
 //!
 //! One text file, `key=value` per line. It is written last, when everything else of a new manager
-//! is on the disk: a folder with it is whole, one without it is nobody's, whatever lies there.
+//! is on the disk: a directory with it is whole, one without it is nobody's, whatever lies there.
 //! Beside it, sealed: what a founder brings, until the cluster has it, and the node of a manager
 //! that goes on alone, until the store knows it.
 
@@ -24,15 +24,15 @@ pub const LOG: &str = "raft.redb";
 const FOUNDER: &str = "founder";
 /// Name of the file of a manager that goes on alone.
 pub const FORCED: &str = "forced";
-/// Version of the folder.
+/// Version of the directory.
 const VERSION: u32 = 1;
 
-/// Reads the identity; `None` in a folder that is nobody's.
+/// Reads the identity; `None` in a directory that is nobody's.
 ///
 /// # Errors
 /// The file cannot be read, is damaged or of another version.
-pub fn load(folder: &Path) -> Result<Option<Identity>, ManagerError> {
-    let path = folder.join(FILE);
+pub fn load(directory: &Path) -> Result<Option<Identity>, ManagerError> {
+    let path = directory.join(FILE);
     let bytes = files::read(&path).map_err(|e| ManagerError::io("read", &path, e))?;
     bytes.map(|bytes| parse(path, &bytes)).transpose()
 }
@@ -62,43 +62,43 @@ pub fn text(identity: &Identity) -> String {
     format!("version={VERSION}\nnode_id={node_id}\nraft_id={raft_id}\n")
 }
 
-/// Makes the folder this manager's own, with an empty log.
+/// Makes the directory this manager's own, with an empty log.
 ///
 /// # Errors
 /// It is somebody's already, or cannot be written.
 pub fn claim(
-    folder: &Path,
+    directory: &Path,
     vault: &Vault,
     identity: &Identity,
     founding: Option<&Founding>,
 ) -> Result<(), ManagerError> {
-    if load(folder)?.is_some() {
-        return Err(ManagerError::InUse { folder: folder.into() });
+    if load(directory)?.is_some() {
+        return Err(ManagerError::InUse { directory: directory.into() });
     }
-    disown(folder)?;
-    let log = folder.join(LOG);
+    disown(directory)?;
+    let log = directory.join(LOG);
     let beginning = Beginning { owner: identity.clone(), purged: None, vote: None };
     LogStore::create(&log, vault, &beginning).map_err(|e| explain(e, &log))?;
     if let Some(founding) = founding {
-        vault.write_file(&folder.join(FOUNDER), FOUNDER, &founding.encode())?;
+        vault.write_file(&directory.join(FOUNDER), FOUNDER, &founding.encode())?;
     }
-    write(&folder.join(FILE), text(identity).as_bytes())
+    write(&directory.join(FILE), text(identity).as_bytes())
 }
 
 /// What the founder brings; `None` for one that joined, or when the cluster has it.
 ///
 /// # Errors
 /// The file cannot be read or is damaged.
-pub fn founding(folder: &Path, vault: &Vault) -> Result<Option<Founding>, ManagerError> {
-    sealed(&folder.join(FOUNDER), vault, FOUNDER, Founding::decode)
+pub fn founding(directory: &Path, vault: &Vault) -> Result<Option<Founding>, ManagerError> {
+    sealed(&directory.join(FOUNDER), vault, FOUNDER, Founding::decode)
 }
 
 /// The node of a manager that goes on alone and has not said so in the store.
 ///
 /// # Errors
 /// The file cannot be read or is damaged.
-pub fn forced(folder: &Path, vault: &Vault) -> Result<Option<JoinRequest>, ManagerError> {
-    sealed(&folder.join(FORCED), vault, FORCED, |bytes| prost::Message::decode(bytes).ok())
+pub fn forced(directory: &Path, vault: &Vault) -> Result<Option<JoinRequest>, ManagerError> {
+    sealed(&directory.join(FORCED), vault, FORCED, |bytes| prost::Message::decode(bytes).ok())
 }
 
 /// Writes down that this manager goes on alone, in a file that is yet to get its name.
@@ -115,9 +115,9 @@ pub fn force(path: &Path, vault: &Vault, node: &JoinRequest) -> Result<(), Manag
 ///
 /// # Errors
 /// The disk refused.
-pub fn settled(folder: &Path, vault: &Vault) -> Result<(), ManagerError> {
+pub fn settled(directory: &Path, vault: &Vault) -> Result<(), ManagerError> {
     for name in [FOUNDER, FORCED] {
-        let path = folder.join(name);
+        let path = directory.join(name);
         if path.exists() {
             vault.forget_file(&path);
             Os.remove(&path).map_err(|e| ManagerError::io("remove", &path, e))?;
@@ -126,13 +126,13 @@ pub fn settled(folder: &Path, vault: &Vault) -> Result<(), ManagerError> {
     Ok(())
 }
 
-/// Gives the folder up again; the vault stays, for it was there before.
+/// Gives the directory up again; the vault stays, for it was there before.
 ///
 /// # Errors
 /// A file cannot be removed.
-pub fn disown(folder: &Path) -> Result<(), ManagerError> {
+pub fn disown(directory: &Path) -> Result<(), ManagerError> {
     for name in [FILE, FOUNDER, FORCED, LOG, snapshot::FILE] {
-        let path = folder.join(name);
+        let path = directory.join(name);
         Os.remove(&path).map_err(|e| ManagerError::io("remove", &path, e))?;
     }
     Ok(())
@@ -178,9 +178,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_is_claimed_once_and_remembers_by_whom() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("state");
+    fn a_directory_is_claimed_once_and_remembers_by_whom() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("state");
         assert_eq!(load(&path).unwrap(), None);
         let vault = Vault::create(&path, None).unwrap();
         let identity = Identity { node_id: "n1".into(), raft_id: 7 };
@@ -197,22 +197,22 @@ mod tests {
 
     #[test]
     fn a_damaged_identity_or_one_of_another_version_is_an_error_and_not_a_new_manager() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join(FILE);
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join(FILE);
         for bad in ["version=1\nnode_id=n1\nraft_id=x\n", "", "version=1\nnode_id=\nraft_id=1\n"] {
             fs::write(&file, bad).unwrap();
-            let damaged = load(folder.path()).unwrap_err();
+            let damaged = load(directory.path()).unwrap_err();
             assert!(matches!(damaged, ManagerError::Damaged { .. }), "{damaged}");
         }
         fs::write(&file, "version=2\nsomething=else\n").unwrap();
-        let newer = load(folder.path()).unwrap_err().to_string();
+        let newer = load(directory.path()).unwrap_err().to_string();
         assert!(newer.ends_with("is of version 2, this release reads 1"), "{newer}");
     }
 
     #[test]
     fn what_a_half_made_manager_left_behind_is_nobodys() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path();
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path();
         let vault = Vault::create(path, None).unwrap();
         fs::write(path.join(LOG), "half a log").unwrap();
         fs::write(path.join(snapshot::FILE), "an old one").unwrap();

@@ -26,11 +26,11 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// What the task needs.
 pub struct KeyRotation {
-    /// The Raft folder.
-    pub folder: PathBuf,
+    /// The Raft directory.
+    pub directory: PathBuf,
     /// This manager's id in Raft.
     pub raft_id: u64,
-    /// What the folder is sealed by.
+    /// What the directory is sealed by.
     pub vault: Vault,
     /// The log.
     pub log: LogStore,
@@ -70,7 +70,7 @@ impl KeyRotation {
 
     fn settle(&self, unsettled: &mut bool) -> Result<(), ManagerError> {
         if *unsettled && self.view.raft_ids().contains(&self.raft_id) {
-            identity::settled(&self.folder, &self.vault)?;
+            identity::settled(&self.directory, &self.vault)?;
             *unsettled = false;
         }
         Ok(())
@@ -99,7 +99,7 @@ impl KeyRotation {
         if let Some(count) = now
             && now != *wanted
         {
-            let failed = |e| ManagerError::io("remove old snapshots in", &self.folder, e);
+            let failed = |e| ManagerError::io("remove old snapshots in", &self.directory, e);
             self.machine.prune_older(count).await.map_err(failed)?;
             *wanted = now;
         }
@@ -109,7 +109,7 @@ impl KeyRotation {
     /// After this nothing on the disk needs an older data key.
     async fn reseal(&self) -> Result<(), ManagerError> {
         let newest = self.vault.newest().0;
-        let failed = |e| ManagerError::io("seal", &self.folder, e);
+        let failed = |e| ManagerError::io("seal", &self.directory, e);
         self.log.reseal().await.map_err(failed)?;
         self.machine.reseal().await.map_err(failed)?;
         self.vault.reseal_files()?;

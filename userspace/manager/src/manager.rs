@@ -72,7 +72,7 @@ const WATCHDOG_TIMEOUT: Duration = Duration::from_secs(120);
 /// Raft's threads: one flows over to the other while it writes.
 const THREADS: usize = 2;
 
-/// Whether a folder holds a manager's state, to be restarted.
+/// Whether a directory holds a manager's state, to be restarted.
 #[must_use]
 pub fn has_state(state_dir: &Path) -> bool {
     !matches!(identity::load(state_dir), Ok(None))
@@ -91,11 +91,11 @@ impl Manager {
     /// Founds a cluster with this manager as its only one, and returns when it leads.
     ///
     /// # Errors
-    /// The folder is in use, the disk refuses, or it takes too long.
+    /// The directory is in use, the disk refuses, or it takes too long.
     pub async fn init(config: Config, founding: Founding) -> Result<Self, ManagerError> {
         let identity = Identity { node_id: config.node_id.clone(), raft_id: FOUNDER };
-        let folder = config.state_dir.clone();
-        identity::claim(&folder, &config.vault, &identity, Some(&founding))?;
+        let directory = config.state_dir.clone();
+        identity::claim(&directory, &config.vault, &identity, Some(&founding))?;
         let (reply, founded) = oneshot::channel();
         let manager = Self::start(config, identity, Some(reply)).await?;
         match tokio::time::timeout(INIT_TIMEOUT, founded).await {
@@ -103,7 +103,7 @@ impl Manager {
             Ok(Ok(Err(refusal))) => {
                 manager.shutdown().await;
                 // Nothing half-made stays behind, so that the next try may be a right one.
-                identity::disown(&folder)?;
+                identity::disown(&directory)?;
                 Err(ManagerError::Refused { reason: refusal.to_string() })
             }
             Ok(Err(_dropped)) => Err(ManagerError::raft("it ended while the cluster was founded")),
@@ -118,7 +118,7 @@ impl Manager {
     /// [`Manager::joined`].
     ///
     /// # Errors
-    /// The folder is in use, or the disk refuses.
+    /// The directory is in use, or the disk refuses.
     pub async fn join(config: Config, raft_id: u64) -> Result<Self, ManagerError> {
         let identity = Identity { node_id: config.node_id.clone(), raft_id };
         identity::claim(&config.state_dir, &config.vault, &identity, None)?;
@@ -128,7 +128,7 @@ impl Manager {
     /// Goes on from the disk.
     ///
     /// # Errors
-    /// The folder holds no state, another node's, a damaged one, or only a part of one.
+    /// The directory holds no state, another node's, a damaged one, or only a part of one.
     pub async fn restart(config: Config) -> Result<Self, ManagerError> {
         force::finish(&config.state_dir)?;
         let identity = Self::own(&config)?;
@@ -148,24 +148,25 @@ impl Manager {
     ) -> Result<Self, ManagerError> {
         force::finish(&config.state_dir)?;
         let identity = Self::own(&config)?;
-        let (folder, vault) = (config.state_dir.clone(), config.vault.clone());
+        let (directory, vault) = (config.state_dir.clone(), config.vault.clone());
         let addr = config.advertise_addr.clone();
-        let rewrite =
-            move || force::rewrite(&folder, &vault, &identity, &node, &addr, &mut |_step| Ok(()));
+        let rewrite = move || {
+            force::rewrite(&directory, &vault, &identity, &node, &addr, &mut |_step| Ok(()))
+        };
         let rewritten = tokio::task::spawn_blocking(rewrite).await;
         let identity = rewritten.map_err(ManagerError::raft)??;
         Self::start(config, identity, None).await
     }
 
-    /// Whose state the folder holds: this node's.
+    /// Whose state the directory holds: this node's.
     fn own(config: &Config) -> Result<Identity, ManagerError> {
-        let folder = || config.state_dir.clone();
+        let directory = || config.state_dir.clone();
         let Some(identity) = identity::load(&config.state_dir)? else {
-            return Err(ManagerError::NoState { folder: folder() });
+            return Err(ManagerError::NoState { directory: directory() });
         };
         if identity.node_id != config.node_id {
             let (found, expected) = (identity.node_id, config.node_id.clone());
-            return Err(ManagerError::AnotherNode { folder: folder(), found, expected });
+            return Err(ManagerError::AnotherNode { directory: directory(), found, expected });
         }
         Ok(identity)
     }
@@ -187,7 +188,7 @@ impl Manager {
         let machine = open_machine(&state_dir, &vault, &view, &log)?;
         let kept_log = log.clone();
         let key_rotation = KeyRotation {
-            folder: state_dir.clone(),
+            directory: state_dir.clone(),
             raft_id,
             vault,
             log: log.clone(),
@@ -529,13 +530,13 @@ async fn open_log(path: &Path, vault: &Vault, owner: &Identity) -> Result<LogSto
 
 /// The state machine must hold all that the log does not hold any more.
 fn open_machine(
-    folder: &Path,
+    directory: &Path,
     vault: &Vault,
     view: &Arc<View>,
     log: &LogStore,
 ) -> Result<StateMachine, ManagerError> {
-    let path = folder.join(snapshot::FILE);
-    let opened = StateMachine::open(folder.into(), vault.clone(), view.clone());
+    let path = directory.join(snapshot::FILE);
+    let opened = StateMachine::open(directory.into(), vault.clone(), view.clone());
     let machine = opened.map_err(|e| snapshot::explain(e, &path))?;
     match (log.purged(), machine.applied()) {
         (Some(_), None) => Err(ManagerError::Lost { path }),

@@ -13,7 +13,7 @@ use futures::future::BoxFuture;
 use shoal_api::time::Timestamp;
 
 use crate::observation::Observation;
-use crate::snapshot_store::{Folder, SnapshotStore};
+use crate::snapshot_store::{Directory, SnapshotStore};
 use crate::types::{Real, Runs};
 
 /// The types that differ between a real machine and a simulated one.
@@ -74,7 +74,7 @@ impl Deref for Env {
 }
 
 impl Platform for Real {
-    type SnapshotStore = Folder;
+    type SnapshotStore = Directory;
 }
 
 impl Surroundings for Real {

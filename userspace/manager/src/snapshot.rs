@@ -97,12 +97,12 @@ pub fn decode(bytes: &[u8]) -> io::Result<(SnapshotMeta, Store)> {
     Ok((meta, Store::restore(objects)))
 }
 
-/// Replaces the snapshot in `folder`.
+/// Replaces the snapshot in `directory`.
 ///
 /// # Errors
 /// The disk refused; the old snapshot is untouched then.
-pub fn save(folder: &Path, vault: &Vault, bytes: &[u8]) -> io::Result<()> {
-    save_as(&Os, &folder.join(FILE), vault, bytes)
+pub fn save(directory: &Path, vault: &Vault, bytes: &[u8]) -> io::Result<()> {
+    save_as(&Os, &directory.join(FILE), vault, bytes)
 }
 
 /// Replaces the file at `path` by a sealed snapshot.
@@ -127,12 +127,12 @@ pub fn save_as<D: Disk>(disk: &D, path: &Path, vault: &Vault, bytes: &[u8]) -> i
     })
 }
 
-/// The bytes of the snapshot in `folder`, if there is one.
+/// The bytes of the snapshot in `directory`, if there is one.
 ///
 /// # Errors
 /// It cannot be read, is damaged, or not sealed by this vault.
-pub fn load(folder: &Path, vault: &Vault) -> io::Result<Option<Vec<u8>>> {
-    let mut file = match File::open(folder.join(FILE)) {
+pub fn load(directory: &Path, vault: &Vault) -> io::Result<Option<Vec<u8>>> {
+    let mut file = match File::open(directory.join(FILE)) {
         Ok(file) => file,
         Err(missing) if missing.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(failure) => return Err(failure),
@@ -209,18 +209,18 @@ mod tests {
 
     #[test]
     fn a_snapshot_survives_the_disk_and_is_not_readable_there() {
-        let folder = tempfile::tempdir().unwrap();
-        let vault = Vault::create(folder.path(), None).unwrap();
-        assert!(load(folder.path(), &vault).unwrap().is_none());
+        let directory = tempfile::tempdir().unwrap();
+        let vault = Vault::create(directory.path(), None).unwrap();
+        assert!(load(directory.path(), &vault).unwrap().is_none());
         let (meta, store) = snapshot();
-        save(folder.path(), &vault, b"an older one").unwrap();
-        save(folder.path(), &vault, &encode(&meta, &store).unwrap()).unwrap();
-        let bytes = load(folder.path(), &vault).unwrap().unwrap();
+        save(directory.path(), &vault, b"an older one").unwrap();
+        save(directory.path(), &vault, &encode(&meta, &store).unwrap()).unwrap();
+        let bytes = load(directory.path(), &vault).unwrap().unwrap();
         let (meta_read, store_read) = decode(&bytes).unwrap();
         assert_eq!(meta_read, meta);
         assert_eq!(store_read, store, "objects of every kind are there");
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 2, "nothing is left behind");
-        let sealed = fs::read(folder.path().join(FILE)).unwrap();
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 2, "nothing is left behind");
+        let sealed = fs::read(directory.path().join(FILE)).unwrap();
         assert!(!sealed.windows(7).any(|window| window == b"cluster"), "it is sealed");
         assert!(bytes.windows(7).any(|window| window == b"cluster"));
     }
@@ -234,23 +234,23 @@ mod tests {
 
     #[test]
     fn a_file_that_is_damaged_cut_off_or_of_another_version_is_named() {
-        let folder = tempfile::tempdir().unwrap();
-        let vault = Vault::create(folder.path(), None).unwrap();
-        save(folder.path(), &vault, &[7; 300]).unwrap();
-        let path = folder.path().join(FILE);
+        let directory = tempfile::tempdir().unwrap();
+        let vault = Vault::create(directory.path(), None).unwrap();
+        save(directory.path(), &vault, &[7; 300]).unwrap();
+        let path = directory.path().join(FILE);
         let good = fs::read(&path).unwrap();
         for at in 0..good.len() {
             let mut bad = good.clone();
             bad[at] ^= 0x10;
             fs::write(&path, &bad).unwrap();
-            assert!(load(folder.path(), &vault).is_err(), "byte {at}");
+            assert!(load(directory.path(), &vault).is_err(), "byte {at}");
             fs::write(&path, &good[..at]).unwrap();
-            assert!(load(folder.path(), &vault).is_err(), "cut to {at}");
+            assert!(load(directory.path(), &vault).is_err(), "cut to {at}");
         }
         let mut newer = good;
         newer[8] = 4;
         fs::write(&path, newer).unwrap();
-        let newer = explain(load(folder.path(), &vault).unwrap_err(), &path).to_string();
+        let newer = explain(load(directory.path(), &vault).unwrap_err(), &path).to_string();
         assert!(newer.ends_with("snapshot is of version 4, this release reads 1"), "{newer}");
     }
 

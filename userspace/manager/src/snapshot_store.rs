@@ -29,14 +29,14 @@ pub trait SnapshotStore: Clone + Send + Sync + 'static {
 
 /// A manager's directory.
 #[derive(Clone)]
-pub struct Folder {
+pub struct Directory {
     /// Where it is.
     pub path: PathBuf,
     /// Seals what lies in it.
     pub vault: Vault,
 }
 
-impl Folder {
+impl Directory {
     /// Seals the snapshot under the vault's newest key, and takes away the older ones, which are
     /// sealed under others.
     pub(crate) async fn reseal(&self) -> io::Result<()> {
@@ -52,21 +52,21 @@ impl Folder {
 
     /// Takes away all but the newest `count` of the snapshots beside the newest.
     pub(crate) async fn prune_older(&self, count: usize) -> io::Result<()> {
-        self.blocking(move |folder| older::prune(&folder.path, count)).await
+        self.blocking(move |directory| older::prune(&directory.path, count)).await
     }
 
     async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(Self) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let folder = self.clone();
-        tokio::task::spawn_blocking(move || work(folder)).await.map_err(io::Error::other)?
+        let directory = self.clone();
+        tokio::task::spawn_blocking(move || work(directory)).await.map_err(io::Error::other)?
     }
 }
 
-impl SnapshotStore for Folder {
+impl SnapshotStore for Directory {
     async fn load(&self) -> io::Result<Option<Vec<u8>>> {
-        self.blocking(|folder| snapshot::load(&folder.path, &folder.vault)).await
+        self.blocking(|directory| snapshot::load(&directory.path, &directory.vault)).await
     }
 
     async fn save(

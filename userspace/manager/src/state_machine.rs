@@ -24,7 +24,7 @@ use crate::observation::Observation;
 use crate::platform::{Env, Platform};
 use crate::size::Size;
 use crate::snapshot::{self, older};
-use crate::snapshot_store::{Folder, SnapshotStore as _};
+use crate::snapshot_store::{Directory, SnapshotStore as _};
 use crate::types::{LogId, Outcome, Real, Snapshot, SnapshotMeta, StoredMembership, Types};
 use crate::vault::Vault;
 
@@ -100,13 +100,13 @@ struct Current {
 }
 
 impl StateMachine {
-    /// Starts from the snapshot in `folder`, or empty.
+    /// Starts from the snapshot in `directory`, or empty.
     ///
     /// # Errors
     /// The snapshot cannot be read or is damaged.
-    pub fn open(folder: PathBuf, vault: Vault, view: Arc<View>) -> io::Result<Self> {
-        let stored = snapshot::load(&folder, &vault)?;
-        Self::new(Folder { path: folder, vault }, stored.as_deref(), view, Env::default())
+    pub fn open(directory: PathBuf, vault: Vault, view: Arc<View>) -> io::Result<Self> {
+        let stored = snapshot::load(&directory, &vault)?;
+        Self::new(Directory { path: directory, vault }, stored.as_deref(), view, Env::default())
     }
 
     /// Seals the snapshot on the disk under the vault's newest key, and takes away the older ones,

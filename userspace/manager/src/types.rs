@@ -74,7 +74,7 @@ pub type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
 /// A snapshot: what it covers, and the bytes of its file.
 pub type Snapshot = openraft::alias::SnapshotOf<TypeConfig, Arc<Vec<u8>>>;
 
-/// Whose Raft state a folder holds.
+/// Whose Raft state a directory holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// The node.

@@ -1,7 +1,7 @@
 //! The keys that seal what a manager keeps on its disk.
 //!
-//! One file in the Raft folder holds the data keys: as they are, for its owner's eyes only, or,
-//! with autolock, sealed under the cluster's unlock key. Everything else in the folder is sealed
+//! One file in the Raft directory holds the data keys: as they are, for its owner's eyes only, or,
+//! with autolock, sealed under the cluster's unlock key. Everything else in the directory is sealed
 //! under a data key, each record with the place it belongs to in the associated data, so that no
 //! record can stand in for another. A change of the unlock key brings a new data key: the newest
 //! seals, older ones still open until all that they sealed is gone ([`Vault::retire`]).
@@ -24,7 +24,7 @@ use zeroize::Zeroizing;
 
 use crate::files::{self, Disk, Os};
 
-/// Name in the Raft folder.
+/// Name in the Raft directory.
 pub const FILE: &str = "vault";
 const MAGIC: &[u8; 8] = b"SHOALVLT";
 const VERSION: u32 = 1;
@@ -124,38 +124,38 @@ impl fmt::Debug for Vault {
     }
 }
 
-/// Whether the folder's vault waits for an unlock key.
+/// Whether the directory's vault waits for an unlock key.
 ///
 /// # Errors
 /// There is none, or it cannot be read.
-pub fn is_locked(folder: &Path) -> Result<bool, VaultError> {
-    let (path, bytes) = load(folder)?;
+pub fn is_locked(directory: &Path) -> Result<bool, VaultError> {
+    let (path, bytes) = load(directory)?;
     Ok(kind(&path, &bytes)? == SEALED)
 }
 
 impl Vault {
-    /// Makes the folder's vault with one new data key.
+    /// Makes the directory's vault with one new data key.
     ///
     /// # Errors
     /// There is one, or the disk refuses.
-    pub fn create(folder: &Path, unlock: Option<&UnlockKey>) -> Result<Self, VaultError> {
-        let path = folder.join(FILE);
+    pub fn create(directory: &Path, unlock: Option<&UnlockKey>) -> Result<Self, VaultError> {
+        let path = directory.join(FILE);
         if path.exists() {
             return Err(VaultError::InUse { path });
         }
-        files::make_folder(folder).map_err(|e| failed("create", folder, e))?;
+        files::make_directory(directory).map_err(|e| failed("create", directory, e))?;
         let state =
             State { keys: BTreeMap::from([(1, draw())]), lock: unlock.map(bytes_of), version: 0 };
         Self::write(&path, &state)?;
         Ok(Self::of(path, state))
     }
 
-    /// Opens the folder's vault, and takes away what a crash left of one that was to replace it.
+    /// Opens the directory's vault, and takes away what a crash left of one that was to replace it.
     ///
     /// # Errors
     /// It is locked and no key or another one was given; it is missing or damaged.
-    pub fn open(folder: &Path, unlock: Option<&UnlockKey>) -> Result<Self, VaultError> {
-        let (path, bytes) = load(folder)?;
+    pub fn open(directory: &Path, unlock: Option<&UnlockKey>) -> Result<Self, VaultError> {
+        let (path, bytes) = load(directory)?;
         // A crash while the keys were written may have left them there as they are.
         Os.remove(&files::beside(&path)).map_err(|e| failed("remove", &files::beside(&path), e))?;
         let (header, body) = bytes.split_at(HEADER.min(bytes.len()));
@@ -175,13 +175,13 @@ impl Vault {
         Ok(Self::of(path, State { keys, lock, version }))
     }
 
-    /// Opens the folder's vault, or makes one that is not locked.
+    /// Opens the directory's vault, or makes one that is not locked.
     ///
     /// # Errors
     /// As [`Vault::open`] and [`Vault::create`].
-    pub fn open_or_create(folder: &Path) -> Result<Self, VaultError> {
-        match Self::open(folder, None) {
-            Err(VaultError::Missing { .. }) => Self::create(folder, None),
+    pub fn open_or_create(directory: &Path) -> Result<Self, VaultError> {
+        match Self::open(directory, None) {
+            Err(VaultError::Missing { .. }) => Self::create(directory, None),
             other => other,
         }
     }
@@ -282,7 +282,8 @@ impl Vault {
         Ok(())
     }
 
-    /// Writes a file outside of the Raft folder, sealed, and keeps it sealed under the newest key.
+    /// Writes a file outside of the Raft directory, sealed, and keeps it sealed under the newest
+    /// key.
     ///
     /// # Errors
     /// The disk refused; the old file is there then.
@@ -355,8 +356,8 @@ impl Vault {
     }
 }
 
-fn load(folder: &Path) -> Result<(PathBuf, Vec<u8>), VaultError> {
-    let path = folder.join(FILE);
+fn load(directory: &Path) -> Result<(PathBuf, Vec<u8>), VaultError> {
+    let path = directory.join(FILE);
     match files::read(&path).map_err(|e| failed("read", &path, e))? {
         Some(bytes) => Ok((path, bytes)),
         None => Err(VaultError::Missing { path }),

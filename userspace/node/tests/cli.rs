@@ -42,7 +42,7 @@ fn a_daemon_that_is_not_running_is_named_with_its_socket() {
         &["ca"],
         &["ca", "--rotate"],
         &["update", "--autolock=true"],
-        &["backup", "/nonexistent/folder/file"],
+        &["backup", "/nonexistent/directory/file"],
         &["node", "ls"],
         &["node", "promote", "n1"],
         &["node", "rm", "n1"],
@@ -81,8 +81,8 @@ fn every_command_that_help_shows_has_a_manual_page() {
 fn the_reference_is_what_the_binary_says() {
     let dir = tempfile::tempdir().unwrap();
     check(&["reference", dir.path().to_str().unwrap()], 0, "");
-    let pages = |folder: &Path| -> BTreeMap<_, _> {
-        let pages = fs::read_dir(folder).into_iter().flatten().map(|page| page.unwrap());
+    let pages = |directory: &Path| -> BTreeMap<_, _> {
+        let pages = fs::read_dir(directory).into_iter().flatten().map(|page| page.unwrap());
         pages.map(|page| (page.file_name(), fs::read_to_string(page.path()).unwrap())).collect()
     };
     let reference = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference");

@@ -2,8 +2,8 @@
 //!
 //! In two steps: the sources are taken while the host's tree is still there, as detached copies of
 //! their mounts, and put in their places once the task's root is its own. So neither a link of the
-//! image nor one in a volume can lead to a folder of the host. Device nodes mean nothing in any of
-//! them.
+//! image nor one in a volume can lead to a directory of the host. Device nodes mean nothing in any
+//! of them.
 
 use std::collections::BTreeMap;
 use std::ffi::CString;
@@ -37,7 +37,7 @@ pub(super) struct Taken<'a> {
     pub(super) files: Vec<(PathBuf, OwnedFd)>,
 }
 
-/// Takes all sources, by the host's tree; the current folder is the task's.
+/// Takes all sources, by the host's tree; the current directory is the task's.
 pub(super) fn take(config: &Config) -> Result<Taken<'_>, MountError> {
     let mut mounts = Vec::new();
     for mount in &config.mounts {
@@ -118,7 +118,7 @@ pub(super) fn put(taken: &Taken<'_>) -> Result<(), MountError> {
 
 /// The mount that a path lies in, if the host would see what is mounted there.
 fn shared_around<'a>(path: &Path, mounts: &[(&'a Mount, Option<OwnedFd>)]) -> Option<&'a Mount> {
-    let existing = path.ancestors().find_map(|folder| fs::canonicalize(folder).ok())?;
+    let existing = path.ancestors().find_map(|directory| fs::canonicalize(directory).ok())?;
     let is_around = |mount: &Mount| {
         matches!(mount.source, Source::Bind { propagation: Propagation::Shared, .. })
             && fs::canonicalize(&mount.target).is_ok_and(|target| existing.starts_with(target))
@@ -135,20 +135,21 @@ pub(super) fn bound(path: &Path, recursive: bool) -> Result<OwnedFd, MountError>
         .map_err(|source| MountError::Call { what: what(), source })
 }
 
-/// A copy of a volume's mount, or of a folder inside it: links there cannot lead out of it.
+/// A copy of a volume's mount, or of a directory inside it: links there cannot lead out of it.
 fn volume(path: &Path, subpath: &Path) -> Result<OwnedFd, MountError> {
     let what = format!("open volume {}", path.display());
     let flags = OFlag::O_PATH | OFlag::O_CLOEXEC;
-    let mut folder = call(&what, open(path, flags | OFlag::O_DIRECTORY, Mode::empty()))?;
+    let mut directory = call(&what, open(path, flags | OFlag::O_DIRECTORY, Mode::empty()))?;
     if !subpath.as_os_str().is_empty() {
-        folder = open_inside(&folder, subpath, OFlags::PATH, ResolveFlags::BENEATH).map_err(
+        directory = open_inside(&directory, subpath, OFlags::PATH, ResolveFlags::BENEATH).map_err(
             |errno| MountError::Subpath {
                 path: subpath.display().to_string(),
                 reason: reason(Errno::from_raw(errno.raw_os_error())),
             },
         )?;
     }
-    sys::open_tree(folder.as_fd(), c"", false).map_err(|source| MountError::Call { what, source })
+    sys::open_tree(directory.as_fd(), c"", false)
+        .map_err(|source| MountError::Call { what, source })
 }
 
 fn reason(errno: Errno) -> &'static str {
@@ -201,7 +202,7 @@ fn tmpfs(wanted: &Mount) -> Result<(), MountError> {
 }
 
 /// Refuses a path that leads through `/proc/PID/fd` and the like, as an image's own links may: this
-/// process still has folders of the host open.
+/// process still has directories of the host open.
 pub(super) fn stays_inside(path: &Path) -> io::Result<()> {
     let how = OpenHow::new().flags(OFlag::O_PATH | OFlag::O_CLOEXEC);
     let how = how.resolve(ResolveFlag::RESOLVE_NO_MAGICLINKS);
@@ -216,21 +217,21 @@ pub(super) fn stays_inside(path: &Path) -> io::Result<()> {
 }
 
 /// Makes what a mount covers, where it is missing, as Docker does.
-fn mount_point(target: &Path, is_folder: bool) -> Result<(), MountError> {
+fn mount_point(target: &Path, is_directory: bool) -> Result<(), MountError> {
     done(&format!("mount on {}", target.display()), stays_inside(target))?;
     if let Ok(there) = fs::metadata(target) {
         let path = target.display().to_string();
-        let fits = there.is_dir() == is_folder;
+        let fits = there.is_dir() == is_directory;
         return if fits { Ok(()) } else { Err(MountError::Kind { path }) };
     }
     let what = format!("make {}", target.display());
     let mut builder = DirBuilder::new();
     builder.recursive(true).mode(0o755);
-    if is_folder {
+    if is_directory {
         return done(&what, builder.create(target));
     }
-    if let Some(folder) = target.parent() {
-        done(&what, builder.create(folder))?;
+    if let Some(directory) = target.parent() {
+        done(&what, builder.create(directory))?;
     }
     let file = OpenOptions::new().create_new(true).write(true).mode(0o644).open(target);
     done(&what, file.map(drop))
@@ -244,7 +245,7 @@ fn populate_empty(from: &Path, to: &Path) -> io::Result<()> {
     populate(from, to, &mut BTreeMap::new())
 }
 
-/// Copies folders, files and links, with all that belongs to them; the rest means nothing in a
+/// Copies directories, files and links, with all that belongs to them; the rest means nothing in a
 /// volume.
 ///
 /// * `known` - copies of files that have several names, by device and number.

@@ -38,7 +38,7 @@ pub struct Exec {
     pub argv: Vec<String>,
     /// `NAME=value`, beside what the task has.
     pub env: Vec<String>,
-    /// Working folder; empty means the task's.
+    /// Working directory; empty means the task's.
     pub dir: String,
     /// `USER[:GROUP]`; empty means the task's.
     pub user: String,
@@ -47,7 +47,7 @@ pub struct Exec {
 }
 
 impl Exec {
-    /// The process that runs it: of `shim_exe`, in the task that has this folder.
+    /// The process that runs it: of `shim_exe`, in the task that has this directory.
     #[must_use]
     pub fn command(&self, shim_exe: &Path, task_dir: &Path) -> Command {
         let mut command = Command::new(shim_exe);
@@ -75,7 +75,7 @@ pub(super) fn run(mut args: impl Iterator<Item = OsString>) -> Result<i32, ShimE
     let exec: Exec = exec.ok_or(ShimError::Usage)?;
     // The task could look into this process as soon as it is in its namespaces.
     prctl::set_dumpable(false).map_err(|errno| step("hide from the task", errno.into()))?;
-    chdir(Path::new(&dir)).map_err(|errno| step("enter the task's folder", errno.into()))?;
+    chdir(Path::new(&dir)).map_err(|errno| step("enter the task's directory", errno.into()))?;
     let config = fs::read(CONFIG).map_err(|source| step("read config.json", source))?;
     let config: Config = serde_json::from_slice(&config)
         .map_err(|error| step("read config.json", io::Error::other(error)))?;
@@ -133,7 +133,7 @@ fn enter(config: &Config) -> Result<(), ShimError> {
     Ok(())
 }
 
-/// Where the task stands, by its shim; the current folder is the task's.
+/// Where the task stands, by its shim; the current directory is the task's.
 fn status() -> io::Result<Reply> {
     let mut shim = UnixStream::connect(SOCKET)?;
     let mut line = serde_json::to_vec(&Request::Status).expect("a request has a JSON form");

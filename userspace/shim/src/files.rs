@@ -15,14 +15,14 @@ use nix::sys::prctl;
 use zeroize::Zeroizing;
 
 use super::attach::{bound, done, set};
-use super::mounting::{MountError, call, folder, fresh};
+use super::mounting::{MountError, call, directory, fresh};
 use super::protocol::{self, FILES};
 
 /// Bytes that are read at a time.
 const PIECE: usize = 16 << 10;
 
 /// Makes the files, each as a detached mount, by the places that they are to have. The current
-/// folder is the task's, in its own mount namespace.
+/// directory is the task's, in its own mount namespace.
 ///
 /// * `data` - all of theirs, as `protocol` has it.
 pub(super) fn take(
@@ -34,7 +34,7 @@ pub(super) fn take(
     }
     // No core dump of this process, until it runs the command.
     call("forbid core dumps", prctl::set_dumpable(false))?;
-    folder(FILES)?;
+    directory(FILES)?;
     fresh(FILES, "ramfs", MsFlags::MS_NOSUID | MsFlags::MS_NODEV, "mode=700")?;
     let mut data = File::from(data);
     let mut taken = Vec::new();

@@ -125,7 +125,7 @@ pub(super) fn become_command(
     let (passwd, group) = (user::text_of("/etc/passwd"), user::text_of("/etc/group"));
     let identity = user::find(&config.user, &config.groups, &passwd, &group)
         .map_err(|error| error.to_string())?;
-    enter_folder(if config.dir.is_empty() { "/" } else { &config.dir })?;
+    enter_directory(if config.dir.is_empty() { "/" } else { &config.dir })?;
     let name = config.argv.first().ok_or("no command specified")?;
     let path = find(name, &config.env)?;
     let argv = strings(&config.argv)?;
@@ -147,17 +147,17 @@ pub(super) fn become_command(
     execve(&path, &argv, &env).map_err(|errno| format!("exec: {name:?}: {}", reason(errno)))
 }
 
-/// Makes a folder of the task's root the current one.
-fn enter_folder(dir: &str) -> Result<(), String> {
+/// Makes a directory of the task's root the current one.
+fn enter_directory(dir: &str) -> Result<(), String> {
     let failed = |reason: String| format!("chdir to cwd ({dir:?}) failed: {reason}");
     let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
     let how = OpenHow::new().flags(flags).resolve(ResolveFlag::RESOLVE_NO_MAGICLINKS);
-    let folder = openat2(AT_FDCWD, dir, how).map_err(|errno| match errno {
+    let directory = openat2(AT_FDCWD, dir, how).map_err(|errno| match errno {
         Errno::ELOOP => failed("it leads through links of /proc, or in a circle".into()),
         errno => failed(reason(errno)),
     })?;
-    fchdir(&folder).map_err(|errno| failed(reason(errno)))?;
-    // The kernel names no folder that this root does not reach.
+    fchdir(&directory).map_err(|errno| failed(reason(errno)))?;
+    // The kernel names no directory that this root does not reach.
     let path = getcwd().map_err(|errno| failed(reason(errno)))?;
     if path.is_absolute() { Ok(()) } else { Err(failed("it is outside of the task's root".into())) }
 }
@@ -169,7 +169,7 @@ fn own_streams(identity: &Identity) -> nix::Result<()> {
     fchown(io::stderr().as_fd(), Some(uid), Some(gid))
 }
 
-/// The command's file: as it is when it names a folder, else the first in `PATH` that can run.
+/// The command's file: as it is when it names a directory, else the first in `PATH` that can run.
 fn find(name: &str, env: &[String]) -> Result<Vec<u8>, String> {
     if name.contains('/') {
         return match runnable(Path::new(name)) {
@@ -182,7 +182,7 @@ fn find(name: &str, env: &[String]) -> Result<Vec<u8>, String> {
     }
     let path = env.iter().rev().find_map(|entry| entry.strip_prefix("PATH=")).unwrap_or(PATH);
     path.split(':')
-        .map(|folder| Path::new(if folder.is_empty() { "." } else { folder }).join(name))
+        .map(|directory| Path::new(if directory.is_empty() { "." } else { directory }).join(name))
         .find(|candidate| !name.is_empty() && runnable(candidate).is_ok())
         .map(|found| OsStr::new(&found).as_bytes().to_vec())
         .ok_or_else(|| format!("exec: {name:?}: executable file not found in $PATH"))

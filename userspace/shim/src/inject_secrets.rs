@@ -29,7 +29,7 @@ pub(super) fn run(args: impl Iterator<Item = OsString>) -> Result<(), ShimError>
     let namespace = PathBuf::from("/proc").join(pid).join("ns/mnt");
     let container =
         fs::File::open(namespace).map_err(|source| step("find the container", source))?;
-    chdir(&PathBuf::from(dir)).map_err(|errno| step("enter the task's folder", errno.into()))?;
+    chdir(&PathBuf::from(dir)).map_err(|errno| step("enter the task's directory", errno.into()))?;
     unshare(CloneFlags::CLONE_NEWNS).map_err(|errno| step("unshare", errno.into()))?;
     let (none, private) = (None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE);
     mount(none, "/", none, private, none)

@@ -3,9 +3,10 @@
 //! To load and link a large program takes longer than all else that a shim does before its task can
 //! start. This process does it once, and its memory is shared by those that it makes.
 //!
-//! Started as `shoal shim --launcher`, with a socket as standard input. Each message is the folder
-//! of a task, and brings two descriptors: where the data of the task's files comes from, and where
-//! to say how it went, which is [`READY`] or a sentence. It ends with the daemon that started it.
+//! Started as `shoal shim --launcher`, with a socket as standard input. Each message is the
+//! directory of a task, and brings two descriptors: where the data of the task's files comes from,
+//! and where to say how it went, which is [`READY`] or a sentence. It ends with the daemon that
+//! started it.
 
 use std::ffi::OsStr;
 use std::fs::File;

@@ -104,7 +104,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ! {
 /// The process that the daemon waits for: forks the shim and passes on how it fared.
 fn launch(dir: &Path) -> Result<(), ShimError> {
     sys::close_on_exec_from(sys::FIRST).map_err(|source| step("close descriptors", source))?;
-    chdir(dir).map_err(|errno| step("enter the task's folder", errno.into()))?;
+    chdir(dir).map_err(|errno| step("enter the task's directory", errno.into()))?;
     let (hear, tell) = pipe2(OFlag::O_CLOEXEC).map_err(|errno| step("pipe", errno.into()))?;
     if sys::fork().map_err(|errno| step("fork", errno.into()))?.is_none() {
         drop(hear);

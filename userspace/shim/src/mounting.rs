@@ -18,8 +18,8 @@ pub(super) enum MountError {
         /// What the kernel said.
         source: io::Error,
     },
-    /// A folder would cover a file, or a file a folder.
-    #[error("cannot mount on {path}: one is a folder, the other is not")]
+    /// A directory would cover a file, or a file a directory.
+    #[error("cannot mount on {path}: one is a directory, the other is not")]
     Kind {
         /// Inside the task.
         path: String,
@@ -46,8 +46,8 @@ pub(super) fn call<T>(what: &str, result: Result<T, Errno>) -> Result<T, MountEr
     result.map_err(|errno| MountError::Call { what: what.to_owned(), source: errno.into() })
 }
 
-/// Makes a folder that others may enter.
-pub(super) fn folder(path: &str) -> Result<(), MountError> {
+/// Makes a directory that others may enter.
+pub(super) fn directory(path: &str) -> Result<(), MountError> {
     DirBuilder::new()
         .recursive(true)
         .mode(0o755)

@@ -2,7 +2,7 @@
 //!
 //! Runs in the task's new mount namespace. What the spec mounts is taken first; the next step cuts
 //! that namespace off from the host's, so nothing that follows is seen there. The image is bound to
-//! a folder and made read-only with all that is mounted below it, or is the layers of one from a
+//! a directory and made read-only with all that is mounted below it, or is the layers of one from a
 //! registry; an overlay on top of it takes what the task writes, and becomes the root. What is
 //! mounted after that is resolved inside the new root, so no symbolic link of an image can lead out
 //! of it. Parts of an image that are file systems of their own stay read-only.
@@ -21,7 +21,7 @@ use nix::sys::stat::{Mode, SFlag, makedev, mknod, umask};
 use nix::unistd::{chdir, getcwd, mkdir, pivot_root};
 
 use super::attach::{self, Taken};
-use super::mounting::{MountError, call, folder, fresh};
+use super::mounting::{MountError, call, directory, fresh};
 use super::protocol::{Config, IMAGE, LAYER, MEMORY, ROOT};
 use super::{files, settings, sys};
 
@@ -46,8 +46,8 @@ const HOST_ONLY: [&str; 18] = [
     "sysfs",
     "tracefs",
 ];
-/// Folders that the task gets its own of: what the host has mounted there is left behind, so that
-/// a task does not keep, say, the host's named network namespaces alive.
+/// Directories that the task gets its own of: what the host has mounted there is left behind, so
+/// that a task does not keep, say, the host's named network namespaces alive.
 const OWN: [&str; 5] = ["proc", "sys", "dev", "run", "tmp"];
 
 /// Parts of `/proc` that act on the whole host: readable at most. Docker's list.
@@ -94,7 +94,7 @@ const LINKS: [(&str, &str); 5] = [
     ("ptmx", "pts/ptmx"),
 ];
 
-/// Makes `config.root`, with a layer on top, the root of this process. The current folder is the
+/// Makes `config.root`, with a layer on top, the root of this process. The current directory is the
 /// task's. Returns the way to the kernel parameters, which is closed to the task.
 ///
 /// * `data` - of the task's secrets and configs.
@@ -123,7 +123,7 @@ pub(super) fn enter_root(config: &Config, data: OwnedFd) -> Result<OwnedFd, Moun
     }
     taken.files = files::take(&config.files, data)?;
     call("enter the root", chdir(ROOT))?;
-    // The old root ends up on top of the new one and is taken off: no folder for it is needed.
+    // The old root ends up on top of the new one and is taken off: no directory for it is needed.
     call("make it the root", pivot_root(".", "."))?;
     call("leave the host's root", umount2(".", MntFlags::MNT_DETACH))?;
     call("enter the root", chdir("/"))?;
@@ -153,12 +153,12 @@ fn add_extra_addresses(config: &Config, taken: &Taken<'_>) -> Result<OwnedFd, Mo
     Ok(parameters)
 }
 
-/// Binds a folder of the host to the image's place, read-only. Returns the mounts that came with
+/// Binds a directory of the host to the image's place, read-only. Returns the mounts that came with
 /// it.
 fn bind_image(root: &Path) -> Result<Vec<PathBuf>, MountError> {
     let (none, shown) = (None::<&str>, root.display());
     let bind = MsFlags::MS_REC | MsFlags::MS_BIND;
-    folder(IMAGE)?;
+    directory(IMAGE)?;
     call(&format!("bind {shown}"), mount(Some(root), IMAGE, none, bind, none))?;
     let carried = leave_host_mounts()?;
     let closed = libc::MOUNT_ATTR_RDONLY | libc::MOUNT_ATTR_NODEV;
@@ -175,22 +175,22 @@ fn open_layers(layers: &[PathBuf]) -> Result<Vec<OwnedFd>, MountError> {
     layers.iter().map(open).collect()
 }
 
-/// Folders as an overlay's option: the kernel takes one page, in which the paths of a hundred
+/// Directories as an overlay's option: the kernel takes one page, in which the paths of a hundred
 /// layers would not fit.
-fn by_descriptor(folders: &[OwnedFd]) -> String {
-    let path = |folder: &OwnedFd| format!("/proc/self/fd/{}", folder.as_raw_fd());
-    folders.iter().map(path).collect::<Vec<_>>().join(":")
+fn by_descriptor(directories: &[OwnedFd]) -> String {
+    let path = |directory: &OwnedFd| format!("/proc/self/fd/{}", directory.as_raw_fd());
+    directories.iter().map(path).collect::<Vec<_>>().join(":")
 }
 
 /// Puts an overlay over the image: on disk if that is wanted and can be, else in memory.
 ///
-/// * `image` - its folders as the overlay's option has them, the uppermost first.
+/// * `image` - its directories as the overlay's option has them, the uppermost first.
 fn lay(image: &str, on_disk: bool) -> Result<(), MountError> {
-    folder(ROOT)?;
+    directory(ROOT)?;
     if on_disk && overlay(image, LAYER).is_ok() {
         return Ok(());
     }
-    folder(MEMORY)?;
+    directory(MEMORY)?;
     fresh(MEMORY, "tmpfs", MsFlags::MS_NODEV, "mode=755")?;
     overlay(image, MEMORY)
 }
@@ -198,7 +198,7 @@ fn lay(image: &str, on_disk: bool) -> Result<(), MountError> {
 fn overlay(image: &str, layer: &str) -> Result<(), MountError> {
     let (upper, work) = (format!("{layer}/upper"), format!("{layer}/work"));
     for path in [&upper, &work] {
-        folder(path)?;
+        directory(path)?;
     }
     // Relative paths: one of the host's could hold a comma.
     let options = format!("lowerdir={image},upperdir={upper},workdir={work}");
@@ -208,7 +208,7 @@ fn overlay(image: &str, layer: &str) -> Result<(), MountError> {
 /// Takes off what is mounted below the image and belongs to the host; returns what is left, by its
 /// path inside, without what is below another of them.
 fn leave_host_mounts() -> Result<Vec<PathBuf>, MountError> {
-    let image = call("find the task's folder", getcwd())?.join(IMAGE);
+    let image = call("find the task's directory", getcwd())?.join(IMAGE);
     loop {
         let (leave, keep) = host_mounts(&image)?;
         let (mut left, mut hidden) = (false, false);
@@ -290,13 +290,13 @@ fn own_file_systems(config: &Config) -> Result<OwnedFd, MountError> {
     let closed = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     let read_only = closed | MsFlags::MS_RDONLY;
 
-    folder("/proc")?;
+    directory("/proc")?;
     fresh("/proc", "proc", closed, "")?;
     let parameters = call("open /proc/sys", settings::open_parameters())?;
     dev()?;
     let is_host = config.layers.is_empty();
     if !is_host {
-        folder("/sys")?;
+        directory("/sys")?;
     }
     if Path::new("/sys").is_dir() {
         fresh("/sys", "sysfs", read_only, "")?;
@@ -307,7 +307,7 @@ fn own_file_systems(config: &Config) -> Result<OwnedFd, MountError> {
     }
     for (path, options) in [("/tmp", "mode=1777"), ("/run", "mode=755")] {
         // What an image from elsewhere has there is meant for its tasks.
-        if is_host && is_real_folder(path) {
+        if is_host && is_real_directory(path) {
             fresh(path, "tmpfs", MsFlags::MS_NOSUID | MsFlags::MS_NODEV, options)?;
         }
     }
@@ -335,7 +335,7 @@ fn own_file_systems(config: &Config) -> Result<OwnedFd, MountError> {
 /// `/dev`: a handful of harmless devices. The task may put files there, as syslog daemons do their
 /// socket, and even devices, which open nothing.
 fn dev() -> Result<(), MountError> {
-    folder("/dev")?;
+    directory("/dev")?;
     let sealed = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
     let closed = sealed | MsFlags::MS_NODEV;
     let devices = devices(sealed)?;
@@ -397,7 +397,7 @@ fn devices(flags: MsFlags) -> Result<Vec<(String, OwnedFd)>, MountError> {
     Ok(devices)
 }
 
-/// Covers a file with `/dev/null`, a folder with an empty one; nothing there is nothing to hide.
+/// Covers a file with `/dev/null`, a directory with an empty one; nothing there is nothing to hide.
 fn mask(path: &Path) -> Result<(), MountError> {
     let what = format!("hide {}", path.display());
     let none = None::<&str>;
@@ -417,12 +417,12 @@ fn again(path: &str, flags: MsFlags) -> Result<(), MountError> {
     call(&format!("remount {path}"), mount(none, path, none, flags, none))
 }
 
-/// Whether a folder is there, and not a link to one.
-fn is_real_folder(path: &str) -> bool {
+/// Whether a directory is there, and not a link to one.
+fn is_real_directory(path: &str) -> bool {
     fs::symlink_metadata(path).is_ok_and(|metadata| metadata.is_dir())
 }
 
-/// Where the daemon's folder is inside an image, if the image holds it.
+/// Where the daemon's directory is inside an image, if the image holds it.
 pub fn inside(image: &Path, host: &Path) -> Option<PathBuf> {
     let inside = host.strip_prefix(image).ok()?;
     (!inside.as_os_str().as_bytes().is_empty()).then(|| Path::new("/").join(inside))
@@ -455,7 +455,7 @@ mod tests {
             mount(none, "/", none, private, none).unwrap();
             chdir(&place).unwrap();
             for path in ["image/run/host/below", "image/run/host", "image/run/host/below"] {
-                folder(path).unwrap();
+                directory(path).unwrap();
                 fresh(path, "tmpfs", MsFlags::empty(), "").unwrap();
             }
             assert_eq!(host_mounts(&place.join(IMAGE)).unwrap().0.len(), 3);
@@ -467,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn the_daemons_folder_is_found_inside_an_image_that_holds_it() {
+    fn the_daemons_directory_is_found_inside_an_image_that_holds_it() {
         let check = |image: &str, host: &str, expected: Option<&str>| {
             let found = inside(Path::new(image), Path::new(host));
             assert_eq!(found, expected.map(PathBuf::from), "{host} in {image}");

@@ -236,7 +236,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut output = open(dir.path(), 20, 2);
         output.append(OUT, b"first line\n", 1);
-        // No folder, no file: the next two lines go nowhere.
+        // No directory, no file: the next two lines go nowhere.
         let away = dir.path().with_extension("away");
         fs::rename(dir.path(), &away).unwrap();
         output.append(OUT, b"second line\nthird line\n", 2);

@@ -50,10 +50,10 @@ pub const STARTER_SOCKET_INSIDE: &str = "/dev/shoal/socket";
 pub struct Config {
     /// Host name inside.
     pub hostname: String,
-    /// Folder on the host that the task's root is made of; it is never written to. Empty where
+    /// Directory on the host that the task's root is made of; it is never written to. Empty where
     /// there are layers.
     pub root: PathBuf,
-    /// Folders of an image's layers in its place, the uppermost first.
+    /// Directories of an image's layers in its place, the uppermost first.
     #[serde(default)]
     pub layers: Vec<PathBuf>,
     /// What the task writes to its root goes to disk; to memory where the disk's file system is the
@@ -82,7 +82,7 @@ pub struct Config {
     pub cgroups: Vec<PathBuf>,
     /// Where the shim itself belongs, so that it outlives the daemon's unit.
     pub shim_cgroup: Option<PathBuf>,
-    /// Folders inside the root that the task must not see: the daemon's own.
+    /// Directories inside the root that the task must not see: the daemon's own.
     pub hide: Vec<PathBuf>,
     /// How much of the output is kept.
     #[serde(default)]
@@ -93,7 +93,7 @@ pub struct Config {
     /// Files whose data comes over standard input.
     #[serde(default)]
     pub files: Vec<File>,
-    /// Files of the task's folder that cover those of the same name in `/etc`.
+    /// Files of the task's directory that cover those of the same name in `/etc`.
     #[serde(default)]
     pub etc: Vec<String>,
     /// Its standard streams are a terminal of its own.
@@ -120,7 +120,7 @@ pub struct Config {
     /// The kernel's readiness to kill the task when memory runs out.
     #[serde(default)]
     pub oom_score_adj: i32,
-    /// The container's labels, for whoever looks into the folder.
+    /// The container's labels, for whoever looks into the directory.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
 }
@@ -153,7 +153,7 @@ pub struct Mount {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum Source {
-    /// A folder or file of the host.
+    /// A directory or file of the host.
     Bind {
         /// Where it is.
         path: PathBuf,
@@ -164,9 +164,9 @@ pub enum Source {
     },
     /// A volume.
     Volume {
-        /// Its folder.
+        /// Its directory.
         path: PathBuf,
-        /// Folder inside it; empty means all of it.
+        /// Directory inside it; empty means all of it.
         subpath: PathBuf,
         /// An empty one takes over what the image has at the target.
         copy: bool,

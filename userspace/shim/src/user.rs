@@ -15,7 +15,7 @@ pub(super) struct Identity {
     pub(super) gid: u32,
     /// All groups, the first one among them.
     pub(super) groups: Vec<u32>,
-    /// Home folder.
+    /// Home directory.
     pub(super) home: String,
 }
 

@@ -26,7 +26,7 @@ const ENV_FILE_MAX: u64 = (1 << 20) + 1;
 /// Where a description comes from.
 pub(crate) struct Origin<'a> {
     /// Its relative paths begin there.
-    pub folder: &'a Path,
+    pub directory: &'a Path,
     pub variables: &'a Variables<'a>,
     pub outside: &'a HostContext<'a>,
     /// What is worth a word in files of variables; once, however many services name them.
@@ -37,7 +37,7 @@ pub(crate) struct Origin<'a> {
 impl Origin<'_> {
     /// A path from the root of the files.
     fn path(&self, path: &str, at: &At) -> Result<String, Error> {
-        let path = volumes::source(path, self.folder, self.variables.get("HOME"));
+        let path = volumes::source(path, self.directory, self.variables.get("HOME"));
         self.budget.take(path.len(), at)?;
         Ok(path)
     }

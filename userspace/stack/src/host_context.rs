@@ -6,8 +6,8 @@ use std::path::Path;
 /// Files and variables, as the caller hands them in.
 #[derive(Clone, Copy)]
 pub struct HostContext<'a> {
-    /// Relative paths begin there: the folder of the first file, absolute.
-    pub folder: &'a Path,
+    /// Relative paths begin there: the directory of the first file, absolute.
+    pub directory: &'a Path,
     /// Services that have one of these profiles are wanted, beside those without any.
     pub profiles: &'a [String],
     /// A variable of the user's environment.

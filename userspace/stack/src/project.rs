@@ -49,7 +49,7 @@ pub struct Project {
 /// One file, as it was written.
 struct File {
     path: PathBuf,
-    folder: PathBuf,
+    directory: PathBuf,
     name: Arc<str>,
     root: Node,
 }
@@ -74,7 +74,7 @@ impl Project {
         let mut sections: BTreeMap<&'static str, Map> = BTreeMap::new();
         let mut notes = Vec::new();
         for text in files {
-            let file = loader.parse(Path::new(&text.name), outside.folder, &text.bytes)?;
+            let file = loader.parse(Path::new(&text.name), outside.directory, &text.bytes)?;
             for (section, map) in loader.file(&file, &mut notes)? {
                 let all = sections.entry(section).or_default();
                 for (key, node) in map {
@@ -152,7 +152,7 @@ fn is_wanted(service: &Node, profiles: &[String]) -> bool {
 
 impl<'a> Loader<'a> {
     fn new(outside: &'a HostContext<'a>) -> Result<Self, Error> {
-        let path = outside.folder.join(".env");
+        let path = outside.directory.join(".env");
         let mut variables = Variables::new(outside.variable);
         let budget = Budget::default();
         match (outside.read)(&path, FILE_MAX) {
@@ -185,14 +185,14 @@ impl<'a> Loader<'a> {
         self.outside.profiles.iter().cloned().chain(named).collect()
     }
 
-    fn parse(&self, path: &Path, folder: &Path, bytes: &[u8]) -> Result<File, Error> {
+    fn parse(&self, path: &Path, directory: &Path, bytes: &[u8]) -> Result<File, Error> {
         let name: Arc<str> = Arc::from(path.display().to_string());
         let root = yaml::read(&name, bytes, &self.budget)?;
         if !matches!(root.value, Value::Map(_)) {
             let what = format!("a Compose file has keys such as `services:`, not {}", root.kind());
             return Err(root.at.error(what));
         }
-        Ok(File { path: path.to_owned(), folder: folder.to_owned(), name, root })
+        Ok(File { path: path.to_owned(), directory: directory.to_owned(), name, root })
     }
 
     /// A file's sections, each description in the one form.
@@ -238,7 +238,7 @@ impl<'a> Loader<'a> {
 
     fn origin<'s>(&'s self, file: &'s File) -> Origin<'s> {
         Origin {
-            folder: &file.folder,
+            directory: &file.directory,
             variables: &self.variables,
             outside: self.outside,
             notes: &self.notes,
@@ -305,15 +305,16 @@ impl<'a> Loader<'a> {
 
     /// A file that a service of another one names.
     fn other(&self, file: &File, path: &str, what: &str, at: &At) -> Result<Rc<File>, Error> {
-        let path = PathBuf::from(volumes::source(path, &file.folder, self.variables.get("HOME")));
+        let path =
+            PathBuf::from(volumes::source(path, &file.directory, self.variables.get("HOME")));
         if let Some(known) = self.others.borrow().get(&path) {
             return Ok(Rc::clone(known));
         }
         let bytes = (self.outside.read)(&path, FILE_MAX).map_err(|error| {
             at.error(format!("{what}: cannot read {}: {error}", path.display()))
         })?;
-        let folder = path.parent().unwrap_or_else(|| Path::new("/"));
-        let other = Rc::new(self.parse(&path, folder, &bytes)?);
+        let directory = path.parent().unwrap_or_else(|| Path::new("/"));
+        let other = Rc::new(self.parse(&path, directory, &bytes)?);
         self.others.borrow_mut().insert(path, Rc::clone(&other));
         Ok(other)
     }

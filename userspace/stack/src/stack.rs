@@ -36,7 +36,7 @@ impl Project {
     /// The first part that means nothing.
     pub fn check(&self) -> Result<Vec<Note>, Error> {
         let outside = HostContext {
-            folder: Path::new("/"),
+            directory: Path::new("/"),
             profiles: &[],
             variable: &|_| Some("data".to_owned()),
             read: &|_, _| Ok(b"data".to_vec()),

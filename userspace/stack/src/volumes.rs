@@ -64,13 +64,13 @@ pub(crate) fn long(node: &Node, text: &str) -> Result<Node, String> {
     Ok(long)
 }
 
-/// Where a bind's source is on the nodes: relative ones begin in the folder of the file.
-pub(crate) fn source(source: &str, folder: &Path, home: Option<String>) -> String {
+/// Where a bind's source is on the nodes: relative ones begin in the directory of the file.
+pub(crate) fn source(source: &str, directory: &Path, home: Option<String>) -> String {
     let path = match (source.strip_prefix('~'), home) {
         (Some(rest), Some(home)) if rest.is_empty() || rest.starts_with('/') => {
             PathBuf::from(format!("{home}{rest}"))
         }
-        _ => folder.join(source),
+        _ => directory.join(source),
     };
     clean(&path).display().to_string()
 }
@@ -121,7 +121,7 @@ pub(crate) fn mount(
             bind.word("propagation", BindPropagation::WORDS)?.unwrap_or_default().into();
         let recursive = [("enabled", false), ("disabled", true)];
         mount.non_recursive = bind.word("recursive", &recursive)?.unwrap_or_default();
-        bind.ignore(&[("create_host_path", "the folder must exist on the task's node")], notes);
+        bind.ignore(&[("create_host_path", "the directory must exist on the task's node")], notes);
         bind.text("selinux")?;
         bind.end()?;
     }
@@ -141,7 +141,7 @@ pub(crate) fn mount(
         let Some(volume) = volumes.get(source) else {
             return Err(node.at.error(format!(
                 "{what}: there is no volume '{source}': add it to `volumes` at the end of the file, \
-                 or begin the path of a folder with ./ or /"
+                 or begin the path of a directory with ./ or /"
             )));
         };
         objects::volume(stack, source, volume, &mut mount, notes)?;
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn the_short_form_names_a_volume_or_a_folder() {
+    fn the_short_form_names_a_volume_or_a_directory() {
         for (text, expected) in [
             ("data:/var", "source: data|target: /var|type: volume|"),
             ("data:/var:ro", "read_only: \"true\"|source: data|target: /var|type: volume|"),
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn relative_folders_begin_beside_the_file() {
+    fn relative_directories_begin_beside_the_file() {
         let from = |text: &str| source(text, Path::new("/srv/shop"), Some("/root".into()));
         assert_eq!(from("./conf/../a"), "/srv/shop/a");
         assert_eq!(from(".."), "/srv");

@@ -12,14 +12,14 @@ use crate::shell::{root, run};
 /// What dpkg runs when the package comes and goes.
 const SCRIPTS: [&str; 3] = ["postinst", "prerm", "postrm"];
 
-/// Packs the files; adds what dpkg reads to their folder.
+/// Packs the files; adds what dpkg reads to their directory.
 ///
 /// * `compression` - as `dpkg-deb` calls it.
 pub(super) fn package(tree: &Tree, to: &Path, compression: &str) -> Result<PathBuf> {
     let architecture = output(Command::new("dpkg").arg("--print-architecture"))?;
     let architecture = String::from_utf8(architecture)?.trim().to_owned();
-    let libraries = libraries(&tree.folder.join("usr/bin/shoal"), to)?;
-    let about = tree.folder.join("DEBIAN");
+    let libraries = libraries(&tree.directory.join("usr/bin/shoal"), to)?;
+    let about = tree.directory.join("DEBIAN");
     fs::create_dir(&about)?;
     for script in SCRIPTS {
         fs::copy(root().join("packaging/debian").join(script), about.join(script))?;
@@ -30,7 +30,7 @@ pub(super) fn package(tree: &Tree, to: &Path, compression: &str) -> Result<PathB
         about.join("conffiles"),
         settings.map(|file| format!("/{file}\n")).collect::<String>(),
     )?;
-    let bytes = |file: &String| fs::metadata(tree.folder.join(file)).map(|found| found.len());
+    let bytes = |file: &String| fs::metadata(tree.directory.join(file)).map(|found| found.len());
     let bytes: u64 = tree.files.iter().map(bytes).sum::<Result<_, _>>()?;
     fs::write(about.join("control"), control(&architecture, &libraries, bytes.div_ceil(1024)))?;
     for_all_to_read(&about)?;
@@ -39,7 +39,7 @@ pub(super) fn package(tree: &Tree, to: &Path, compression: &str) -> Result<PathB
     let mut build = Command::new("dpkg-deb");
     build.env("SOURCE_DATE_EPOCH", &tree.date);
     build.arg(format!("-Z{compression}")).args(["--root-owner-group", "--build"]);
-    build.arg(&tree.folder).arg(&package);
+    build.arg(&tree.directory).arg(&package);
     run(build.stdout(std::process::Stdio::null()))?;
     Ok(package)
 }

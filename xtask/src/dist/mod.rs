@@ -36,9 +36,9 @@ const COMPLETIONS: [(&str, &str); 3] = [
     ("fish", "usr/share/fish/vendor_completions.d/shoal.fish"),
 ];
 
-/// What is handed out, as files below a folder that stands for `/`.
+/// What is handed out, as files below a directory that stands for `/`.
 struct Tree {
-    folder: PathBuf,
+    directory: PathBuf,
     /// Relative, in order.
     files: Vec<String>,
     /// Seconds since 1970: the commit's date.
@@ -51,7 +51,7 @@ pub fn make() -> Result<()> {
     let tree = Tree::lay_out(&build::shoal(true)?, &dist, date()?)?;
     println!("{}", tree.archive(&dist)?.display());
     println!("{}", debian::package(&tree, &dist, "xz")?.display());
-    Ok(fs::remove_dir_all(&tree.folder)?)
+    Ok(fs::remove_dir_all(&tree.directory)?)
 }
 
 /// Packs a build for the tests that install it.
@@ -64,20 +64,21 @@ pub fn for_test(release: bool) -> Result<()> {
     let tree = Tree::lay_out(&build::shoal(release)?, &to, date)?;
     // Unpacked at once, and a minute faster made.
     debian::package(&tree, &to, "none")?;
-    Ok(fs::remove_dir_all(&tree.folder)?)
+    Ok(fs::remove_dir_all(&tree.directory)?)
 }
 
 impl Tree {
-    /// Puts everything in its place, in a folder below `to`; what an earlier run left there goes.
+    /// Puts everything in its place, in a directory below `to`; what an earlier run left there
+    /// goes.
     fn lay_out(binary: &Path, to: &Path, date: String) -> Result<Self> {
         setup::for_dist()?;
         if to.exists() {
             fs::remove_dir_all(to)?;
         }
-        let folder = to.join("root");
+        let directory = to.join("root");
         let place = |path: &str| -> Result<PathBuf> {
-            let path = folder.join(path);
-            fs::create_dir_all(path.parent().expect("it is below the folder"))?;
+            let path = directory.join(path);
+            fs::create_dir_all(path.parent().expect("it is below the directory"))?;
             Ok(path)
         };
         let shoal = place("usr/bin/shoal")?;
@@ -90,16 +91,16 @@ impl Tree {
             fs::write(place(path)?, output(Command::new(&shoal).args(["completion", shell]))?)?;
         }
         let manual = place("usr/share/man/man1/shoal.1")?;
-        let manual = manual.parent().expect("it is in a folder");
+        let manual = manual.parent().expect("it is in a directory");
         run(Command::new(&shoal).arg("manual").arg(manual))?;
         run(Command::new("gzip").args(["-9", "--no-name", "--recursive"]).arg(manual))?;
         let mut files = Vec::new();
-        list(&folder, Path::new(""), &mut files)?;
-        for_all_to_read(&folder)?;
-        Ok(Self { folder, files, date })
+        list(&directory, Path::new(""), &mut files)?;
+        for_all_to_read(&directory)?;
+        Ok(Self { directory, files, date })
     }
 
-    /// Folders are not in it: who unpacks it in `/` has them, and keeps them as they are.
+    /// Directories are not in it: who unpacks it in `/` has them, and keeps them as they are.
     fn archive(&self, to: &Path) -> Result<PathBuf> {
         let name = format!("shoal-{VERSION}-{}", std::env::consts::ARCH);
         let archive = to.join(format!("{name}.tar.gz"));
@@ -107,12 +108,12 @@ impl Tree {
         tar.args(["--create", "--owner=0", "--group=0", "--numeric-owner"]);
         tar.arg(format!("--mtime=@{}", self.date)).arg(format!("--transform=s,^,{name}/,"));
         tar.args(["--use-compress-program", "gzip -9 --no-name", "--file"]).arg(&archive);
-        run(tar.arg("--directory").arg(&self.folder).args(&self.files))?;
+        run(tar.arg("--directory").arg(&self.directory).args(&self.files))?;
         Ok(archive)
     }
 }
 
-/// The files below a folder, by their paths from `root`.
+/// The files below a directory, by their paths from `root`.
 fn list(root: &Path, below: &Path, files: &mut Vec<String>) -> Result<()> {
     let mut entries = fs::read_dir(root.join(below))?.collect::<io::Result<Vec<_>>>()?;
     entries.sort_by_key(fs::DirEntry::file_name);
@@ -128,8 +129,8 @@ fn list(root: &Path, below: &Path, files: &mut Vec<String>) -> Result<()> {
 }
 
 /// Whatever this user's files are like.
-fn for_all_to_read(folder: &Path) -> Result<()> {
-    run(Command::new("chmod").args(["--recursive", "u=rwX,go=rX"]).arg(folder))
+fn for_all_to_read(directory: &Path) -> Result<()> {
+    run(Command::new("chmod").args(["--recursive", "u=rwX,go=rX"]).arg(directory))
 }
 
 /// As <https://reproducible-builds.org/specs/source-date-epoch/> has it, else the newest commit's.

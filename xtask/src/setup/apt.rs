@@ -14,19 +14,19 @@ use crate::shell::run;
 /// What signs Debian's lists.
 const KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
 
-/// Apt with one suite's list, in a folder of its own.
+/// Apt with one suite's list, in a directory of its own.
 pub struct Apt {
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl Apt {
-    /// In a folder that is not there yet.
-    pub fn new(folder: PathBuf, suite: &str) -> Result<Self> {
-        std::fs::create_dir_all(folder.join("lists/partial"))?;
+    /// In a directory that is not there yet.
+    pub fn new(directory: PathBuf, suite: &str) -> Result<Self> {
+        std::fs::create_dir_all(directory.join("lists/partial"))?;
         let (mirror, _) = apt_source()?;
         let source = format!("deb [signed-by={KEYRING}] {mirror} {suite} main\n");
-        std::fs::write(folder.join("sources.list"), source)?;
-        let apt = Self { folder };
+        std::fs::write(directory.join("sources.list"), source)?;
+        let apt = Self { directory };
         run(apt.command("apt-get").args(["-qq", "update"]))?;
         Ok(apt)
     }
@@ -34,15 +34,15 @@ impl Apt {
     fn command(&self, program: &str) -> Command {
         let mut apt = Command::new(program);
         for (option, path) in [
-            ("Dir::Etc::SourceList", self.folder.join("sources.list")),
+            ("Dir::Etc::SourceList", self.directory.join("sources.list")),
             ("Dir::Etc::SourceParts", PathBuf::from("/dev/null")),
-            ("Dir::State::Lists", self.folder.join("lists")),
-            ("Dir::Cache", self.folder.join("cache")),
+            ("Dir::State::Lists", self.directory.join("lists")),
+            ("Dir::Cache", self.directory.join("cache")),
         ] {
             apt.arg("-o").arg(format!("{option}={}", path.display()));
         }
         // Root fetches it itself: apt's own user may not write here.
-        apt.args(["-o", "APT::Sandbox::User=root"]).current_dir(&self.folder);
+        apt.args(["-o", "APT::Sandbox::User=root"]).current_dir(&self.directory);
         apt
     }
 
@@ -57,7 +57,7 @@ impl Apt {
 
     /// Fetches packages and what the system at `root` lacks for them; gives their directory.
     pub fn fetch_for(&self, root: &Path, packages: &[&str]) -> Result<PathBuf> {
-        let archives = self.folder.join("cache/archives");
+        let archives = self.directory.join("cache/archives");
         std::fs::create_dir_all(archives.join("partial"))?;
         let mut fetch = self.command("apt-get");
         fetch.arg("-o").arg(format!("Dir::State::status={}/var/lib/dpkg/status", root.display()));
@@ -65,11 +65,11 @@ impl Apt {
         run(&mut fetch).map(|()| archives)
     }
 
-    /// Fetches and unpacks packages; gives the folder with all their files.
+    /// Fetches and unpacks packages; gives the directory with all their files.
     pub fn unpack(&self, packages: &[impl AsRef<OsStr>]) -> Result<PathBuf> {
         run(self.command("apt-get").args(["-qq", "download"]).args(packages))?;
-        let root = self.folder.join("root");
-        for entry in std::fs::read_dir(&self.folder)? {
+        let root = self.directory.join("root");
+        for entry in std::fs::read_dir(&self.directory)? {
             let file = entry?.path();
             if file.extension().is_some_and(|extension| extension == "deb") {
                 run(Command::new("dpkg-deb").arg("--extract").arg(file).arg(&root))?;

@@ -20,11 +20,11 @@ pub fn fetch() -> Result<()> {
     // One that fits this machine's libraries.
     let suite = format!("{}-backports", apt_source()?.1);
     step(&format!("fetching the QEMU of Debian's {suite}"), || {
-        let folder = newer.with_extension("begun");
-        // One that was interrupted left its folder.
-        let _ = std::fs::remove_dir_all(&folder);
-        let root = Apt::new(folder.clone(), &suite)?.unpack(&PACKAGES)?;
+        let directory = newer.with_extension("begun");
+        // One that was interrupted left its directory.
+        let _ = std::fs::remove_dir_all(&directory);
+        let root = Apt::new(directory.clone(), &suite)?.unpack(&PACKAGES)?;
         std::fs::rename(root, &newer)?;
-        Ok(std::fs::remove_dir_all(folder)?)
+        Ok(std::fs::remove_dir_all(directory)?)
     })
 }

@@ -41,12 +41,12 @@ pub fn fetch(version: &str) -> Result<()> {
     }
     let suite = if version == qemu::OLDEST { "bookworm" } else { "stable-backports" };
     step(&format!("fetching the {version} kernel of Debian's {suite}"), || {
-        let folder = image.with_file_name(format!("begun-{version}"));
-        // One that was interrupted left its folder.
-        let _ = std::fs::remove_dir_all(&folder);
-        let apt = Apt::new(folder.clone(), suite)?;
+        let directory = image.with_file_name(format!("begun-{version}"));
+        // One that was interrupted left its directory.
+        let _ = std::fs::remove_dir_all(&directory);
+        let apt = Apt::new(directory.clone(), suite)?;
         let root = unpack(&apt)?;
-        let begun = folder.join("modules");
+        let begun = directory.join("modules");
         std::fs::create_dir(&begun)?;
         for module in MODULES {
             // Whatever is not there is part of the image.
@@ -58,11 +58,11 @@ pub fn fetch(version: &str) -> Result<()> {
         std::fs::rename(begun, &modules)?;
         let found = find(&root, &|name| name.starts_with("vmlinuz"))?;
         std::fs::rename(found.context("no kernel in its packages")?, &image)?;
-        Ok(std::fs::remove_dir_all(folder)?)
+        Ok(std::fs::remove_dir_all(directory)?)
     })
 }
 
-/// Fetches and unpacks the kernel; gives the folder with all its files.
+/// Fetches and unpacks the kernel; gives the directory with all its files.
 fn unpack(apt: &Apt) -> Result<PathBuf> {
     let mut packages = apt.depends(KERNEL, &["linux-image-"])?;
     let Some(image) = packages.first().cloned() else { bail!("{KERNEL} names no kernel") };
@@ -71,9 +71,9 @@ fn unpack(apt: &Apt) -> Result<PathBuf> {
     apt.unpack(&packages)
 }
 
-/// The first file below a folder whose name is wanted.
-fn find(folder: &Path, wanted: &dyn Fn(&str) -> bool) -> Result<Option<PathBuf>> {
-    for entry in std::fs::read_dir(folder)? {
+/// The first file below a directory whose name is wanted.
+fn find(directory: &Path, wanted: &dyn Fn(&str) -> bool) -> Result<Option<PathBuf>> {
+    for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
         if entry.file_type()?.is_dir() {
             if let Some(found) = find(&entry.path(), wanted)? {

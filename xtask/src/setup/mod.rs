@@ -202,7 +202,7 @@ pub(crate) fn debian_root() -> Result<()> {
     step("making a Debian root (a minute)", || {
         let (mirror, release) = apt_source()?;
         let begun = base.with_extension("begun");
-        // One that was interrupted left its folder.
+        // One that was interrupted left its directory.
         let _ = std::fs::remove_dir_all(&begun);
         std::fs::create_dir_all(&begun)?;
         let mut make = Command::new("debootstrap");

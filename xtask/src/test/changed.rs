@@ -39,10 +39,10 @@ const REFERENCE: &str = "test(=the_reference_is_what_the_binary_says)";
 const ALL: [&str; 4] = ["Cargo.toml", "Cargo.lock", "rust-toolchain.toml", ".cargo/config.toml"];
 /// What every cluster test stands on.
 const LAB: &str = "tests/src/lab/";
-/// Folders of the product.
+/// Directories of the product.
 const PRODUCT: [&str; 3] = ["ebpf/", "mesh/", "userspace/"];
 
-/// A package of the workspace and its folder, as `userspace/agent/`.
+/// A package of the workspace and its directory, as `userspace/agent/`.
 type Package = (String, String);
 
 /// Tests, as filters of nextest.
@@ -86,8 +86,11 @@ fn packages() -> Result<Vec<Package>> {
     let prefix = format!("{}/", root().display());
     let described = found["packages"].as_array().into_iter().flatten();
     let package = |package: &Value| {
-        let folder = package["manifest_path"].as_str()?.strip_prefix(&prefix)?;
-        Some((package["name"].as_str()?.to_owned(), folder.strip_suffix("Cargo.toml")?.to_owned()))
+        let directory = package["manifest_path"].as_str()?.strip_prefix(&prefix)?;
+        Some((
+            package["name"].as_str()?.to_owned(),
+            directory.strip_suffix("Cargo.toml")?.to_owned(),
+        ))
     };
     Ok(described.filter_map(package).collect())
 }
@@ -107,9 +110,11 @@ fn reached(files: &[String], packages: &[Package]) -> Reached {
         // What is built from the programs' source, and by whom, is the datapath's affair.
         let is_program = file.starts_with("ebpf/") && !file.starts_with("ebpf/datapath/");
         let file = if is_program { "ebpf/datapath/src/lib.rs" } else { file.as_str() };
-        let around = packages.iter().filter(|(_, folder)| file.starts_with(folder.as_str()));
-        let Some((name, folder)) = around.max_by_key(|(_, folder)| folder.len()) else { continue };
-        if let Some(test) = file[folder.len()..].strip_prefix("tests/") {
+        let around = packages.iter().filter(|(_, directory)| file.starts_with(directory.as_str()));
+        let Some((name, directory)) = around.max_by_key(|(_, directory)| directory.len()) else {
+            continue;
+        };
+        if let Some(test) = file[directory.len()..].strip_prefix("tests/") {
             reached.single.insert(of_test(name, test, has_tests(file)));
             continue;
         }
@@ -117,7 +122,7 @@ fn reached(files: &[String], packages: &[Package]) -> Reached {
         if file.starts_with(LAB) {
             reached.single.extend([WHOLE.to_owned(), of_modules("lab")]);
         }
-        if PRODUCT.iter().any(|folder| file.starts_with(folder)) {
+        if PRODUCT.iter().any(|directory| file.starts_with(directory)) {
             reached.single.insert(WHOLE.to_owned());
         }
         let parts = PARTS.iter().filter(|(paths, _)| paths.iter().any(|it| file.starts_with(it)));
@@ -136,7 +141,7 @@ fn of_modules(modules: &str) -> String {
     format!("(binary(=e2e) & test(/^({modules})::/))")
 }
 
-/// * `path` - of a file in the package's folder of tests: `e2e/mesh.rs`.
+/// * `path` - of a file in the package's directory of tests: `e2e/mesh.rs`.
 fn of_test(package: &str, path: &str, has_tests: bool) -> String {
     let (binary, module) = path.split_once('/').unwrap_or((path, ""));
     let tests = format!("package(={package}) & binary(={})", binary.trim_end_matches(".rs"));
@@ -155,7 +160,7 @@ mod tests {
     #[test]
     fn a_change_reaches_who_uses_it_and_a_changed_test_itself() {
         let packages = [("api", "mesh/api/"), ("agent", "userspace/agent/"), ("tests", "tests/")]
-            .map(|(name, folder)| (name.to_owned(), folder.to_owned()));
+            .map(|(name, directory)| (name.to_owned(), directory.to_owned()));
         let check = |files: &[&str], crates: &[&str], single: &[&str]| {
             let files: Vec<_> = files.iter().map(|&file| file.to_owned()).collect();
             let [crates, single] =

@@ -25,20 +25,20 @@ type Modules = BTreeMap<Vec<String>, Module>;
 pub(super) fn check(files: &[File]) -> Vec<String> {
     let mut crates = BTreeMap::<&str, Modules>::new();
     for file in files {
-        let Some((folder, path)) = file.path.split_once("/src/") else { continue };
+        let Some((directory, path)) = file.path.split_once("/src/") else { continue };
         let Some(at) = module_of(path) else { continue };
         if file.path.contains("/generated/") {
             continue;
         }
         let module = read(file, &at);
-        crates.entry(folder).or_default().insert(at, module);
+        crates.entry(directory).or_default().insert(at, module);
     }
     crates.values().flat_map(circles).collect()
 }
 
 /// The module that a file is; `None` for tests and for programs of their own.
 ///
-/// * `path` - from the folder `src` on.
+/// * `path` - from the directory `src` on.
 fn module_of(path: &str) -> Option<Vec<String>> {
     let mut at: Vec<String> = path.strip_suffix(".rs")?.split('/').map(str::to_owned).collect();
     if at.iter().any(|name| name == "bin" || name == "tests" || name.ends_with("_tests")) {

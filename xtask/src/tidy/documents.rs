@@ -1,6 +1,6 @@
 //! Documents lead to code that exists: each file that they name, and what they say is in it.
 //!
-//! A file stands as `` `path/file.rs` ``, from any folder on, and a name of it may follow as
+//! A file stands as `` `path/file.rs` ``, from any directory on, and a name of it may follow as
 //! `` `path/file.rs`, `name` ``.
 
 use super::File;
@@ -31,7 +31,7 @@ pub(super) fn check(document: &File, files: &[File]) -> Vec<String> {
     problems
 }
 
-/// Whether a path ends in another, by whole folders.
+/// Whether a path ends in another, by whole directories.
 fn is_at(path: &str, end: &str) -> bool {
     path.strip_suffix(end).is_some_and(|rest| rest.is_empty() || rest.ends_with('/'))
 }

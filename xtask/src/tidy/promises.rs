@@ -1,6 +1,6 @@
 //! Every numbered line of `docs/guarantees.md` names a test that exists.
 //!
-//! Its form is ``12. What is promised. `file.rs::name_of_the_test` ``, where folders may stand
+//! Its form is ``12. What is promised. `file.rs::name_of_the_test` ``, where directories may stand
 //! before the file. A promise may span lines; the test stands at its end.
 
 use super::File;
@@ -50,7 +50,7 @@ fn problem_of(number: usize, text: &str, files: &[File]) -> Option<String> {
     is_missing.then(|| format!("{GUARANTEES}: promise {number}: no test {path}::{name}"))
 }
 
-/// * `path` - the end of the file's path, from a folder or the file's name on.
+/// * `path` - the end of the file's path, from a directory or the file's name on.
 fn exists(path: &str, name: &str, files: &[File]) -> bool {
     let test = format!("fn {name}(");
     let is_named = |file: &&File| {
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn a_test_is_named_by_its_file_and_as_many_folders_as_one_likes() {
+    fn a_test_is_named_by_its_file_and_as_many_directories_as_one_likes() {
         for test in ["a.rs::water_is_wet", "c/a.rs::water_is_wet"] {
             let problems = with(&format!("1. Water is `wet`. `{test}`\n"));
             assert!(problems.is_empty(), "{problems:?}");

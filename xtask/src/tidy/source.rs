@@ -31,7 +31,7 @@ const BANNED: [&str; 14] = [
     "std::hash::RandomState",
 ];
 
-/// Folders whose name says nothing about one person's machine.
+/// Directories whose name says nothing about one person's machine.
 const COMMON: [&str; 8] = ["/", "/tmp", "/usr", "/usr/src", "/opt", "/srv", "/var/tmp", "/root"];
 
 /// Problems of one source file.
@@ -74,7 +74,7 @@ fn has_header(text: &str) -> bool {
 
 /// What a crate that decides reaches for in spite of the rule; its tests may.
 fn banned(file: &File) -> Vec<String> {
-    let pure = PURE.iter().any(|folder| file.path.starts_with(folder));
+    let pure = PURE.iter().any(|directory| file.path.starts_with(directory));
     let of_tests = file.path.contains("/tests/") || file.path.ends_with("/tests.rs");
     if !pure || of_tests || file.path.ends_with("build.rs") {
         return Vec::new();
@@ -123,10 +123,10 @@ fn tests(file: &File) -> Vec<String> {
 /// Paths of the machine that the file was written on.
 pub(super) fn machine_paths(file: &File, root: &Path) -> Vec<String> {
     let mut needles = vec![format!("/{}/", "home")];
-    for folder in [Some(root), root.parent()].into_iter().flatten() {
-        let folder = folder.display().to_string();
-        if !COMMON.contains(&folder.as_str()) {
-            needles.push(format!("{folder}/"));
+    for directory in [Some(root), root.parent()].into_iter().flatten() {
+        let directory = directory.display().to_string();
+        if !COMMON.contains(&directory.as_str()) {
+            needles.push(format!("{directory}/"));
         }
     }
     let mut problems = Vec::new();

@@ -166,9 +166,9 @@ fn image(image: &str) -> Result<(), InvalidContainer> {
     if image.is_empty() {
         return Err(InvalidContainer::NoImage);
     }
-    // Either a folder of the node, or a name that a registry can have.
-    let is_folder = image.strip_prefix("rootfs:").is_some_and(|dir| dir.starts_with('/'));
-    if is_folder || Reference::parse(image).is_ok() {
+    // Either a directory of the node, or a name that a registry can have.
+    let is_directory = image.strip_prefix("rootfs:").is_some_and(|dir| dir.starts_with('/'));
+    if is_directory || Reference::parse(image).is_ok() {
         return Ok(());
     }
     Err(InvalidContainer::Image { image: image.to_owned() })

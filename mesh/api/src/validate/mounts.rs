@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use crate::{BindPropagation, Mount, MountType};
 
-/// Permission bits that a folder can have.
+/// Permission bits that a directory can have.
 const MODE_MAX: u32 = 0o7777;
 
 /// Why mounts are refused.
@@ -42,7 +42,7 @@ pub enum InvalidMount {
     /// A volume has a name, not a path.
     #[error("invalid volume mount source, must not be an absolute path: {source_path}")]
     VolumeSource { source_path: String },
-    /// The volume's name must be usable as a folder's name.
+    /// The volume's name must be usable as a directory's name.
     #[error(
         "{name:?} includes invalid characters for a local volume name, only \
          \"[a-zA-Z0-9][a-zA-Z0-9_.-]\" are allowed. If you intended to pass a host directory, use \

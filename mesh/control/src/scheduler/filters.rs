@@ -50,8 +50,8 @@ pub(super) struct Needs {
     /// The spec leaves a host port open, so one must be chosen on the node.
     pub(super) chooses_ports: bool,
     missing_plugin: bool,
-    /// The image is a folder of the host, which needs no Docker Engine.
-    from_folder: bool,
+    /// The image is a directory of the host, which needs no Docker Engine.
+    from_directory: bool,
     /// Labels whose values the tasks are spread over, the most important first.
     pub(super) spread: Vec<String>,
 }
@@ -91,7 +91,7 @@ impl Needs {
             host_ports: host.iter().copied().filter(|(_, port)| *port != 0).collect(),
             chooses_ports: host.iter().any(|(_, port)| *port == 0),
             missing_plugin: spec.is_some_and(|spec| needs_plugin(spec)),
-            from_folder: spec
+            from_directory: spec
                 .and_then(|spec| spec.container.as_ref())
                 .is_some_and(|container| container.image.starts_with("rootfs:/")),
             spread: spread.filter(is_label).cloned().collect(),
@@ -108,7 +108,7 @@ impl Needs {
             Obstacle::None => {}
             Obstacle::DiskFull => return Some(Filter::DiskFull),
             Obstacle::DiskReadOnly => return Some(Filter::DiskReadOnly),
-            Obstacle::NoRuntime if self.from_folder => {}
+            Obstacle::NoRuntime if self.from_directory => {}
             Obstacle::NoRuntime => return Some(Filter::Runtime),
         }
         if !self.has_resources(row) {

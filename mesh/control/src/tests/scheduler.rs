@@ -71,8 +71,8 @@ fn a_node_that_cannot_run_tasks_gets_none_until_it_can() {
     bed.create(image).unwrap();
     let err = "no suitable node (disk full on 1 node; no Docker Engine answers on 1 node)";
     assert_eq!(bed.live("image")[0].status.as_ref().unwrap().err, err);
-    bed.create(spec("folder", 1, &[])).unwrap();
-    assert_eq!(bed.live("folder")[0].node_id, "n2", "a folder needs no engine");
+    bed.create(spec("directory", 1, &[])).unwrap();
+    assert_eq!(bed.live("directory")[0].node_id, "n2", "a directory needs no engine");
     assert_eq!(on_nodes(&bed, "web").len(), 1, "tasks stay");
     // Whoever speaks for another node is not heard.
     let (session_id, caller) = (session("n1"), "n2".to_owned());

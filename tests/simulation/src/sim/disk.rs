@@ -4,7 +4,7 @@
 //! A power failure keeps nothing of the unsynced writes, or all, or the first of them with the last
 //! one torn, or some sectors of any of them in no order: all of these happen to real disks (Pillai
 //! et al., "All file systems are not created equal", OSDI 2014, section 2). A rename is on the disk
-//! after the folder was synced. A lying disk says that it has synced what
+//! after the directory was synced. A lying disk says that it has synced what
 //! was appended, and has not. How long a write
 //! takes is the caller's to wait.
 
@@ -159,7 +159,7 @@ impl Disk {
 
     /// Who has mounted the disk dies; the kernel stores all that was written.
     pub(super) fn user_dies(self: &Arc<Self>) {
-        drop(self.mount().sync_folder());
+        drop(self.mount().sync_directory());
         let mut state = self.0.lock();
         state.files.values_mut().for_each(File::sync);
         state.generation += 1;
@@ -253,7 +253,7 @@ impl Mount {
     }
 
     /// Makes renames durable.
-    pub(super) fn sync_folder(&self) -> io::Result<()> {
+    pub(super) fn sync_directory(&self) -> io::Result<()> {
         self.with(|state| {
             for (from, to) in std::mem::take(&mut state.renames) {
                 state.stored.remove(from);
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rename_happens_or_does_not_until_the_folder_is_synced() {
+    fn a_rename_happens_or_does_not_until_the_directory_is_synced() {
         let renamed = |mount: &Mount| {
             mount.append("snapshot", b"old").unwrap();
             mount.sync("snapshot").unwrap();
@@ -320,7 +320,7 @@ mod tests {
         for seed in 0..50 {
             let disk = crashed(seed, |mount| {
                 renamed(mount);
-                mount.sync_folder().unwrap();
+                mount.sync_directory().unwrap();
             });
             assert_eq!(read(&disk), b"new");
         }

@@ -266,7 +266,7 @@ impl Writer {
         SimRuntime::sleep(self.mount.sync_time()).await;
         self.mount.sync(NEW)?;
         self.mount.rename(NEW, FILE)?;
-        self.mount.sync_folder()
+        self.mount.sync_directory()
     }
 }
 

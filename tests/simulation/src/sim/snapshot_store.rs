@@ -28,6 +28,6 @@ impl SnapshotStore for SnapshotFile {
         SimRuntime::sleep(mount.sync_time()).await;
         mount.sync(NEW)?;
         mount.rename(NEW, FILE)?;
-        mount.sync_folder()
+        mount.sync_directory()
     }
 }

@@ -26,7 +26,7 @@ use super::name_server;
 /// Tells what is around it, a line for each fact.
 const LOOK: &str = r#"
 b=$(command -v busybox || echo /busybox)
-echo "folder $($b pwd)"
+echo "directory $($b pwd)"
 echo "user $($b id -u):$($b id -g) groups $($b id -G)"
 echo "umask $($b umask 2>/dev/null || umask)"
 echo "terminal $($b tty -s && echo yes || echo no)"
@@ -70,7 +70,7 @@ fn layers(kind: &str) -> Vec<Vec<u8>> {
             let change = Layer::default().file("srv/.wh.index.html", b"").file("srv/new.html", b"");
             vec![root("debian"), change.bytes()]
         }
-        // A layer for each package, with files alone: the folders around them are implied.
+        // A layer for each package, with files alone: the directories around them are implied.
         "bazel" => {
             let package = |name: &str| Layer::default().file(name, b"x").bytes();
             vec![
@@ -119,8 +119,8 @@ fn debian(busybox: &[u8]) -> Result<Layer> {
             layer = link(layer, &name, &format!("/{place}"));
         }
     }
-    for folder in ["bin", "lib", "lib64"] {
-        layer = link(layer, folder, &format!("usr/{folder}"));
+    for directory in ["bin", "lib", "lib64"] {
+        layer = link(layer, directory, &format!("usr/{directory}"));
     }
     Ok(link(layer, "usr/bin/sh", "dash"))
 }
@@ -139,8 +139,8 @@ fn images() -> Vec<(&'static str, &'static str, Value)> {
         ("named-group", "debian", json!({ "Cmd": shell, "User": "web:more" })),
         ("number", "bazel", json!({ "Cmd": shell, "User": "1000" })),
         ("numbers", "bare", json!({ "Cmd": bare, "User": "65532:65532" })),
-        ("folder", "buildah", json!({ "Cmd": shell, "WorkingDir": "/srv" })),
-        ("new-folder", "busybox", json!({ "Cmd": shell, "WorkingDir": "/app/deep" })),
+        ("directory", "buildah", json!({ "Cmd": shell, "WorkingDir": "/srv" })),
+        ("new-directory", "busybox", json!({ "Cmd": shell, "WorkingDir": "/app/deep" })),
         ("variables", "bazel", json!({ "Cmd": shell, "Env": ["A=1", "PATH=/bin:/own", "B=x y"] })),
         ("home", "buildah", json!({ "Cmd": shell, "Env": ["HOME=/srv"], "User": "web" })),
         ("volume", "debian", json!({ "Cmd": shell, "Volumes": { "/data": {} } })),
@@ -165,7 +165,7 @@ fn images() -> Vec<(&'static str, &'static str, Value)> {
 
 /// What is to be the same. The rest is each one's own:
 ///
-/// * Shoal's variables, host names, and the folder by which it reaches a container;
+/// * Shoal's variables, host names, and the directory by which it reaches a container;
 /// * mounts of cgroups: a task has its own, as with engines on version 2; this engine shows the
 ///   host's;
 /// * ignored signals: those that the daemon's starter ignores;

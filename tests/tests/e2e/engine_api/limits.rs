@@ -19,7 +19,7 @@ const COMMAND_MAX: u32 = 400_000;
 /// Kilobytes that the daemon may grow by.
 const DAEMON_MAX: u64 = 16_000;
 
-/// How long the lab's binary may take to refuse. Cargo names its folder after its profile.
+/// How long the lab's binary may take to refuse. Cargo names its directory after its profile.
 fn allowed(cluster: &Cluster) -> Duration {
     let is_release = cluster.lab.binary().parent().is_some_and(|it| it.ends_with("release"));
     if is_release { PROMISED } else { SOON }

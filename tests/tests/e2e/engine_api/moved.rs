@@ -70,16 +70,16 @@ docker service create --detach --name pinned --update-monitor 1s \
     --constraint node.id==$(docker node inspect --format '{{.ID}}' self) $IMAGE sleep 1000
 "#;
 
-/// A script on a host, in a folder.
+/// A script on a host, in a directory.
 fn run(
     cluster: &Cluster,
     host: &str,
     docker: &Path,
-    folder: &Path,
+    directory: &Path,
     script: &str,
 ) -> Result<String> {
     let mut shell = cluster.lab.command(host, "sh");
-    shell.env("DOCKER_HOST", format!("unix://{}", docker.display())).current_dir(folder);
+    shell.env("DOCKER_HOST", format!("unix://{}", docker.display())).current_dir(directory);
     shell.env("ADDR", cluster.lab.addr(host).to_string()).env("IMAGE", IMAGE);
     shell.env("STACK", cluster.lab.dir().join("stack.yml"));
     checked(script, &cluster.lab.output(host, shell.args(["-e", "-c", script]))?)
@@ -100,23 +100,23 @@ fn a_stock_swarm_is_made_anew_by_what_migrate_writes() {
 
     cluster.must(cluster.lab.form_among(&["n1".to_owned()], 1));
     image(&cluster, "n1");
-    let folder = dir.join("moved");
-    let [from, to] = [&engine, &folder].map(|path| path.display().to_string());
+    let directory = dir.join("moved");
+    let [from, to] = [&engine, &directory].map(|path| path.display().to_string());
     let said = cluster.shoal(&["migrate", "--docker-socket", &from, &to]);
     assert!(said.starts_with("10 services are described in "), "{said}");
     let again = cluster.lab.shoal("n1", &["migrate", "--docker-socket", &from, &to]);
     assert!(again.unwrap_err().to_string().contains("is there already"));
 
-    let script = fs::read_to_string(folder.join("commands.sh")).unwrap();
+    let script = fs::read_to_string(directory.join("commands.sh")).unwrap();
     // The stock ingress network needs no note, and nothing is refused.
     assert!(!script.contains("ingress") && !script.contains("before you run"), "{script}");
     assert!(script.contains("replace it with node.hostname==n2 in others.yml"), "{script}");
     let api = cluster.lab.api_socket("n1");
-    let commands = || run(&cluster, "n1", &api, &folder, "sh commands.sh 2>&1");
-    let refusal = run(&cluster, "n1", &api, &folder, "! sh commands.sh 2>&1");
+    let commands = || run(&cluster, "n1", &api, &directory, "sh commands.sh 2>&1");
+    let refusal = run(&cluster, "n1", &api, &directory, "! sh commands.sh 2>&1");
     assert!(cluster.must(refusal).contains("missing or empty: ./secrets/key\n"));
     assert_eq!(cluster.shoal(&["config", "ls", "--quiet"]), "");
-    let secrets = folder.join("secrets");
+    let secrets = directory.join("secrets");
     for line in script.lines().filter_map(|line| line.strip_prefix("#   n2: ")) {
         cluster.must(run(&cluster, "n2", &engine, &secrets, line));
     }

@@ -68,9 +68,9 @@ impl Side<'_> {
             None => (self.hosts[0], line),
         };
         let path = std::env::var("PATH").unwrap_or_default();
-        let folder = DOCKER.trim_end_matches("/docker");
+        let directory = DOCKER.trim_end_matches("/docker");
         let mut shell = lab.command(host, "timeout");
-        shell.env("PATH", format!("{folder}:{path}")).env("DOCKER_HOST", self.socket(host));
+        shell.env("PATH", format!("{directory}:{path}")).env("DOCKER_HOST", self.socket(host));
         shell.env("FIRST", self.socket(self.hosts[0])).env("IMAGE", IMAGE);
         shell.env("ADDR", lab.addr(host).to_string()).env("MANAGER", self.hosts[0]);
         shell.env("MANAGER_ADDR", lab.addr(self.hosts[0]).to_string());

@@ -152,12 +152,12 @@ fn create(cluster: &Cluster, seconds: u64) {
         "/usr/bin/flock",
     ];
     let programs = programs.iter().map(Path::new).chain([own, &server, &initdb]);
-    let folders = [
+    let directories = [
         postgres.join("lib"),
         Path::new("/usr/share/postgresql").join(&version),
         "/usr/share/zoneinfo".into(),
     ];
-    let image = cluster.must(lab.image_of_programs(&programs.collect::<Vec<_>>(), &folders));
+    let image = cluster.must(lab.image_of_programs(&programs.collect::<Vec<_>>(), &directories));
     let (own_image, own) = match lab.has_engines() {
         true => (image.clone(), own.display().to_string()),
         false => cluster.must(roots::image(own, &lab.dir().join("server"))),

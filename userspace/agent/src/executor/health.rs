@@ -84,7 +84,7 @@ impl Schedule {
     }
 }
 
-/// File in a task's folder with its check: a [`HealthConfig`] of the service's words and the
+/// File in a task's directory with its check: a [`HealthConfig`] of the service's words and the
 /// image's.
 const KEPT: &str = "health";
 

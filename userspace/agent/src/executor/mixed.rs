@@ -1,7 +1,7 @@
 //! Both ways of running tasks on one node: each task goes on with the one that it began with.
 //!
 //! A daemon may be started with another runtime than the last time, or find its Docker Engine for
-//! the first time, while tasks run. What a task's folder holds tells whose it is; only new tasks
+//! the first time, while tasks run. What a task's directory holds tells whose it is; only new tasks
 //! are the new runtime's.
 
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use shoal_api::{LogOptions, Task};
 use shoal_shim::protocol::CONFIG;
 
 use super::docker::Docker;
-use super::native::{Native, spec::is_folder};
+use super::native::{Native, spec::is_directory};
 use super::{Controller, Executor, Logs};
 
 /// Between checks whether a task whose output is followed has begun.
@@ -33,7 +33,7 @@ pub enum Runtime {
 pub(crate) struct Mixed {
     pub(crate) native: Native,
     pub(crate) docker: Docker,
-    /// Folder that holds one folder per task.
+    /// Directory that holds one directory per task.
     pub(crate) tasks_dir: PathBuf,
     pub(crate) runtime: Runtime,
 }
@@ -78,9 +78,9 @@ impl Executor for Mixed {
     }
 }
 
-/// What a new task begins with: no engine has images that are folders of this host.
+/// What a new task begins with: no engine has images that are directories of this host.
 fn runtime_for(image: &str, runtime: Runtime) -> Runtime {
-    if is_folder(image) { Runtime::Native } else { runtime }
+    if is_directory(image) { Runtime::Native } else { runtime }
 }
 
 /// What a task began with; `None` where it did not begin.
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn folders_are_for_the_daemon_itself() {
+    fn directories_are_for_the_daemon_itself() {
         assert_eq!(runtime_for("rootfs:/srv", Runtime::Docker), Runtime::Native);
         assert_eq!(runtime_for("nginx:1.27", Runtime::Docker), Runtime::Docker);
     }

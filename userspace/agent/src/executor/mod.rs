@@ -102,10 +102,10 @@ pub trait Executor: Send + Sync + 'static {
 /// A running task, beside its controller.
 #[async_trait]
 pub trait Runner: Send + Sync {
-    /// Folders of this host with all that the task writes and that goes with it.
+    /// Directories of this host with all that the task writes and that goes with it.
     async fn writes_to(&self) -> Result<Vec<PathBuf>, ExecutorError>;
 
-    /// Runs a command to its end, as the task's user and in its folder. Dropped, it is killed.
+    /// Runs a command to its end, as the task's user and in its directory. Dropped, it is killed.
     async fn run(&self, command: &[String]) -> Result<Ran, ExecutorError>;
 }
 
@@ -162,7 +162,7 @@ pub trait Controller: Send {
     async fn remove(&mut self) -> Result<(), ExecutorError>;
 
     /// Removes what is kept of a removed task for people to read, as its output, where that is not
-    /// in the task's folder. Called more than once.
+    /// in the task's directory. Called more than once.
     async fn forget(&mut self) -> Result<(), ExecutorError> {
         Ok(())
     }

@@ -42,7 +42,7 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// Opens the output in a task's folder; one that has none yet may come.
+    /// Opens the output in a task's directory; one that has none yet may come.
     ///
     /// * `tail` - begins so many lines before the end; `None` begins with the oldest that is kept.
     /// * `since_ns` - what is older is left out; nanoseconds of the Unix epoch.

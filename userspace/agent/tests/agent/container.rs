@@ -402,20 +402,21 @@ async fn a_task_that_takes_more_than_its_limits_harms_nobody_else() {
                 while :; do read -t 1 x < /dev/null; done";
     manager.put(limited("bomb", bomb, pids));
     eventually("it is up", || node.output("bomb").contains("up").then_some(())).await;
-    let folder = node.controller("pids", "bomb").unwrap();
-    assert_eq!(fs::read_to_string(folder.join("pids.max")).unwrap(), "20\n");
-    let now: u32 = fs::read_to_string(folder.join("pids.current")).unwrap().trim().parse().unwrap();
+    let directory = node.controller("pids", "bomb").unwrap();
+    assert_eq!(fs::read_to_string(directory.join("pids.max")).unwrap(), "20\n");
+    let now: u32 =
+        fs::read_to_string(directory.join("pids.current")).unwrap().trim().parse().unwrap();
     assert!(now <= 20, "{now}");
     manager.desire("bomb", TaskState::Shutdown);
     manager.reached("bomb", TaskState::Complete).await;
-    eventually("all of it goes", || (!folder.exists()).then_some(())).await;
+    eventually("all of it goes", || (!directory.exists()).then_some(())).await;
 
     // CPUs.
     let cpus = ResourceLimits { nano_cpus: 250_000_000, ..ResourceLimits::default() };
     manager.put(limited("slow", patient, cpus));
     eventually("it is up", || node.output("slow").contains("up").then_some(())).await;
-    let folder = node.controller("cpu", "slow").unwrap();
-    let read = |file: &str| fs::read_to_string(folder.join(file)).unwrap_or_default();
+    let directory = node.controller("cpu", "slow").unwrap();
+    let read = |file: &str| fs::read_to_string(directory.join(file)).unwrap_or_default();
     assert!(read("cpu.max") == "25000 100000\n" || read("cpu.cfs_quota_us") == "25000\n");
 
     assert!(alive(neighbour.pid));
@@ -472,10 +473,10 @@ async fn what_a_task_writes_goes_with_it_and_never_reaches_its_image() {
         "root:\n",
     )
     .await;
-    // An image in a folder of its own: what is written goes to disk, and goes.
+    // An image in a directory of its own: what is written goes to disk, and goes.
     let image = tempfile::tempdir_in("/var/lib").unwrap();
-    for folder in ["bin", "lib", "lib64", "usr", "data"] {
-        fs::create_dir(image.path().join(folder)).unwrap();
+    for directory in ["bin", "lib", "lib64", "usr", "data"] {
+        fs::create_dir(image.path().join(directory)).unwrap();
     }
     let reference = format!("rootfs:{}", image.path().display());
     check(
@@ -483,8 +484,10 @@ async fn what_a_task_writes_goes_with_it_and_never_reaches_its_image() {
         ("disk", "echo x > /data/x; while [ ! -e /flag/go ]; do sleep 0.02; done; ls /data"),
         |it| {
             it.image = reference;
-            let system =
-                |folder: &str| Mount { read_only: true, ..mount(MountType::Bind, folder, folder) };
+            let system = |directory: &str| Mount {
+                read_only: true,
+                ..mount(MountType::Bind, directory, directory)
+            };
             it.mounts = ["/bin", "/lib", "/lib64", "/usr"].map(system).to_vec();
             it.mounts.push(mount(MountType::Bind, image.path().to_str().unwrap(), "/flag"));
             fs::write(image.path().join("go"), "").unwrap();
@@ -502,7 +505,7 @@ async fn a_task_runs_once_its_check_succeeds_and_fails_when_it_does_so_no_more()
     need_root!();
     let (node, manager) = (Node::new(), Manager::start().await);
     let _agent = node.agent(&[&manager.addr]);
-    // The check is as the task itself: its user, folder, names, processes and environment.
+    // The check is as the task itself: its user, directory, names, processes and environment.
     let check = "test -e ready && test $(id -u) = 1 && test $(hostname) = checked && \
                  test $A = b && kill -0 1 || { echo no; exit 3; }";
     let text = "while [ ! -e go ]; do sleep 0.02; done; touch ready; \
@@ -522,8 +525,8 @@ async fn a_task_runs_once_its_check_succeeds_and_fails_when_it_does_so_no_more()
     }));
     let starting = manager.reached("checked", TaskState::Starting).await;
     let pid = eventually("its process is there", || {
-        let folder = node.task_cgroup("checked")?;
-        fs::read_to_string(folder.join("cgroup.procs")).ok()?.lines().next()?.parse::<u32>().ok()
+        let directory = node.task_cgroup("checked")?;
+        fs::read_to_string(directory.join("cgroup.procs")).ok()?.lines().next()?.parse::<u32>().ok()
     })
     .await;
     assert_eq!(

@@ -36,7 +36,8 @@ const STUBBORN: &str = "trap '' TERM; echo up; while :; do sleep 0.05; done";
 /// A node whose tasks are containers.
 struct Host {
     lab: Lab,
-    /// Of the node's state, where it has one to itself: it goes before the folder that it lies in.
+    /// Of the node's state, where it has one to itself: it goes before the directory that it lies
+    /// in.
     disk: Option<StateDisk>,
     node: Node,
     manager: Manager,
@@ -114,7 +115,7 @@ impl Host {
     }
 }
 
-/// Files below a folder that hold the text.
+/// Files below a directory that hold the text.
 fn holding(dir: &std::path::Path, text: &str) -> String {
     let found = Command::new("grep").args(["-rlF", "--devices=skip", text]).arg(dir).output();
     String::from_utf8(found.unwrap().stdout).unwrap()

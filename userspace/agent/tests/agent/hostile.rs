@@ -20,8 +20,8 @@ const MEMORY_KIB: u64 = 512 << 10;
 
 /// Ends with 0 where the task is kept from what it tries, or may do it to itself alone.
 const TRIES: [(&str, &str); 5] = [
-    // Its working folder is another one, see below.
-    ("folder", "test ! -e kernel -a ! -e fs"),
+    // Its working directory is another one, see below.
+    ("directory", "test ! -e kernel -a ! -e fs"),
     ("device", "! head -c 1 /messages"),
     // Longer than a path may be, so piece by piece.
     (
@@ -68,7 +68,7 @@ pub async fn check(node: &Node, manager: &Manager) {
     };
     begin("neighbour", "while :; do sleep 0.05; done", "");
     let neighbour = manager.reached("neighbour", TaskState::Running).await.pid;
-    let descriptors: Vec<String> = (3..12).map(|number| format!("folder{number}")).collect();
+    let descriptors: Vec<String> = (3..12).map(|number| format!("directory{number}")).collect();
     for (number, id) in (3..12).zip(&descriptors) {
         begin(id, TRIES[0].1, &format!("/open/{number}"));
     }
@@ -77,7 +77,7 @@ pub async fn check(node: &Node, manager: &Manager) {
     }
     for id in &descriptors {
         let status = manager.reached(id, TaskState::Complete).await;
-        // A runtime may refuse the folder, and run nothing.
+        // A runtime may refuse the directory, and run nothing.
         let began = status.state() == TaskState::Complete || status.exit_code == Some(1);
         assert!(!began || status.state() == TaskState::Complete, "{id}: {status:?}");
     }

@@ -103,7 +103,7 @@ async fn a_task_runs_as_its_image_says_where_its_service_does_not() {
 }
 
 #[tokio::test]
-async fn no_working_folder_leads_to_what_the_shim_has_of_the_host() {
+async fn no_working_directory_leads_to_what_the_shim_has_of_the_host() {
     need_root!();
     let (node, manager) = (Node::new(), Manager::start().await);
     let _agent = node.agent(&[&manager.addr]);
@@ -115,17 +115,17 @@ async fn no_working_folder_leads_to_what_the_shim_has_of_the_host() {
     }
     let run = json!({ "Cmd": ["pwd"] });
     load(&node, &saved("web:1", &run, &[layer.bytes()])).await;
-    let mut folders = vec!["/proc/self/fd/3/new".to_owned(), "/link3/new".to_owned()];
+    let mut directories = vec!["/proc/self/fd/3/new".to_owned(), "/link3/new".to_owned()];
     for number in descriptors {
-        folders.extend([format!("/proc/self/fd/{number}"), format!("/link{number}")]);
+        directories.extend([format!("/proc/self/fd/{number}"), format!("/link{number}")]);
     }
-    for (number, folder) in folders.iter().enumerate() {
-        manager.put(of(&format!("t{number}"), "web:1", |it| it.dir.clone_from(folder)));
+    for (number, directory) in directories.iter().enumerate() {
+        manager.put(of(&format!("t{number}"), "web:1", |it| it.dir.clone_from(directory)));
     }
-    for (number, folder) in folders.iter().enumerate() {
+    for (number, directory) in directories.iter().enumerate() {
         let id = format!("t{number}");
         let status = manager.reached(&id, TaskState::Complete).await;
-        let begin = format!("starting container failed: chdir to cwd ({folder:?}) failed: ");
+        let begin = format!("starting container failed: chdir to cwd ({directory:?}) failed: ");
         assert!(status.err.starts_with(&begin), "{status:?} {}", node.output(&id));
         assert_eq!(node.output(&id), "");
     }

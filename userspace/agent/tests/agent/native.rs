@@ -219,7 +219,7 @@ async fn a_task_outside_the_complete_set_is_stopped_and_leaves_nothing() {
     agent.shutdown().await;
     manager.state.lock().tasks.clear();
     let _agent = node.agent(&[&manager.addr]);
-    eventually("the folder goes", || (!node.task_dir("t1").exists()).then_some(())).await;
+    eventually("the directory goes", || (!node.task_dir("t1").exists()).then_some(())).await;
     assert!(!alive(pid));
     assert_eq!(node.kernel.0.lock().links.len(), 0);
     assert!(node.task_cgroup("t1").is_none_or(|cgroup| !cgroup.exists()));
@@ -395,13 +395,13 @@ async fn no_mount_of_a_task_reaches_the_host() {
 }
 
 #[tokio::test]
-async fn an_image_folder_is_the_whole_world_of_its_task() {
+async fn an_image_directory_is_the_whole_world_of_its_task() {
     need_root!();
     let (node, manager) = (Node::new(), Manager::start().await);
     let _agent = node.agent(&[&manager.addr]);
     let image = node.dir.path().join("image");
-    for folder in ["proc", "dev", "tmp", "bin"] {
-        fs::create_dir_all(image.join(folder)).unwrap();
+    for directory in ["proc", "dev", "tmp", "bin"] {
+        fs::create_dir_all(image.join(directory)).unwrap();
     }
     for file in ["/bin/sh", "/bin/ls"].iter().copied().map(str::to_owned).chain(libraries()) {
         let target = image.join(file.trim_start_matches('/'));
@@ -413,10 +413,10 @@ async fn an_image_folder_is_the_whole_world_of_its_task() {
     let status = manager.reached("t1", TaskState::Complete).await;
     let output = node.output("t1");
     assert_eq!(status.state(), TaskState::Complete, "{status:?} {output}");
-    let mut folders: Vec<_> = output.lines().next().unwrap().split(' ').collect();
-    folders.retain(|folder| !folder.starts_with("lib"));
+    let mut directories: Vec<_> = output.lines().next().unwrap().split(' ').collect();
+    directories.retain(|directory| !directory.starts_with("lib"));
     // `etc` was made for the files in it.
-    assert_eq!(folders, ["bin", "dev", "etc", "proc", "tmp"]);
+    assert_eq!(directories, ["bin", "dev", "etc", "proc", "tmp"]);
     assert_eq!(output.lines().nth(1), Some("x"));
     assert!(!image.join("etc").exists());
 
@@ -427,18 +427,18 @@ async fn an_image_folder_is_the_whole_world_of_its_task() {
 }
 
 #[tokio::test]
-async fn the_daemons_own_folder_is_hidden_from_tasks_of_the_hosts_root() {
+async fn the_daemons_own_directory_is_hidden_from_tasks_of_the_hosts_root() {
     need_root!();
     // Not below /tmp, which is the task's own anyway; and reached by a link.
-    let folder = tempfile::tempdir_in("/var/lib").unwrap();
-    let link = folder.path().join("link");
-    fs::create_dir(folder.path().join("real")).unwrap();
+    let directory = tempfile::tempdir_in("/var/lib").unwrap();
+    let link = directory.path().join("link");
+    fs::create_dir(directory.path().join("real")).unwrap();
     std::os::unix::fs::symlink("real", &link).unwrap();
     let (node, manager) = (Node::new(), Manager::start().await);
     let mut config = node.config(&[&manager.addr]);
     config.state_dir = link.join("state");
     let _agent = shoal_agent::Agent::start(config, node.kernel.clone()).unwrap();
-    let real = folder.path().join("real");
+    let real = directory.path().join("real");
     let look = format!("ls -A {0}; ls -A {0}/state | wc -l", real.display());
     manager.put(script("t1", &look));
     assert_eq!(manager.reached("t1", TaskState::Complete).await.exit_code, Some(0));

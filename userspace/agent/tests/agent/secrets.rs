@@ -91,7 +91,7 @@ async fn a_task_reads_its_secrets_and_nobody_else_does() {
     manager.reached("mine", TaskState::Shutdown).await;
     assert!(!Path::new(&path).exists());
     manager.remove("mine");
-    eventually("its folder is gone", || (!node.task_dir("mine").exists()).then_some(())).await;
+    eventually("its directory is gone", || (!node.task_dir("mine").exists()).then_some(())).await;
 }
 
 #[tokio::test]

@@ -154,8 +154,8 @@ impl Partial {
             Err(nix::errno::Errno::EINVAL) => return Err(ErrorKind::AlreadyExists.into()),
             Err(error) => return Err(error.into()),
         }
-        let folder = self.target.parent().filter(|folder| !folder.as_os_str().is_empty());
-        File::open(folder.unwrap_or_else(|| Path::new(".")))?.sync_all()
+        let directory = self.target.parent().filter(|directory| !directory.as_os_str().is_empty());
+        File::open(directory.unwrap_or_else(|| Path::new(".")))?.sync_all()
     }
 }
 

@@ -115,12 +115,12 @@ impl Archive {
     }
 }
 
-/// A folder's files as an archive, which is written while it is read, and what came of that.
-fn pack(folder: PathBuf) -> (DuplexStream, JoinHandle<io::Result<()>>) {
+/// A directory's files as an archive, which is written while it is read, and what came of that.
+fn pack(directory: PathBuf) -> (DuplexStream, JoinHandle<io::Result<()>>) {
     let (archive, end) = tokio::io::duplex(PIECE);
     let packed = tokio::task::spawn_blocking(move || {
         let mut archive = tar::Builder::new(SyncIoBridge::new(end));
-        archive.append_dir_all("", folder)?;
+        archive.append_dir_all("", directory)?;
         archive.into_inner()?.flush()
     });
     (archive, packed)

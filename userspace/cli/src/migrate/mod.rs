@@ -44,8 +44,8 @@ pub struct Args {
     #[arg(long, value_name = "PATH", default_value = "/var/run/docker.sock")]
     docker_socket: PathBuf,
     /// Output directory; it must not exist yet.
-    #[arg(value_name = "FOLDER", default_value = "swarm")]
-    folder: PathBuf,
+    #[arg(value_name = "DIRECTORY", default_value = "swarm")]
+    directory: PathBuf,
 }
 
 /// A file to write, by its path in the directory.
@@ -56,10 +56,10 @@ type File = (String, Vec<u8>);
 /// # Errors
 /// The engine is no manager of a Swarm, or the directory is there already.
 pub async fn run(args: Args) -> Result<()> {
-    let shown = args.folder.display();
+    let shown = args.directory.display();
     let swarm = swarm::read(&args.docker_socket).await?;
     let (files, notes) = describe(&swarm)?;
-    output::write(&args.folder, &files)?;
+    output::write(&args.directory, &files)?;
     for note in notes.lines() {
         eprintln!("{note}");
     }

@@ -75,7 +75,12 @@ fn with_outside<T>(then: impl FnOnce(&HostContext<'_>) -> T) -> T {
         true => Err(io::ErrorKind::NotFound.into()),
         false => Ok(b"data".to_vec()),
     };
-    then(&HostContext { folder: Path::new("."), profiles: &[], variable: &|_| None, read: &read })
+    then(&HostContext {
+        directory: Path::new("."),
+        profiles: &[],
+        variable: &|_| None,
+        read: &read,
+    })
 }
 
 fn read(path: &str, yaml: String) -> Result<Project, Error> {

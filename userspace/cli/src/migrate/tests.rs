@@ -74,7 +74,7 @@ impl Moved {
         let docker_socket = sockets.path().join("docker.sock");
         runtime.block_on(async {
             tokio::spawn(serve(UnixListener::bind(&docker_socket)?, swarm));
-            run(Args { docker_socket, folder: self.out() }).await
+            run(Args { docker_socket, directory: self.out() }).await
         })
     }
 
@@ -134,7 +134,7 @@ impl Moved {
     fn stacks(&self) -> Vec<Stack> {
         let out = self.out();
         let outside = HostContext {
-            folder: &out,
+            directory: &out,
             profiles: &[],
             variable: &|_| None,
             read: &|path, _| fs::read(path),

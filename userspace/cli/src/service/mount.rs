@@ -120,7 +120,7 @@ fn kind(word: &str) -> Result<MountType, String> {
     })
 }
 
-/// `./data` is a folder of where the command is typed.
+/// `./data` is a directory of where the command is typed.
 fn absolute(source: &str) -> String {
     if !source.starts_with('.') {
         return source.to_owned();

@@ -13,7 +13,7 @@ pub async fn pin(
     image: &mut String,
     login: Option<&PullOptions>,
 ) -> Vec<Platform> {
-    // Folders of nodes have no digest, and some names have one.
+    // Directories of nodes have no digest, and some names have one.
     let Some(name) = Reference::parse(image).ok().filter(|name| name.digest().is_none()) else {
         return Vec::new();
     };

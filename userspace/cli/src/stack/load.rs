@@ -69,12 +69,12 @@ impl Files {
         };
         let texts: Vec<Text> = self.compose_file.iter().map(text).collect::<Result<_, _>>()?;
         let first = self.compose_file.first().map_or("-", String::as_str);
-        // Standard input has no folder but the one where the command is typed.
+        // Standard input has no directory but the one where the command is typed.
         let first = if first == "-" { Path::new("x") } else { Path::new(first) };
-        let first = std::path::absolute(first).context("cannot tell the current folder")?;
-        let folder = first.parent().map_or_else(|| PathBuf::from("/"), Path::to_owned);
+        let first = std::path::absolute(first).context("cannot tell the current directory")?;
+        let directory = first.parent().map_or_else(|| PathBuf::from("/"), Path::to_owned);
         let outside = HostContext {
-            folder: &folder,
+            directory: &directory,
             profiles: &self.profile,
             variable: &|name| std::env::var(name).ok(),
             read: &read,

@@ -23,7 +23,7 @@ secrets:
 
 pub fn stack(text: &str) -> Stack {
     let outside = HostContext {
-        folder: Path::new("/srv"),
+        directory: Path::new("/srv"),
         profiles: &[],
         variable: &|_| None,
         read: &|_, _| Err(io::ErrorKind::NotFound.into()),

@@ -151,7 +151,7 @@ async fn pin(daemon: &Daemon, image: &str, login: &str) -> Option<(String, Vec<P
     Some((name.pinned(&resolved.digest).familiar(), resolved.platforms))
 }
 
-/// Docker's warning for an image whose digest nobody knows. Folders of nodes have none.
+/// Docker's warning for an image whose digest nobody knows. Directories of nodes have none.
 fn unpinned(image: &str) -> Option<String> {
     let name = Reference::parse(image).ok()?;
     name.digest().is_none().then(|| {

@@ -70,7 +70,7 @@ async fn echo(mut request: Request) -> Response {
     (StatusCode::SWITCHING_PROTOCOLS, headers, Body::empty()).into_response()
 }
 
-/// Both, each at its socket in a folder.
+/// Both, each at its socket in a directory.
 async fn start(daemon: &Fake) -> (TempDir, PathBuf) {
     let dir = tempfile::tempdir().unwrap();
     let listener = UnixListener::bind(dir.path().join("engine.sock")).unwrap();

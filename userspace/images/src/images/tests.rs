@@ -340,7 +340,7 @@ async fn who_prefers_what_is_here_asks_a_registry_for_the_rest_only() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_folder_that_cannot_be_opened_is_said_to_each_task_and_tried_again() {
+async fn a_directory_that_cannot_be_opened_is_said_to_each_task_and_tried_again() {
     needs_root!();
     let (dir, registry) = (tempfile::tempdir().unwrap(), Registry::start().unwrap());
     registry.push(&image("one"), "app").unwrap();
@@ -349,9 +349,9 @@ async fn a_folder_that_cannot_be_opened_is_said_to_each_task_and_tried_again() {
     std::fs::write(&in_the_way, "").unwrap();
     let images = Images::new(options(&dir));
     let error = images.provide(&reference, None, "t1").await.unwrap_err().to_string();
-    assert!(error.starts_with("cannot open the images' folder: "), "{error}");
+    assert!(error.starts_with("cannot open the images' directory: "), "{error}");
     let error = images.pull(&reference, None).done().await.unwrap_err().to_string();
-    assert!(error.starts_with("cannot open the images' folder: "), "{error}");
+    assert!(error.starts_with("cannot open the images' directory: "), "{error}");
     std::fs::remove_file(&in_the_way).unwrap();
     assert_eq!(images.provide(&reference, None, "t1").await.unwrap().layers.len(), 2);
 }

@@ -112,7 +112,7 @@ fn what_a_layout_has_beside_an_image_for_this_host_is_passed_over() {
 }
 
 #[test]
-fn folders_that_a_layer_does_not_name_stay_as_the_layers_below_made_them() {
+fn directories_that_a_layer_does_not_name_stay_as_the_layers_below_made_them() {
     needs_root!();
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path().join("images")).unwrap();
@@ -133,8 +133,8 @@ fn folders_that_a_layer_does_not_name_stay_as_the_layers_below_made_them() {
     load_all(&store, &saved("web", &json!({}), &layers)).unwrap();
     let upper = store.layer(&Digest::of(&layers[1]));
     let seen = ["tmp", "home/app", "home", "new"].map(|name| {
-        let folder = fs::metadata(upper.join(name)).unwrap();
-        (folder.mode() & 0o7777, folder.uid(), folder.gid())
+        let directory = fs::metadata(upper.join(name)).unwrap();
+        (directory.mode() & 0o7777, directory.uid(), directory.gid())
     });
     assert_eq!(seen, [(0o1777, 0, 0), (0o700, 1000, 1000), (0o755, 0, 0), (0o755, 0, 0)]);
 }

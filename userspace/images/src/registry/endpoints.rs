@@ -1,6 +1,6 @@
 //! Endpoints of a registry: its mirrors, itself over TLS, and plain HTTP where that is allowed.
 //!
-//! Certificates are those that this host trusts, and what Docker's folder has for the registry:
+//! Certificates are those that this host trusts, and what Docker's directory has for the registry:
 //! `HOST[:PORT]/*.crt` for its own authority, `NAME.cert` with `NAME.key` for who asks.
 
 use std::ffi::OsStr;
@@ -28,7 +28,7 @@ pub(crate) struct Registries {
     insecure: Insecure,
     /// Addresses of servers that have Docker Hub's images, too.
     mirrors: Vec<String>,
-    /// Docker's folder of certificates.
+    /// Docker's directory of certificates.
     certificates: PathBuf,
 }
 
@@ -45,8 +45,8 @@ pub(super) struct Endpoint {
 impl Endpoint {
     /// To a registry that needs a certificate.
     #[cfg(test)]
-    pub(super) fn trusting(folder: &Path, base: &str) -> Result<Self, RegistryError> {
-        let client = client(folder, false)?;
+    pub(super) fn trusting(directory: &Path, base: &str) -> Result<Self, RegistryError> {
+        let client = client(directory, false)?;
         Ok(Self { client, base: base.to_owned(), is_mirror: false, is_open: false })
     }
 }
@@ -88,21 +88,21 @@ impl Registries {
     }
 }
 
-/// * `folder` - the registry's certificates, if it has any there.
-fn client(folder: &Path, any_certificate: bool) -> Result<Client, RegistryError> {
+/// * `directory` - the registry's certificates, if it has any there.
+fn client(directory: &Path, any_certificate: bool) -> Result<Client, RegistryError> {
     // The first caller of the process sets it; all of them want the same one.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let unreadable = |reason: String| {
         RegistryError::Refused(format!(
             "cannot use the certificates in {}: {reason}",
-            folder.display()
+            directory.display()
         ))
     };
     let mut builder = Client::builder()
         .connect_timeout(CONNECT_TIMEOUT)
         .read_timeout(READ_TIMEOUT)
         .user_agent(concat!("shoal/", env!("CARGO_PKG_VERSION")));
-    let own = Own::read(folder).map_err(|error| unreadable(error.to_string()))?;
+    let own = Own::read(directory).map_err(|error| unreadable(error.to_string()))?;
     if any_certificate {
         builder = builder.tls_danger_accept_invalid_certs(true);
     } else if !own.authorities.is_empty() || own.identity.is_some() {
@@ -117,7 +117,7 @@ fn client(folder: &Path, any_certificate: bool) -> Result<Client, RegistryError>
     })
 }
 
-/// What Docker's folder has for one registry.
+/// What Docker's directory has for one registry.
 #[derive(Default)]
 struct Own {
     authorities: Vec<String>,
@@ -126,9 +126,9 @@ struct Own {
 }
 
 impl Own {
-    fn read(folder: &Path) -> io::Result<Self> {
+    fn read(directory: &Path) -> io::Result<Self> {
         let mut own = Self::default();
-        let entries = match fs::read_dir(folder) {
+        let entries = match fs::read_dir(directory) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(own),
             entries => entries?,
         };
@@ -147,7 +147,7 @@ impl Own {
     }
 }
 
-/// The text of a file; an error says which of the folder's it is.
+/// The text of a file; an error says which of the directory's it is.
 fn read_pem(path: &Path) -> io::Result<String> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let named = |error: io::Error| io::Error::new(error.kind(), format!("{name}: {error}"));
@@ -185,7 +185,7 @@ mod tests {
     #[tokio::test]
     async fn certificates_are_looked_for_by_the_host_and_port_that_are_asked() {
         let dir = tempfile::tempdir().unwrap();
-        // A certificate without its key shows which folder was read.
+        // A certificate without its key shows which directory was read.
         for name in ["127.0.0.1:5000", "127.0.0.2", "[::1]:5000"] {
             fs::create_dir(dir.path().join(name)).unwrap();
             fs::write(dir.path().join(name).join("client.cert"), "").unwrap();
@@ -193,7 +193,7 @@ mod tests {
         // Addresses, and names of that list, are not looked up.
         let (hub, mirrors) = ([DOCKER_HUB.1.to_owned()], ["https://127.0.0.1:5000/".to_owned()]);
         let registries = Registries::new(&hub, &mirrors, dir.path().to_owned());
-        for (domain, folder) in [
+        for (domain, directory) in [
             ("127.0.0.1:5000", Some("127.0.0.1:5000")),
             ("127.0.0.1:5001", None),
             ("127.0.0.1", None),
@@ -202,10 +202,11 @@ mod tests {
             ("[::1]:5000", Some("[::1]:5000")),
             ("docker.io", Some("127.0.0.1:5000")),
         ] {
-            let expected = folder.map(|folder| {
-                let folder = dir.path().join(folder);
+            let expected = directory.map(|directory| {
+                let directory = dir.path().join(directory);
                 let reason = "client.key: No such file or directory (os error 2)";
-                let text = format!("cannot use the certificates in {}: {reason}", folder.display());
+                let text =
+                    format!("cannot use the certificates in {}: {reason}", directory.display());
                 RegistryError::Refused(text)
             });
             assert_eq!(registries.endpoints(domain).await.err(), expected, "{domain}");

@@ -179,9 +179,9 @@ async fn docker_hubs_images_come_from_a_mirror_that_has_them() {
 }
 
 /// Makes a certificate that is its own authority; gives its file and its key's.
-fn certificate(folder: &Path, name: &str) -> [PathBuf; 2] {
-    fs::create_dir_all(folder).unwrap();
-    let files = ["cert", "key"].map(|ending| folder.join(name).with_extension(ending));
+fn certificate(directory: &Path, name: &str) -> [PathBuf; 2] {
+    fs::create_dir_all(directory).unwrap();
+    let files = ["cert", "key"].map(|ending| directory.join(name).with_extension(ending));
     let made = Command::new("openssl")
         .args(["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1"])
         .args(["-nodes", "-days", "2", "-subj", &format!("/CN={name}")])
@@ -202,8 +202,8 @@ fn with_tls(certificate: &[PathBuf; 2], client: Option<&Path>) -> Registry {
 }
 
 /// Asks as for a registry of another host: those of this one may have any certificate.
-async fn ask_by_tls(registry: &Registry, folder: &Path) -> Result<Vec<u8>, RegistryError> {
-    let endpoint = Endpoint::trusting(folder, &format!("https://{}", registry.addr))?;
+async fn ask_by_tls(registry: &Registry, directory: &Path) -> Result<Vec<u8>, RegistryError> {
+    let endpoint = Endpoint::trusting(directory, &format!("https://{}", registry.addr))?;
     let reference = Reference::parse(&registry.name("app")).unwrap();
     let authorization = Mutex::default();
     Repository { endpoint, number: 0, reference, login: None, authorization }.named().await
@@ -219,41 +219,41 @@ fn encodings(file: &Path) -> [Vec<u8>; 2] {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_registrys_own_certificate_is_trusted_where_docker_has_it() {
     needs_root!();
-    let (dir, folder) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (own, folder) = (certificate(dir.path(), "registry"), folder.path());
+    let (dir, directory) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (own, directory) = (certificate(dir.path(), "registry"), directory.path());
     let registry = with_tls(&own, None);
-    let refused = ask_by_tls(&registry, folder).await.unwrap_err().to_string();
+    let refused = ask_by_tls(&registry, directory).await.unwrap_err().to_string();
     assert!(refused.contains("invalid peer certificate"), "{refused}");
     for saved in encodings(&own[0]) {
-        fs::write(folder.join("ca.crt"), saved).unwrap();
-        ask_by_tls(&registry, folder).await.unwrap();
+        fs::write(directory.join("ca.crt"), saved).unwrap();
+        ask_by_tls(&registry, directory).await.unwrap();
     }
-    fs::write(folder.join("other.crt"), [0x30, 0x82]).unwrap();
-    ask_by_tls(&registry, folder).await.unwrap();
+    fs::write(directory.join("other.crt"), [0x30, 0x82]).unwrap();
+    ask_by_tls(&registry, directory).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_registry_that_wants_a_certificate_is_shown_the_one_that_docker_has_for_it() {
     needs_root!();
     let dir = tempfile::tempdir().unwrap();
-    let (known, folder) = (dir.path().join("known"), dir.path().join("asking"));
+    let (known, directory) = (dir.path().join("known"), dir.path().join("asking"));
     let (own, client) = (certificate(dir.path(), "registry"), certificate(&known, "client"));
     let registry = with_tls(&own, Some(&known));
-    fs::create_dir(&folder).unwrap();
-    fs::copy(&own[0], folder.join("ca.crt")).unwrap();
+    fs::create_dir(&directory).unwrap();
+    fs::copy(&own[0], directory.join("ca.crt")).unwrap();
     // Its alert and the end of the connection race, so the words vary.
-    let without = ask_by_tls(&registry, &folder).await;
+    let without = ask_by_tls(&registry, &directory).await;
     assert!(matches!(without, Err(RegistryError::Away(_))), "{without:?}");
     // Any name will do, if certificate and key have the same.
-    let shown = certificate(&folder, "node");
-    let stranger = ask_by_tls(&registry, &folder).await;
+    let shown = certificate(&directory, "node");
+    let stranger = ask_by_tls(&registry, &directory).await;
     assert!(matches!(stranger, Err(RegistryError::Away(_))), "{stranger:?}");
     fs::copy(&client[0], &shown[0]).unwrap();
-    let other_key = ask_by_tls(&registry, &folder).await.unwrap_err().to_string();
+    let other_key = ask_by_tls(&registry, &directory).await.unwrap_err().to_string();
     assert!(other_key.starts_with("cannot use the certificates in "), "{other_key}");
     for (certificate, key) in encodings(&client[0]).into_iter().zip(encodings(&client[1])) {
         fs::write(&shown[0], certificate).unwrap();
         fs::write(&shown[1], key).unwrap();
-        ask_by_tls(&registry, &folder).await.unwrap();
+        ask_by_tls(&registry, &directory).await.unwrap();
     }
 }

@@ -1,9 +1,9 @@
-//! Folders that a layer puts something into without naming them.
+//! Directories that a layer puts something into without naming them.
 //!
 //! They are what the layers below made them: `/tmp` stays open to all, a home its user's. But
-//! overlayfs shows the upper folder, and a layer alone does not know the others. So it notes these
-//! folders when it is unpacked, and they are set right once all layers of an image are here. Images
-//! that share a layer mostly share those below it; else the first image's count.
+//! overlayfs shows the upper directory, and a layer alone does not know the others. So it notes
+//! these directories when it is unpacked, and they are set right once all layers of an image are
+//! here. Images that share a layer mostly share those below it; else the first image's count.
 //!
 //! Source: OCI image-spec, `layer.md`, "Representing Changes".
 
@@ -18,20 +18,21 @@ use super::{LAYERS, Store};
 use crate::digest::Digest;
 use crate::inside::open_inside;
 
-/// In a layer's folder, while they wait: their paths, each with a zero behind it.
+/// In a layer's directory, while they wait: their paths, each with a zero behind it.
 const IMPLIED: &str = "implied";
 
-/// * `layer` - its folder.
-pub(super) fn note(layer: &Path, folders: &[Vec<u8>]) -> io::Result<()> {
-    if folders.is_empty() {
+/// * `layer` - its directory.
+pub(super) fn note(layer: &Path, directories: &[Vec<u8>]) -> io::Result<()> {
+    if directories.is_empty() {
         return Ok(());
     }
-    let text: Vec<u8> = folders.iter().flat_map(|path| [path.as_slice(), b"\0"].concat()).collect();
+    let text: Vec<u8> =
+        directories.iter().flat_map(|path| [path.as_slice(), b"\0"].concat()).collect();
     fs::write(layer.join(IMPLIED), text)
 }
 
 impl Store {
-    /// Gives the folders their owners and modes.
+    /// Gives the directories their owners and modes.
     ///
     /// * `layers` - all of an image, lowest first.
     pub(crate) fn settle(&self, layers: &[Digest]) -> io::Result<()> {

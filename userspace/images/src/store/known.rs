@@ -21,7 +21,7 @@ pub struct Ready {
     pub image: Digest,
     /// How it is to be run.
     pub config: RunConfig,
-    /// Folders of its layers, the uppermost first.
+    /// Directories of its layers, the uppermost first.
     pub layers: Vec<PathBuf>,
 }
 

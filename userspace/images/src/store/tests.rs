@@ -36,7 +36,7 @@ fn name(store: &Store, name: &str, image: &Digest) {
     store.change(|names| names.insert(name.to_owned(), meaning)).unwrap();
 }
 
-/// What is in the store, by folder.
+/// What is in the store, by directory.
 fn count(store: &Store) -> [usize; 3] {
     [BLOBS, LAYERS, NEW].map(|name| store.dir.join(name).read_dir().unwrap().count())
 }
@@ -130,7 +130,7 @@ fn the_next_start_removes_what_a_crash_left_and_keeps_the_rest() {
     drop(store);
     let store = Store::open(path.clone()).unwrap();
     assert_eq!(count(&store), [1, 1, 0]);
-    assert_eq!(inode(), before, "a full disk has no room for another folder");
+    assert_eq!(inode(), before, "a full disk has no room for another directory");
     assert_eq!(store.names().into_keys().collect::<Vec<_>>(), ["kept"]);
     assert_eq!(fs::read(store.layer(&layer).join("file")).unwrap(), b"kept");
     assert_eq!(store.config(&kept).unwrap().layers(), [layer]);

@@ -23,7 +23,7 @@ pub(crate) fn add(tar: &mut Builder<Vec<u8>>, kind: EntryType, name: &str, link:
 type Line<'a> = (EntryType, &'a str, &'a str);
 
 const FILE: EntryType = EntryType::Regular;
-const FOLDER: EntryType = EntryType::Directory;
+const DIRECTORY: EntryType = EntryType::Directory;
 const SYMLINK: EntryType = EntryType::Symlink;
 const LINK: EntryType = EntryType::Link;
 
@@ -36,7 +36,7 @@ fn tar(lines: &[Line<'_>]) -> Vec<u8> {
     tar.into_inner().unwrap()
 }
 
-/// Unpacks into a folder inside of another one, in which nothing else may appear.
+/// Unpacks into a directory inside of another one, in which nothing else may appear.
 struct Bed {
     dir: tempfile::TempDir,
 }
@@ -126,12 +126,12 @@ fn what_a_layer_takes_away_is_written_as_overlayfs_reads_it() {
     let Some(bed) = Bed::new() else { return };
     let lines: &[Line<'_>] = &[
         (FILE, "etc/.wh.gone", ""),
-        (FOLDER, "var/", ""),
+        (DIRECTORY, "var/", ""),
         (FILE, "var/.wh..wh..opq", ""),
         (FILE, "var/new", "new"),
         // In one layer, what is taken away is that of the layers below, in either order.
         (FILE, ".wh.first", ""),
-        (FOLDER, "first", ""),
+        (DIRECTORY, "first", ""),
         (FILE, "second/file", ""),
         (FILE, ".wh.second", ""),
         (FILE, ".wh.file", ""),
@@ -155,7 +155,7 @@ fn a_later_entry_takes_the_place_of_an_earlier_one() {
         (FILE, "c/d", ""),
         (FILE, "c", "file"),
         (SYMLINK, "e", "/a"),
-        (FOLDER, "e", ""),
+        (DIRECTORY, "e", ""),
         (FILE, "e/f", "3"),
     ];
     assert_eq!(bed.unpack(&tar(lines)), Ok(7));
@@ -191,7 +191,7 @@ fn no_name_and_no_link_leads_out_of_the_root() {
     check(&[(FILE, "/outside", "x"), (FILE, "x/../y", "")], Ok(1));
     check(&[(SYMLINK, "up", "../.."), (FILE, "up/outside", "x")], Ok(1));
     check(&[(SYMLINK, "up", "../outside"), (FILE, "up", "x")], Ok(1));
-    check(&[(SYMLINK, "up", ".."), (SYMLINK, "outside", "x"), (FOLDER, "up/new", "")], Ok(0));
+    check(&[(SYMLINK, "up", ".."), (SYMLINK, "outside", "x"), (DIRECTORY, "up/new", "")], Ok(0));
     let Some(bed) = Bed::new() else { return };
     symlink(bed.dir.path(), bed.path("there")).unwrap();
     bed.unpack(&tar(&[(FILE, "there/outside", "x")])).unwrap_err();
@@ -205,7 +205,7 @@ fn a_layer_that_grows_without_end_is_stopped() {
     let large = "x".repeat(2 << 20);
     assert_eq!(bed.unpack(&tar(&[(FILE, "a", &large)])), Err(limit.into()));
     let names: Vec<String> = (0..300).map(|number| format!("d{number}")).collect();
-    let lines: Vec<Line<'_>> = names.iter().map(|name| (FOLDER, name.as_str(), "")).collect();
+    let lines: Vec<Line<'_>> = names.iter().map(|name| (DIRECTORY, name.as_str(), "")).collect();
     assert_eq!(bed.unpack(&tar(&lines)), Err(limit.into()));
 }
 
@@ -232,7 +232,7 @@ fn devices_and_pipes_are_made_as_they_are() {
 }
 
 #[test]
-fn folders_that_no_path_can_name_are_refused_also_below_links() {
+fn directories_that_no_path_can_name_are_refused_also_below_links() {
     let Some(bed) = Bed::new() else { return };
     let deep = vec!["x".repeat(250); 6].join("/");
     let mut tar = Builder::new(Vec::new());
@@ -242,18 +242,18 @@ fn folders_that_no_path_can_name_are_refused_also_below_links() {
         header.set_size(0);
         header
     };
-    tar.append_data(&mut header(FOLDER), &deep, io::empty()).unwrap();
+    tar.append_data(&mut header(DIRECTORY), &deep, io::empty()).unwrap();
     tar.append_link(&mut header(SYMLINK), "one", &deep).unwrap();
-    tar.append_data(&mut header(FOLDER), format!("one/{deep}"), io::empty()).unwrap();
+    tar.append_data(&mut header(DIRECTORY), format!("one/{deep}"), io::empty()).unwrap();
     tar.append_link(&mut header(SYMLINK), "two", format!("one/{deep}")).unwrap();
     let last = format!("two/{deep}");
-    tar.append_data(&mut header(FOLDER), &last, io::empty()).unwrap();
-    let text = format!("cannot write {last:?}: its folders are too deep");
+    tar.append_data(&mut header(DIRECTORY), &last, io::empty()).unwrap();
+    let text = format!("cannot write {last:?}: its directories are too deep");
     assert_eq!(bed.unpack(&tar.into_inner().unwrap()), Err(text));
 }
 
 #[test]
-fn folders_on_the_way_and_attributes_count_for_the_limit() {
+fn directories_on_the_way_and_attributes_count_for_the_limit() {
     let Some(bed) = Bed::new() else { return };
     let limit =
         "it unpacks to more than 1048576 bytes, which is this node's limit (--image-size-max)";

@@ -134,15 +134,15 @@ fn no_more_of_a_file_is_held_than_a_backup_may_be_long() {
 }
 
 #[test]
-fn a_restored_folder_is_whole_sealed_and_never_over_another() {
-    let folder = tempfile::tempdir().unwrap();
-    let raft = folder.path().join("state/raft");
+fn a_restored_directory_is_whole_sealed_and_never_over_another() {
+    let directory = tempfile::tempdir().unwrap();
+    let raft = directory.path().join("state/raft");
     let restored = open(bytes(3).as_slice(), &key()).unwrap();
     // What an earlier try left behind does not matter.
     fs::create_dir_all(files::beside(&raft)).unwrap();
     fs::write(files::beside(&raft).join("vault"), "half a vault").unwrap();
     let vault = restored.write(&raft).unwrap();
-    let names = fs::read_dir(folder.path().join("state")).unwrap().count();
+    let names = fs::read_dir(directory.path().join("state")).unwrap().count();
     assert_eq!(names, 1, "nothing is left beside it");
     let owner = Identity { node_id: "n1".into(), raft_id: 4 };
     assert_eq!(identity::load(&raft).unwrap(), Some(owner.clone()));

@@ -241,9 +241,9 @@ async fn a_real_cfssl_signs_for_a_manager_and_for_nobody_else() {
         return;
     }
     let cluster = Cluster::new();
-    let folder = tempfile::Builder::new().prefix("shoal-cfssl-").tempdir().unwrap();
+    let directory = tempfile::Builder::new().prefix("shoal-cfssl-").tempdir().unwrap();
     let file = |name: &str, text: &str| {
-        let path = folder.path().join(name);
+        let path = directory.path().join(name);
         std::fs::write(&path, text).unwrap();
         path
     };
@@ -267,7 +267,7 @@ async fn a_real_cfssl_signs_for_a_manager_and_for_nobody_else() {
         command.arg(flag).arg(path);
     }
     command.args(["-mutual-tls-cn", &cluster.credentials.identity().node_id]);
-    let command = command.current_dir(folder.path()).stdout(Stdio::null()).stderr(Stdio::null());
+    let command = command.current_dir(directory.path()).stdout(Stdio::null()).stderr(Stdio::null());
     let _cfssl = Cfssl(command.spawn().unwrap());
 
     let url = format!("https://localhost:{port}/api/v1/cfssl/sign");

@@ -2,7 +2,7 @@
 //! part of the rest.
 //!
 //! Stricter than ext4: bytes of a file that were not flushed may be missing, cut off or zeros, and
-//! any of the names that were not flushed may be the old ones. Renames of one folder keep their
+//! any of the names that were not flushed may be the old ones. Renames of one directory keep their
 //! order, as every journal of names does.
 
 use std::collections::BTreeMap;
@@ -130,7 +130,7 @@ impl Disk for CrashDisk {
         Ok(())
     }
 
-    fn sync_folder(&self, _folder: &Path) -> io::Result<()> {
+    fn sync_directory(&self, _directory: &Path) -> io::Result<()> {
         let mut state = self.step()?;
         for change in std::mem::take(&mut state.pending) {
             apply(&mut state.flushed, &change);

@@ -31,9 +31,9 @@ fn entry(index: u64, changes: Vec<Change>) -> Entry {
 
 /// Manager 2 of three, with raft ids up to 6 given: the cluster and some services in a snapshot,
 /// the rest in the log, the last of them not known to be committed.
-async fn state(folder: &Path) -> Vault {
-    let vault = Vault::create(folder, None).unwrap();
-    identity::claim(folder, &vault, &owner(), None).unwrap();
+async fn state(directory: &Path) -> Vault {
+    let vault = Vault::create(directory, None).unwrap();
+    identity::claim(directory, &vault, &owner(), None).unwrap();
     let cluster = Cluster {
         id: "c1".into(),
         last: Some(Cursors { raft_id: 6, ..Cursors::default() }),
@@ -61,8 +61,8 @@ async fn state(folder: &Path) -> Vault {
         last_log_id: Some(log_id(COVERED)),
         last_membership: StoredMembership::new(Some(log_id(COVERED)), members(&[1, 2])),
     };
-    snapshot::save(folder, &vault, &snapshot::encode(&meta, &store).unwrap()).unwrap();
-    let mut log = LogStore::open(&folder.join(LOG), &vault, &owner()).unwrap();
+    snapshot::save(directory, &vault, &snapshot::encode(&meta, &store).unwrap()).unwrap();
+    let mut log = LogStore::open(&directory.join(LOG), &vault, &owner()).unwrap();
     log.blocking_append(entries).await.unwrap();
     log.purge(log_id(COVERED)).await.unwrap();
     log.save_vote(&Vote::new(4, 1)).await.unwrap();
@@ -77,18 +77,18 @@ fn services(store: &Store) -> usize {
 }
 
 /// What a manager that is started now would find: whole, and either all old or all new.
-fn check(folder: &Path, vault: &Vault, at: &str) -> bool {
-    finish(folder).unwrap();
-    let found = identity::load(folder).unwrap().unwrap();
-    let log = LogStore::read(&folder.join(LOG), vault, &found).unwrap();
-    let bytes = snapshot::load(folder, vault).unwrap().unwrap();
+fn check(directory: &Path, vault: &Vault, at: &str) -> bool {
+    finish(directory).unwrap();
+    let found = identity::load(directory).unwrap().unwrap();
+    let log = LogStore::read(&directory.join(LOG), vault, &found).unwrap();
+    let bytes = snapshot::load(directory, vault).unwrap().unwrap();
     let (meta, store) = snapshot::decode(&bytes).unwrap();
     let voters: Vec<u64> = meta.last_membership.voter_ids().collect();
     if found == owner() {
         assert_eq!(log.entries.len(), 5, "{at}");
         assert_eq!(meta.last_log_id, Some(log_id(COVERED)), "{at}");
         assert_eq!(voters, [1, 2], "{at}");
-        assert_eq!(identity::forced(folder, vault).unwrap(), None, "{at}: it is not alone");
+        assert_eq!(identity::forced(directory, vault).unwrap(), None, "{at}: it is not alone");
         return false;
     }
     assert_eq!(found, Identity { node_id: "n2".into(), raft_id: 7 }, "{at}");
@@ -98,7 +98,7 @@ fn check(folder: &Path, vault: &Vault, at: &str) -> bool {
     assert_eq!(meta.last_log_id, log.purged, "{at}");
     assert_eq!(voters, [7], "{at}");
     assert_eq!(services(&store), 8, "{at}");
-    let node = identity::forced(folder, vault).unwrap().unwrap();
+    let node = identity::forced(directory, vault).unwrap().unwrap();
     assert_eq!(node.addr, "host2:2", "{at}");
     true
 }
@@ -109,13 +109,13 @@ fn node() -> JoinRequest {
 
 #[tokio::test]
 async fn all_that_was_stored_goes_on_under_an_id_that_nobody_had() {
-    let folder = tempfile::tempdir().unwrap();
-    let vault = state(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let vault = state(directory.path()).await;
     let new =
-        rewrite(folder.path(), &vault, &owner(), &node(), "host2:2", &mut |_| Ok(())).unwrap();
+        rewrite(directory.path(), &vault, &owner(), &node(), "host2:2", &mut |_| Ok(())).unwrap();
     assert_eq!(new.raft_id, 7);
-    assert!(check(folder.path(), &vault, "the end"));
-    let mut names: Vec<_> = std::fs::read_dir(folder.path())
+    assert!(check(directory.path(), &vault, "the end"));
+    let mut names: Vec<_> = std::fs::read_dir(directory.path())
         .unwrap()
         .map(|entry| entry.unwrap().file_name().into_string().unwrap())
         .collect();
@@ -128,8 +128,8 @@ async fn a_crash_at_any_step_leaves_the_old_state_or_the_new_one() {
     let mut at = 0;
     let (mut old, mut new) = (0, 0);
     loop {
-        let folder = tempfile::tempdir().unwrap();
-        let vault = state(folder.path()).await;
+        let directory = tempfile::tempdir().unwrap();
+        let vault = state(directory.path()).await;
         let mut step = 0;
         let mut last = "";
         let mut crash = |name| {
@@ -138,8 +138,8 @@ async fn a_crash_at_any_step_leaves_the_old_state_or_the_new_one() {
             if step > at { Err(io::Error::other("crashed")) } else { Ok(()) }
         };
         let ended =
-            rewrite(folder.path(), &vault, &owner(), &node(), "host2:2", &mut crash).is_ok();
-        let is_new = check(folder.path(), &vault, last);
+            rewrite(directory.path(), &vault, &owner(), &node(), "host2:2", &mut crash).is_ok();
+        let is_new = check(directory.path(), &vault, last);
         if ended {
             assert!(is_new);
             break;
@@ -148,8 +148,9 @@ async fn a_crash_at_any_step_leaves_the_old_state_or_the_new_one() {
         at += 1;
         // Whoever asks again gets there, from wherever it was.
         if !is_new {
-            rewrite(folder.path(), &vault, &owner(), &node(), "host2:2", &mut |_| Ok(())).unwrap();
-            assert!(check(folder.path(), &vault, "again"));
+            rewrite(directory.path(), &vault, &owner(), &node(), "host2:2", &mut |_| Ok(()))
+                .unwrap();
+            assert!(check(directory.path(), &vault, "again"));
         }
     }
     assert_eq!((old, new), (5, 5));
@@ -157,21 +158,21 @@ async fn a_crash_at_any_step_leaves_the_old_state_or_the_new_one() {
 
 #[tokio::test]
 async fn a_manager_that_never_had_the_clusters_state_cannot_go_on_alone() {
-    let folder = tempfile::tempdir().unwrap();
-    let vault = Vault::create(folder.path(), None).unwrap();
-    identity::claim(folder.path(), &vault, &owner(), None).unwrap();
-    let refused =
-        rewrite(folder.path(), &vault, &owner(), &node(), "host2:2", &mut |_| Ok(())).unwrap_err();
+    let directory = tempfile::tempdir().unwrap();
+    let vault = Vault::create(directory.path(), None).unwrap();
+    identity::claim(directory.path(), &vault, &owner(), None).unwrap();
+    let refused = rewrite(directory.path(), &vault, &owner(), &node(), "host2:2", &mut |_| Ok(()))
+        .unwrap_err();
     assert!(matches!(refused, ManagerError::Refused { .. }), "{refused}");
-    assert_eq!(identity::load(folder.path()).unwrap(), Some(owner()));
+    assert_eq!(identity::load(directory.path()).unwrap(), Some(owner()));
 }
 
 #[tokio::test]
 async fn a_log_that_goes_on_after_a_lost_snapshot_is_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    let vault = state(folder.path()).await;
-    std::fs::remove_file(folder.path().join(snapshot::FILE)).unwrap();
-    let lost =
-        rewrite(folder.path(), &vault, &owner(), &node(), "host2:2", &mut |_| Ok(())).unwrap_err();
+    let directory = tempfile::tempdir().unwrap();
+    let vault = state(directory.path()).await;
+    std::fs::remove_file(directory.path().join(snapshot::FILE)).unwrap();
+    let lost = rewrite(directory.path(), &vault, &owner(), &node(), "host2:2", &mut |_| Ok(()))
+        .unwrap_err();
     assert!(matches!(lost, ManagerError::Lost { .. }), "{lost}");
 }

@@ -44,20 +44,20 @@ fn founding() -> (Founding, Credentials) {
 }
 
 impl Alone {
-    async fn start(folder: &Path) -> Self {
-        Self::start_beside(folder, Clocks::new(Env::default())).await
+    async fn start(directory: &Path) -> Self {
+        Self::start_beside(directory, Clocks::new(Env::default())).await
     }
 
     /// Beside managers whose clocks say that.
-    async fn start_beside(folder: &Path, clocks: Clocks) -> Self {
+    async fn start_beside(directory: &Path, clocks: Clocks) -> Self {
         let (founding, credentials) = founding();
         let token = founding.tokens().worker;
-        let vault = Vault::create(folder, None).unwrap();
+        let vault = Vault::create(directory, None).unwrap();
         let identity = Identity { node_id: founding.node_id().to_owned(), raft_id: 1 };
-        identity::claim(folder, &vault, &identity, Some(&founding)).unwrap();
+        identity::claim(directory, &vault, &identity, Some(&founding)).unwrap();
         let view = Arc::new(View::default());
-        let log = LogStore::open(&folder.join(LOG), &vault, &identity).unwrap();
-        let machine = StateMachine::open(folder.into(), vault, view.clone()).unwrap();
+        let log = LogStore::open(&directory.join(LOG), &vault, &identity).unwrap();
+        let machine = StateMachine::open(directory.into(), vault, view.clone()).unwrap();
         let book = Arc::new(AddressBook::new(shoal_api::ManagerAddress::default()));
         let timing = AdaptiveTiming::new(Timings::default(), view.clone());
         let network = RaftNetwork {
@@ -152,8 +152,8 @@ fn ready(store: &Store) -> usize {
 
 #[tokio::test]
 async fn a_leader_that_was_held_up_hears_all_nodes_before_it_judges_one() {
-    let folder = tempfile::tempdir().unwrap();
-    let leader = Alone::start(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let leader = Alone::start(directory.path()).await;
     futures::future::join_all((1..=NODES).map(|number| leader.join(number))).await;
     (1..=NODES).for_each(|number| leader.open(number));
     leader.until("all nodes are ready", |store| ready(store) == NODES).await;
@@ -175,8 +175,8 @@ async fn a_leader_that_was_held_up_hears_all_nodes_before_it_judges_one() {
 
 #[tokio::test]
 async fn a_node_that_is_silent_beside_a_busy_leader_is_down() {
-    let folder = tempfile::tempdir().unwrap();
-    let leader = Alone::start(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let leader = Alone::start(directory.path()).await;
     leader.join(1).await;
     leader.open(1);
     leader.until("the node is ready", |store| ready(store) == 1).await;
@@ -186,11 +186,11 @@ async fn a_node_that_is_silent_beside_a_busy_leader_is_down() {
 
 #[tokio::test]
 async fn a_leader_whose_clock_is_years_ahead_goes_by_the_other_managers() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let right = wall() - Duration::from_secs(5 * 365 * 24 * 60 * 60);
     let clocks = Clocks::new(Env::default());
     clocks.heard(2, right.nanos());
-    let leader = Alone::start_beside(folder.path(), clocks).await;
+    let leader = Alone::start_beside(directory.path(), clocks).await;
     let store = leader.view.store();
     let founded = store.cluster().and_then(|cluster| cluster.meta).unwrap().created_at_ns;
     let minutes = Duration::from_secs(600).as_nanos();

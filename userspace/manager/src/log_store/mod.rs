@@ -166,8 +166,8 @@ impl LogStore {
         let writes = [Write::Restart(Box::new(beginning.clone()))];
         writer::commit(&database, vault, None, &writes)?;
         drop(database);
-        let folder = path.parent().expect("a log lies in a folder");
-        Ok(Os.sync_folder(folder)?)
+        let directory = path.parent().expect("a log lies in a directory");
+        Ok(Os.sync_directory(directory)?)
     }
 
     /// Opens the log at `path`, which must be that manager's.

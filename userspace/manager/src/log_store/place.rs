@@ -85,7 +85,7 @@ impl Place for OsPlace {
 
     fn replace(&self) -> io::Result<()> {
         Os.rename(&files::beside(&self.path), &self.path)?;
-        Os.sync_folder(self.path.parent().expect("a log lies in a folder"))?;
+        Os.sync_directory(self.path.parent().expect("a log lies in a directory"))?;
         self.doubtful.store(false, Ordering::SeqCst);
         Ok(())
     }

@@ -277,8 +277,8 @@ fn run(seed: u64, vault: &Vault, owner: &Identity) -> (u64, u64) {
 
 /// Runs some seeds; several tests share the work of the machine's cores.
 fn check(seeds: std::ops::Range<u64>) {
-    let folder = tempfile::tempdir().unwrap();
-    let vault = Vault::create(folder.path(), None).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let vault = Vault::create(directory.path(), None).unwrap();
     let owner = Identity { node_id: "n1".into(), raft_id: 1 };
     let runs = seeds.end - seeds.start;
     let (mut cuts, mut harmed) = (0, 0);
@@ -408,8 +408,8 @@ const SEEDS: u64 = 60;
 
 /// Of that many logs, those that lost something; redb panics on some that were torn.
 fn lost(seeds: u64, looks: bool, keeps: fn(u64, bool, &Vault, &Identity) -> bool) -> usize {
-    let folder = tempfile::tempdir().unwrap();
-    let vault = Vault::create(folder.path(), None).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let vault = Vault::create(directory.path(), None).unwrap();
     let owner = Identity { node_id: "n1".into(), raft_id: 1 };
     let kept = |seed| {
         let run = || keeps(seed, looks, &vault, &owner);

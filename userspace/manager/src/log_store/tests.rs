@@ -23,9 +23,9 @@ fn owner() -> Identity {
 }
 
 /// A new log and its vault.
-fn new(folder: &TempDir) -> (PathBuf, Vault) {
-    let path = folder.path().join("log");
-    let vault = Vault::create(folder.path(), None).unwrap();
+fn new(directory: &TempDir) -> (PathBuf, Vault) {
+    let path = directory.path().join("log");
+    let vault = Vault::create(directory.path(), None).unwrap();
     let beginning = Beginning { owner: owner(), purged: None, vote: None };
     LogStore::create(&path, &vault, &beginning).unwrap();
     (path, vault)
@@ -35,12 +35,12 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
     async fn build(
         &self,
     ) -> Result<(TempDir, LogStore, StateMachine), openraft::StorageError<TypeConfig>> {
-        let folder = tempfile::tempdir().unwrap();
-        let (path, vault) = new(&folder);
+        let directory = tempfile::tempdir().unwrap();
+        let (path, vault) = new(&directory);
         let log = LogStore::open(&path, &vault, &owner()).unwrap();
         let view = Arc::new(View::default());
-        let machine = StateMachine::open(folder.path().into(), vault, view).unwrap();
-        Ok((folder, log, machine))
+        let machine = StateMachine::open(directory.path().into(), vault, view).unwrap();
+        Ok((directory, log, machine))
     }
 }
 
@@ -66,8 +66,8 @@ async fn close(log: LogStore) {
 
 #[tokio::test]
 async fn what_was_acknowledged_is_there_after_a_restart() {
-    let folder = tempfile::tempdir().unwrap();
-    let (path, vault) = new(&folder);
+    let directory = tempfile::tempdir().unwrap();
+    let (path, vault) = new(&directory);
     let vote = Vote::new(3, 2);
     let mut log = LogStore::open(&path, &vault, &owner()).unwrap();
     log.save_vote(&vote).await.unwrap();
@@ -90,8 +90,8 @@ async fn what_was_acknowledged_is_there_after_a_restart() {
 
 #[tokio::test]
 async fn it_is_known_how_many_of_the_newest_entries_are_light_enough() {
-    let folder = tempfile::tempdir().unwrap();
-    let (path, vault) = new(&folder);
+    let directory = tempfile::tempdir().unwrap();
+    let (path, vault) = new(&directory);
     let mut log = LogStore::open(&path, &vault, &owner()).unwrap();
     let heavy = |index| {
         let service = Service { id: "x".repeat(1_000), ..Service::default() };
@@ -110,8 +110,8 @@ async fn it_is_known_how_many_of_the_newest_entries_are_light_enough() {
 async fn a_file_that_was_not_closed_in_order_is_written_anew_once() {
     use std::os::unix::fs::MetadataExt as _;
 
-    let folder = tempfile::tempdir().unwrap();
-    let (path, vault) = new(&folder);
+    let directory = tempfile::tempdir().unwrap();
+    let (path, vault) = new(&directory);
     let inode = || std::fs::metadata(&path).unwrap().ino();
     let mut log = LogStore::open(&path, &vault, &owner()).unwrap();
     let first = inode();
@@ -135,8 +135,8 @@ async fn a_file_that_was_not_closed_in_order_is_written_anew_once() {
 
 #[tokio::test]
 async fn a_second_process_is_kept_out() {
-    let folder = tempfile::tempdir().unwrap();
-    let (path, vault) = new(&folder);
+    let directory = tempfile::tempdir().unwrap();
+    let (path, vault) = new(&directory);
     let log = LogStore::open(&path, &vault, &owner()).unwrap();
     assert!(matches!(LogStore::open(&path, &vault, &owner()), Err(OpenError::Locked)));
     close(log).await;
@@ -145,8 +145,8 @@ async fn a_second_process_is_kept_out() {
 
 #[tokio::test]
 async fn the_file_shows_nothing_and_follows_to_a_new_key() {
-    let folder = tempfile::tempdir().unwrap();
-    let (path, vault) = new(&folder);
+    let directory = tempfile::tempdir().unwrap();
+    let (path, vault) = new(&directory);
     let mut log = LogStore::open(&path, &vault, &owner()).unwrap();
     let service = Service { id: "readable".repeat(20), ..Service::default() };
     let batch = Batch { changes: vec![service.put()], now_ns: 7 };
@@ -168,8 +168,8 @@ async fn the_file_shows_nothing_and_follows_to_a_new_key() {
 
 #[tokio::test]
 async fn a_missing_foreign_or_newer_log_and_a_file_that_is_none_are_named() {
-    let folder = tempfile::tempdir().unwrap();
-    let (path, vault) = new(&folder);
+    let directory = tempfile::tempdir().unwrap();
+    let (path, vault) = new(&directory);
     let text = |vault: &Vault, owner: &Identity| {
         LogStore::open(&path, vault, owner).err().unwrap().to_string()
     };
@@ -253,8 +253,8 @@ impl Place for FullPlace {
 
 #[tokio::test]
 async fn a_full_disk_delays_writes_and_loses_none() {
-    let folder = tempfile::tempdir().unwrap();
-    let (path, vault) = new(&folder);
+    let directory = tempfile::tempdir().unwrap();
+    let (path, vault) = new(&directory);
     let full = Arc::new(AtomicBool::new(false));
     let place = FullPlace { path: path.clone(), full: full.clone() };
     let mut log = LogStore::open_with(Box::new(place), &vault, &owner()).unwrap();
@@ -278,8 +278,8 @@ async fn a_full_disk_delays_writes_and_loses_none() {
 
 #[tokio::test]
 async fn a_follower_gets_no_more_at_once_than_fits_in_a_message() {
-    let folder = tempfile::tempdir().unwrap();
-    let (path, vault) = new(&folder);
+    let directory = tempfile::tempdir().unwrap();
+    let (path, vault) = new(&directory);
     let mut log = LogStore::open(&path, &vault, &owner()).unwrap();
     let entry = |index, bytes| {
         let service = Service { id: "s".repeat(bytes), ..Service::default() };

@@ -26,8 +26,8 @@ pub fn wanted(store: &Store) -> Option<usize> {
 ///
 /// # Errors
 /// The disk refused.
-pub fn keep(folder: &Path, index: u64) -> io::Result<()> {
-    match fs::hard_link(folder.join(FILE), folder.join(format!("{FILE}.{index}"))) {
+pub fn keep(directory: &Path, index: u64) -> io::Result<()> {
+    match fs::hard_link(directory.join(FILE), directory.join(format!("{FILE}.{index}"))) {
         // A try to replace it failed after this.
         Err(there) if there.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         other => other,
@@ -38,19 +38,19 @@ pub fn keep(folder: &Path, index: u64) -> io::Result<()> {
 ///
 /// # Errors
 /// The disk refused; some may be gone.
-pub fn prune(folder: &Path, count: usize) -> io::Result<()> {
-    let mut older = list(folder)?;
+pub fn prune(directory: &Path, count: usize) -> io::Result<()> {
+    let mut older = list(directory)?;
     let gone = older.len().saturating_sub(count);
     for (_, path) in older.drain(..gone) {
         Os.remove(&path)?;
     }
-    if gone > 0 { Os.sync_folder(folder) } else { Ok(()) }
+    if gone > 0 { Os.sync_directory(directory) } else { Ok(()) }
 }
 
 /// Their indexes and places, oldest first.
-fn list(folder: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
+fn list(directory: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     let mut older = Vec::new();
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(directory)? {
         let entry = entry?;
         let name = entry.file_name();
         let index = name.to_str().and_then(|name| name.strip_prefix(FILE)?.strip_prefix('.'));
@@ -66,27 +66,27 @@ fn list(folder: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
 mod tests {
     use super::*;
 
-    fn indexes(folder: &Path) -> Vec<u64> {
-        list(folder).unwrap().into_iter().map(|(index, _)| index).collect()
+    fn indexes(directory: &Path) -> Vec<u64> {
+        list(directory).unwrap().into_iter().map(|(index, _)| index).collect()
     }
 
     #[test]
     fn the_newest_of_the_older_ones_stay_and_nothing_else_is_touched() {
-        let folder = tempfile::tempdir().unwrap();
-        let folder = folder.path();
+        let directory = tempfile::tempdir().unwrap();
+        let directory = directory.path();
         for name in ["snapshot", "snapshot.new", "snapshots.1", "vault", "snapshot.x"] {
-            fs::write(folder.join(name), name).unwrap();
+            fs::write(directory.join(name), name).unwrap();
         }
         for index in [100, 9, 20] {
-            keep(folder, index).unwrap();
-            keep(folder, index).unwrap();
+            keep(directory, index).unwrap();
+            keep(directory, index).unwrap();
         }
-        assert_eq!(indexes(folder), [9, 20, 100]);
-        prune(folder, 3).unwrap();
-        assert_eq!(indexes(folder), [9, 20, 100]);
-        prune(folder, 2).unwrap();
-        assert_eq!(indexes(folder), [20, 100]);
-        prune(folder, 0).unwrap();
-        assert_eq!(fs::read_dir(folder).unwrap().count(), 5);
+        assert_eq!(indexes(directory), [9, 20, 100]);
+        prune(directory, 3).unwrap();
+        assert_eq!(indexes(directory), [9, 20, 100]);
+        prune(directory, 2).unwrap();
+        assert_eq!(indexes(directory), [20, 100]);
+        prune(directory, 0).unwrap();
+        assert_eq!(fs::read_dir(directory).unwrap().count(), 5);
     }
 }

@@ -21,8 +21,8 @@ async fn snapshot_at(machine: &mut StateMachine, index: u64, wanted: Option<u64>
     machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
 }
 
-fn names(folder: &Path) -> Vec<String> {
-    let entries = fs::read_dir(folder).unwrap();
+fn names(directory: &Path) -> Vec<String> {
+    let entries = fs::read_dir(directory).unwrap();
     let mut names: Vec<_> =
         entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
     names.retain(|name| name.starts_with("snapshot"));
@@ -32,26 +32,27 @@ fn names(folder: &Path) -> Vec<String> {
 
 #[tokio::test]
 async fn as_many_older_snapshots_stay_as_the_spec_says_until_a_data_key_is_retired() {
-    let folder = tempfile::tempdir().unwrap();
-    let vault = Vault::create(folder.path(), None).unwrap();
-    let open = || StateMachine::open(folder.path().into(), vault.clone(), Arc::default()).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let vault = Vault::create(directory.path(), None).unwrap();
+    let open =
+        || StateMachine::open(directory.path().into(), vault.clone(), Arc::default()).unwrap();
     let mut machine = open();
     snapshot_at(&mut machine, 1, None).await;
     snapshot_at(&mut machine, 2, None).await;
-    assert_eq!(names(folder.path()), ["snapshot"], "none unless it is asked for");
+    assert_eq!(names(directory.path()), ["snapshot"], "none unless it is asked for");
     for index in 3..=6 {
         snapshot_at(&mut machine, index, Some(2)).await;
     }
-    assert_eq!(names(folder.path()), ["snapshot", "snapshot.4", "snapshot.5"]);
+    assert_eq!(names(directory.path()), ["snapshot", "snapshot.4", "snapshot.5"]);
     machine.prune_older(1).await.unwrap();
-    assert_eq!(names(folder.path()), ["snapshot", "snapshot.5"]);
+    assert_eq!(names(directory.path()), ["snapshot", "snapshot.5"]);
     snapshot_at(&mut machine, 7, Some(2)).await;
-    assert_eq!(names(folder.path()), ["snapshot", "snapshot.5", "snapshot.6"]);
-    fs::write(folder.path().join("snapshot.6"), "not read at start").unwrap();
+    assert_eq!(names(directory.path()), ["snapshot", "snapshot.5", "snapshot.6"]);
+    fs::write(directory.path().join("snapshot.6"), "not read at start").unwrap();
     assert_eq!(open().applied(), Some(7));
     vault.relock(None, 8).unwrap();
     machine.reseal().await.unwrap();
     vault.retire(vault.newest().0).unwrap();
-    assert_eq!(names(folder.path()), ["snapshot"], "they were sealed under the old key");
+    assert_eq!(names(directory.path()), ["snapshot"], "they were sealed under the old key");
     assert_eq!(open().applied(), Some(7));
 }

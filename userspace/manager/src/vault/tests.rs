@@ -1,4 +1,4 @@
-//! The vault on a real folder: locks, wrong keys, damage, and keys that come and go.
+//! The vault on a real directory: locks, wrong keys, damage, and keys that come and go.
 
 use std::fs;
 
@@ -11,8 +11,8 @@ fn unlock(byte: u8) -> UnlockKey {
 
 #[test]
 fn what_is_sealed_opens_again_in_its_own_place_only() {
-    let folder = tempfile::tempdir().unwrap();
-    let vault = Vault::create(folder.path(), None).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let vault = Vault::create(directory.path(), None).unwrap();
     let sealed = vault.seal("log 7", b"an entry");
     assert!(!sealed.windows(8).any(|window| window == b"an entry"));
     assert_eq!(*vault.unseal("log 7", &sealed).unwrap(), b"an entry");
@@ -23,7 +23,7 @@ fn what_is_sealed_opens_again_in_its_own_place_only() {
         assert!(vault.unseal("log 7", &bad).is_err(), "byte {at}");
         assert!(vault.unseal("log 7", &sealed[..at]).is_err(), "cut to {at}");
     }
-    let again = Vault::open(folder.path(), None).unwrap();
+    let again = Vault::open(directory.path(), None).unwrap();
     assert_eq!(*again.unseal("log 7", &sealed).unwrap(), b"an entry");
     let other = tempfile::tempdir().unwrap();
     let other = Vault::create(other.path(), None).unwrap();
@@ -32,26 +32,26 @@ fn what_is_sealed_opens_again_in_its_own_place_only() {
 
 #[test]
 fn a_locked_vault_opens_with_its_key_and_no_other() {
-    let folder = tempfile::tempdir().unwrap();
-    let vault = Vault::create(folder.path(), Some(&unlock(1))).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let vault = Vault::create(directory.path(), Some(&unlock(1))).unwrap();
     let sealed = vault.seal("x", b"secret");
-    assert!(is_locked(folder.path()).unwrap());
-    assert!(matches!(Vault::open(folder.path(), None), Err(VaultError::Locked)));
-    let wrong = Vault::open(folder.path(), Some(&unlock(2))).unwrap_err();
+    assert!(is_locked(directory.path()).unwrap());
+    assert!(matches!(Vault::open(directory.path(), None), Err(VaultError::Locked)));
+    let wrong = Vault::open(directory.path(), Some(&unlock(2))).unwrap_err();
     assert_eq!(wrong.to_string(), "invalid key provided");
-    let right = Vault::open(folder.path(), Some(&unlock(1))).unwrap();
+    let right = Vault::open(directory.path(), Some(&unlock(1))).unwrap();
     assert_eq!(*right.unseal("x", &sealed).unwrap(), b"secret");
     assert!(!right.is_stale(Some(&unlock(1)), 9) && right.is_stale(None, 9));
 }
 
 #[test]
 fn what_a_crash_left_while_it_was_unlocked_is_gone_even_when_no_key_is_given() {
-    let folder = tempfile::tempdir().unwrap();
-    drop(Vault::create(folder.path(), Some(&unlock(1))).unwrap());
-    let rest = folder.path().join("vault.new");
+    let directory = tempfile::tempdir().unwrap();
+    drop(Vault::create(directory.path(), Some(&unlock(1))).unwrap());
+    let rest = directory.path().join("vault.new");
     for key in [None, Some(unlock(2)), Some(unlock(1))] {
         fs::write(&rest, b"keys as they are").unwrap();
-        let opened = Vault::open(folder.path(), key.as_ref());
+        let opened = Vault::open(directory.path(), key.as_ref());
         assert_eq!(opened.is_ok(), key.is_some_and(|key| key.as_bytes() == &[1; 32]));
         assert!(!rest.exists());
     }
@@ -59,36 +59,36 @@ fn what_a_crash_left_while_it_was_unlocked_is_gone_even_when_no_key_is_given() {
 
 #[test]
 fn a_new_lock_brings_a_new_data_key_and_the_old_one_reads_until_it_is_retired() {
-    let folder = tempfile::tempdir().unwrap();
-    let vault = Vault::create(folder.path(), None).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let vault = Vault::create(directory.path(), None).unwrap();
     let before = vault.seal("x", b"old");
     vault.relock(Some(&unlock(1)), 7).unwrap();
     assert!(!vault.is_stale(None, 7), "an older cluster does not undo it");
     assert!(vault.is_stale(None, 8));
     let after = vault.seal("x", b"new");
     assert!(vault.has_old_keys());
-    let again = Vault::open(folder.path(), Some(&unlock(1))).unwrap();
+    let again = Vault::open(directory.path(), Some(&unlock(1))).unwrap();
     assert_eq!(*again.unseal("x", &before).unwrap(), b"old");
     again.retire(again.newest().0).unwrap();
     assert!(!again.has_old_keys());
     assert!(matches!(again.unseal("x", &before), Err(VaultError::Unsealable)));
     assert_eq!(*again.unseal("x", &after).unwrap(), b"new");
     again.relock(None, 8).unwrap();
-    assert!(!is_locked(folder.path()).unwrap());
-    let open = Vault::open(folder.path(), None).unwrap();
+    assert!(!is_locked(directory.path()).unwrap());
+    let open = Vault::open(directory.path(), None).unwrap();
     assert_eq!(*open.unseal("x", &after).unwrap(), b"new");
 }
 
 #[test]
 fn a_file_elsewhere_follows_to_the_newest_key() {
-    let folder = tempfile::tempdir().unwrap();
-    let vault = Vault::create(&folder.path().join("raft"), None).unwrap();
-    let path = folder.path().join("node.key");
+    let directory = tempfile::tempdir().unwrap();
+    let vault = Vault::create(&directory.path().join("raft"), None).unwrap();
+    let path = directory.path().join("node.key");
     vault.write_file(&path, "node.key", b"the key").unwrap();
     vault.relock(Some(&unlock(1)), 7).unwrap();
     vault.reseal_files().unwrap();
     vault.retire(2).unwrap();
-    let vault = Vault::open(&folder.path().join("raft"), Some(&unlock(1))).unwrap();
+    let vault = Vault::open(&directory.path().join("raft"), Some(&unlock(1))).unwrap();
     assert_eq!(*vault.read_file(&path, "node.key").unwrap(), b"the key");
     assert!(vault.read_file(&path, "another").is_err());
     fs::remove_file(&path).unwrap();
@@ -98,33 +98,33 @@ fn a_file_elsewhere_follows_to_the_newest_key() {
 
 #[test]
 fn a_missing_damaged_or_foreign_vault_is_named() {
-    let folder = tempfile::tempdir().unwrap();
-    let missing = Vault::open(folder.path(), None).unwrap_err();
+    let directory = tempfile::tempdir().unwrap();
+    let missing = Vault::open(directory.path(), None).unwrap_err();
     assert!(matches!(missing, VaultError::Missing { .. }), "{missing}");
-    drop(Vault::create(folder.path(), None).unwrap());
-    let twice = Vault::create(folder.path(), None).unwrap_err();
+    drop(Vault::create(directory.path(), None).unwrap());
+    let twice = Vault::create(directory.path(), None).unwrap_err();
     assert!(matches!(twice, VaultError::InUse { .. }), "{twice}");
-    let path = folder.path().join(FILE);
+    let path = directory.path().join(FILE);
     let good = fs::read(&path).unwrap();
     for at in 0..good.len() {
         let mut bad = good.clone();
         bad[at] ^= 0x20;
         fs::write(&path, &bad).unwrap();
-        assert!(Vault::open(folder.path(), None).is_err(), "byte {at}");
+        assert!(Vault::open(directory.path(), None).is_err(), "byte {at}");
         fs::write(&path, &good[..at]).unwrap();
-        assert!(Vault::open(folder.path(), None).is_err(), "cut to {at}");
+        assert!(Vault::open(directory.path(), None).is_err(), "cut to {at}");
     }
     let mut newer = good;
     newer[8] = 9;
     fs::write(&path, newer).unwrap();
-    let newer = Vault::open(folder.path(), None).unwrap_err();
+    let newer = Vault::open(directory.path(), None).unwrap_err();
     assert!(newer.to_string().ends_with("is of version 9, this release reads 1"), "{newer}");
 }
 
 #[test]
 fn no_debug_output_shows_a_key() {
-    let folder = tempfile::tempdir().unwrap();
-    let vault = Vault::create(folder.path(), Some(&unlock(0xAB))).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let vault = Vault::create(directory.path(), Some(&unlock(0xAB))).unwrap();
     let text = format!("{vault:?}");
     assert!(!text.contains("171") && text.contains("vault"), "{text}");
 }

@@ -68,7 +68,7 @@ async fn a_follower_that_was_away_for_long_catches_up_by_a_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_folder_of_another_node_or_in_use_or_empty_is_refused() {
+async fn a_directory_of_another_node_or_in_use_or_empty_is_refused() {
     let mut cluster = Cluster::start(1).await;
     let host = &mut cluster.hosts[0];
     let another = host.founding(NewCluster::default());
@@ -82,7 +82,7 @@ async fn a_folder_of_another_node_or_in_use_or_empty_is_refused() {
     let text =
         format!("{} belongs to node {}, this is node n9", host.state_dir().display(), host.node_id);
     assert_eq!(other.to_string(), text);
-    let empty = Config { state_dir: host.folder.path().join("none"), ..host.config() };
+    let empty = Config { state_dir: host.directory.path().join("none"), ..host.config() };
     let empty = Manager::restart(empty).await.err().unwrap();
     assert!(matches!(empty, ManagerError::NoState { .. }), "{empty}");
 }

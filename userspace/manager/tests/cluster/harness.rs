@@ -122,7 +122,7 @@ pub struct Host {
     pub member: Member,
     pub node_id: String,
     pub addr: String,
-    pub folder: TempDir,
+    pub directory: TempDir,
     pub timings: Timings,
     pub wire: Wire,
     /// Names by which it finds the others.
@@ -148,7 +148,7 @@ impl Host {
             node_id: member.node_id.clone(),
             member,
             addr: wire.addr.clone(),
-            folder: tempfile::tempdir().unwrap(),
+            directory: tempfile::tempdir().unwrap(),
             timings: timings.clone(),
             wire,
             join_addrs: Vec::new(),
@@ -192,7 +192,7 @@ impl Host {
     }
 
     pub fn state_dir(&self) -> std::path::PathBuf {
-        self.folder.path().join("manager")
+        self.directory.path().join("manager")
     }
 
     #[allow(dead_code, reason = "the durability tests use it")]
@@ -448,7 +448,7 @@ where
     panic!("not within {TEST_TIMEOUT:?}: {what}");
 }
 
-/// Whether a folder holds a file of that name.
-pub fn has_file(folder: &Path, name: &str) -> bool {
-    folder.join(name).exists()
+/// Whether a directory holds a file of that name.
+pub fn has_file(directory: &Path, name: &str) -> bool {
+    directory.join(name).exists()
 }

@@ -1,5 +1,6 @@
-//! Managers in one process: real gRPC on loopback, real logs in temporary folders, real elections.
-//! Each host has a runtime of its own, so that a killed one stops at once with all it served.
+//! Managers in one process: real gRPC on loopback, real logs in temporary directories, real
+//! elections. Each host has a runtime of its own, so that a killed one stops at once with all it
+//! served.
 
 #![allow(clippy::unwrap_used, reason = "the helpers are tests too")]
 

@@ -26,7 +26,7 @@ use crate::harness::{Host, eventually, now, spec};
 /// Major and minor version of this release.
 const RELEASE: &str =
     concat!(env!("CARGO_PKG_VERSION_MAJOR"), ".", env!("CARGO_PKG_VERSION_MINOR"));
-/// What lies in a manager's folder, and in the fixture.
+/// What lies in a manager's directory, and in the fixture.
 const FILES: [&str; 4] = ["vault", "manager", "raft.redb", "snapshot"];
 const SERVICES: usize = 25;
 
@@ -88,41 +88,41 @@ async fn objects(host: &Host) -> Vec<u8> {
 
 /// Writes this release's bytes.
 async fn bless() {
-    let folder = fixture(RELEASE);
-    fs::create_dir_all(&folder).unwrap();
+    let directory = fixture(RELEASE);
+    fs::create_dir_all(&directory).unwrap();
     let (mut host, listener) = host().await;
     let root = Root::found(&[1; 32], now()).signing_ca();
     let new = NewCluster { root: Some(root.clone()), ..NewCluster::default() };
     let founding = host.founding(new);
-    fs::write(folder.join("cluster-id"), founding.cluster_id()).unwrap();
-    fs::write(folder.join("root.pem"), &root.cert_pem).unwrap();
-    fs::write(folder.join("root.key"), &root.key_pem).unwrap();
+    fs::write(directory.join("cluster-id"), founding.cluster_id()).unwrap();
+    fs::write(directory.join("root.pem"), &root.cert_pem).unwrap();
+    fs::write(directory.join("root.key"), &root.key_pem).unwrap();
     host.run(Manager::init(host.config(), founding), listener).await;
     create_with_every_kind_of_object(&host, &names()[0]).await;
     for name in &names()[1..] {
         host.create(name).await.unwrap();
     }
-    fs::write(folder.join("objects"), objects(&host).await).unwrap();
+    fs::write(directory.join("objects"), objects(&host).await).unwrap();
     let snapshot = host.state_dir().join("snapshot");
     eventually("there is a snapshot", || async { snapshot.exists().then_some(()) }).await;
     let files = NodeFiles { record: b"{}".to_vec(), ..NodeFiles::default() };
     let pieces = host.manager().backup(key(), files).await.unwrap();
     let whole: Vec<u8> = pieces.try_concat().await.unwrap();
-    fs::write(folder.join("backup"), whole).unwrap();
+    fs::write(directory.join("backup"), whole).unwrap();
     host.stop().await;
     for name in FILES {
-        fs::copy(host.state_dir().join(name), folder.join(name)).unwrap();
+        fs::copy(host.state_dir().join(name), directory.join(name)).unwrap();
     }
 }
 
 /// A host on a copy of the fixture, with a certificate of today.
-async fn from_fixture(folder: &Path) -> (Host, TcpListener) {
+async fn from_fixture(directory: &Path) -> (Host, TcpListener) {
     let (mut host, listener) = host().await;
     fs::create_dir_all(host.state_dir()).unwrap();
     for name in FILES {
-        fs::copy(folder.join(name), host.state_dir().join(name)).unwrap();
+        fs::copy(directory.join(name), host.state_dir().join(name)).unwrap();
     }
-    let read = |name: &str| fs::read_to_string(folder.join(name)).unwrap();
+    let read = |name: &str| fs::read_to_string(directory.join(name)).unwrap();
     let ca = SigningCa { cert_pem: read("root.pem"), key_pem: read("root.key") };
     let root = Root::open(&ca, now()).unwrap();
     let member = &mut host.member;
@@ -141,14 +141,14 @@ async fn from_fixture(folder: &Path) -> (Host, TcpListener) {
     (host, listener)
 }
 
-async fn serves(host: &Host, folder: &Path) {
+async fn serves(host: &Host, directory: &Path) {
     eventually("it leads and writes", || async { host.writes("zzz").await }).await;
     let mut wanted = names();
     wanted.push("zzz".into());
     assert_eq!(host.services().await.unwrap(), wanted);
     // The fixture of 0.1 has services only.
-    if folder != fixture("0.1") {
-        assert_eq!(objects(host).await, fs::read(folder.join("objects")).unwrap());
+    if directory != fixture("0.1") {
+        assert_eq!(objects(host).await, fs::read(directory.join("objects")).unwrap());
     }
 }
 
@@ -157,31 +157,31 @@ async fn bytes_of_every_release_start_a_manager_that_goes_on() {
     if std::env::var_os("SHOAL_BLESS").is_some() {
         bless().await;
     }
-    for folder in fs::read_dir(fixture("")).unwrap() {
-        let folder = folder.unwrap().path();
-        let (mut host, listener) = from_fixture(&folder).await;
+    for directory in fs::read_dir(fixture("")).unwrap() {
+        let directory = directory.unwrap().path();
+        let (mut host, listener) = from_fixture(&directory).await;
         host.run(Manager::restart(host.config()), listener).await;
-        serves(&host, &folder).await;
+        serves(&host, &directory).await;
         host.stop().await;
 
-        let (mut host, listener) = from_fixture(&folder).await;
+        let (mut host, listener) = from_fixture(&directory).await;
         fs::remove_dir_all(host.state_dir()).unwrap();
-        let bytes = fs::read(folder.join("backup")).unwrap();
+        let bytes = fs::read(directory.join("backup")).unwrap();
         let restored = backup::open(bytes.as_slice(), &key()).unwrap();
         assert_eq!(restored.node_id(), host.node_id);
         let vault = restored.write(&host.state_dir()).unwrap();
         let config = host.config_with(vault);
         host.run(Manager::force_new_cluster(config, host.join_request()), listener).await;
-        serves(&host, &folder).await;
+        serves(&host, &directory).await;
         host.stop().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_of_a_newer_release_is_named_and_left_alone() {
-    let folder = fixture("0.1");
+    let directory = fixture("0.1");
     for (name, version) in [("vault", 8), ("snapshot", 8), ("manager", 8)] {
-        let (host, _listener) = from_fixture(&folder).await;
+        let (host, _listener) = from_fixture(&directory).await;
         let path = host.state_dir().join(name);
         let mut bytes = fs::read(&path).unwrap();
         // `version=1` and little-endian words both have their low byte there.

@@ -18,31 +18,32 @@ use crate::keys::{autolock, is_locked_by, unlock_key, update};
 
 /// A file system in memory of a few megabytes.
 struct SmallDisk {
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl SmallDisk {
-    fn mount(folder: &Path) -> Option<Self> {
-        Self::mount_with(folder, "size=8m,mode=0700")
+    fn mount(directory: &Path) -> Option<Self> {
+        Self::mount_with(directory, "size=8m,mode=0700")
     }
 
-    fn mount_with(folder: &Path, options: &str) -> Option<Self> {
+    fn mount_with(directory: &Path, options: &str) -> Option<Self> {
         if !geteuid().is_root() {
             eprintln!("SKIPPED: needs root");
             return None;
         }
-        std::fs::create_dir_all(folder).unwrap();
-        mount(Some("shoal-test"), folder, Some("tmpfs"), MsFlags::empty(), Some(options)).unwrap();
-        Some(Self { folder: folder.into() })
+        std::fs::create_dir_all(directory).unwrap();
+        mount(Some("shoal-test"), directory, Some("tmpfs"), MsFlags::empty(), Some(options))
+            .unwrap();
+        Some(Self { directory: directory.into() })
     }
 
     fn filler(&self) -> PathBuf {
-        self.folder.join("filler")
+        self.directory.join("filler")
     }
 
     /// Leaves no room for another file.
     fn crowd(&self) {
-        let make = |number: usize| File::create(self.folder.join(format!("empty{number}")));
+        let make = |number: usize| File::create(self.directory.join(format!("empty{number}")));
         assert!((0..10_000).any(|number| make(number).is_err()));
     }
 
@@ -61,7 +62,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        umount2(&self.folder, MntFlags::MNT_DETACH).unwrap();
+        umount2(&self.directory, MntFlags::MNT_DETACH).unwrap();
     }
 }
 
@@ -187,10 +188,10 @@ async fn a_cluster_goes_on_while_one_managers_disk_is_full() {
 
 #[test]
 fn a_vault_on_a_full_disk_keeps_its_lock_and_takes_the_new_one_with_room() {
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path().join("raft");
-    let Some(disk) = SmallDisk::mount(&folder) else { return };
-    let vault = Vault::create(&folder, None).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path().join("raft");
+    let Some(disk) = SmallDisk::mount(&directory) else { return };
+    let vault = Vault::create(&directory, None).unwrap();
     let sealed = vault.seal("x", b"old");
     let key = UnlockKey::from_bytes([5; 32]);
     disk.fill();
@@ -199,12 +200,12 @@ fn a_vault_on_a_full_disk_keeps_its_lock_and_takes_the_new_one_with_room() {
         assert!(refused.starts_with("cannot write "), "{refused}");
     }
     assert!(vault.is_stale(Some(&key), 7) && !vault.has_old_keys());
-    let still = Vault::open(&folder, None).unwrap();
+    let still = Vault::open(&directory, None).unwrap();
     assert_eq!(*still.unseal("x", &vault.seal("x", b"new")).unwrap(), b"new");
     disk.free();
     vault.relock(Some(&key), 7).unwrap();
-    assert!(vault_is_locked(&folder).unwrap());
-    let locked = Vault::open(&folder, Some(&key)).unwrap();
+    assert!(vault_is_locked(&directory).unwrap());
+    let locked = Vault::open(&directory, Some(&key)).unwrap();
     assert_eq!(*locked.unseal("x", &sealed).unwrap(), b"old");
     assert_eq!(*locked.unseal("x", &vault.seal("x", b"new")).unwrap(), b"new");
     drop(disk);

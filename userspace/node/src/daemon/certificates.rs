@@ -16,7 +16,7 @@ use zeroize::Zeroizing;
 
 use super::state::{self, StateError};
 
-const FOLDER: &str = "certificates";
+const DIRECTORY: &str = "certificates";
 const KEY: &str = "node.key";
 const CHAIN: &str = "node.pem";
 const ROOTS: &str = "roots.pem";
@@ -67,19 +67,19 @@ pub struct NodeIdentity {
     pub key: Key,
 }
 
-/// The folder.
+/// The directory.
 pub struct Certificates {
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl Certificates {
     /// In a state directory.
     pub fn new(state: &Path) -> Self {
-        Self { folder: state.join(FOLDER) }
+        Self { directory: state.join(DIRECTORY) }
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.join(name)
+        self.directory.join(name)
     }
 
     /// Keeps the key of a node that has no certificate yet.
@@ -163,11 +163,11 @@ impl Certificates {
 
     fn make(&self) -> Result<(), StateError> {
         let mut builder = std::fs::DirBuilder::new();
-        builder.recursive(true).mode(0o700).create(&self.folder).map_err(|source| StateError::Io {
-            what: "make",
-            path: self.folder.clone(),
-            source,
-        })
+        builder
+            .recursive(true)
+            .mode(0o700)
+            .create(&self.directory)
+            .map_err(|source| StateError::Io { what: "make", path: self.directory.clone(), source })
     }
 
     fn damaged(&self, name: &str, reason: String) -> CertificateError {

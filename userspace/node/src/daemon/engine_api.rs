@@ -156,9 +156,9 @@ fn shown(what: &str, path: &Path) -> String {
 
 /// The path without links: `/var/run` is one to `/run`. The socket itself need not be there.
 fn whole(path: &Path) -> PathBuf {
-    let folder = path.parent().and_then(|folder| folder.canonicalize().ok());
-    match (folder, path.file_name()) {
-        (Some(folder), Some(name)) => folder.join(name),
+    let directory = path.parent().and_then(|directory| directory.canonicalize().ok());
+    match (directory, path.file_name()) {
+        (Some(directory), Some(name)) => directory.join(name),
         _ => path.to_owned(),
     }
 }
@@ -179,7 +179,7 @@ mod tests {
     use super::*;
     use shoal_cli::config::{Environment, Flags, load};
 
-    /// With an engine's socket in the folder, at `engine.sock`.
+    /// With an engine's socket in the directory, at `engine.sock`.
     fn bind(dir: &Path, name: Option<&str>, group: &str) -> anyhow::Result<Option<EngineApi>> {
         let flags = Flags {
             api_socket: name.map(|name| dir.join(name)),

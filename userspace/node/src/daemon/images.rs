@@ -24,7 +24,7 @@ const PACE: Duration = Duration::from_millis(100);
 /// Between looks for images that go by themselves: a disk can fill within minutes.
 const TIDY: Duration = Duration::from_secs(60);
 
-/// The images of this host, which are there before any cluster is. Where their folder cannot be
+/// The images of this host, which are there before any cluster is. Where their directory cannot be
 /// opened, tasks say so that need it, and each tries again.
 pub fn of(config: &Config) -> shoal_images::Images {
     shoal_images::Images::new(shoal_images::Options {

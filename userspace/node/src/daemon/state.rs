@@ -318,7 +318,7 @@ const MEMBERS: [&str; 3] = ["certificates", "raft", "managers.json"];
 /// # Errors
 /// The disk refuses.
 pub fn replace(path: &Path, bytes: &[u8]) -> Result<(), StateError> {
-    let folder = path.parent().expect("a file of ours lies in a folder of ours");
+    let directory = path.parent().expect("a file of ours lies in a directory of ours");
     let mut new = path.as_os_str().to_owned();
     new.push(".new");
     let write = || {
@@ -327,12 +327,12 @@ pub fn replace(path: &Path, bytes: &[u8]) -> Result<(), StateError> {
         file.write_all(bytes)?;
         file.sync_all()?;
         std::fs::rename(&new, path)?;
-        File::open(folder)?.sync_all()
+        File::open(directory)?.sync_all()
     };
     write().map_err(|source| StateError::Io { what: "write", path: path.to_owned(), source })
 }
 
-/// Removes a file or a folder with all that is in it; one that is not there is removed.
+/// Removes a file or a directory with all that is in it; one that is not there is removed.
 ///
 /// # Errors
 /// The disk refuses.
@@ -392,8 +392,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let state = StateDir::open(dir.path()).unwrap();
         state.save(&record()).unwrap();
-        for folder in ["certificates", "raft/deep", "mine"] {
-            std::fs::create_dir_all(dir.path().join(folder)).unwrap();
+        for directory in ["certificates", "raft/deep", "mine"] {
+            std::fs::create_dir_all(dir.path().join(directory)).unwrap();
         }
         std::fs::write(dir.path().join("managers.json"), "[]").unwrap();
         let refused = state.ensure_empty().unwrap_err().to_string();

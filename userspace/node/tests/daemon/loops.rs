@@ -39,18 +39,19 @@ const LOOPS: [&str; 25] = [
     "session",
 ];
 
-/// Starts a daemon whose loops can be made to fail; gives the folder with a file for each of them.
+/// Starts a daemon whose loops can be made to fail; gives the directory with a file for each of
+/// them.
 fn start(hosts: &Hosts) -> PathBuf {
     let faults = hosts.lab.dir().join("faults");
     let _ = std::fs::remove_dir_all(&faults);
-    std::fs::create_dir(&faults).expect("the folder is ours");
+    std::fs::create_dir(&faults).expect("the directory is ours");
     hosts.start_with("n1", &[("SHOAL_TEST_FAULTS", faults.to_str().expect("UTF-8"))]);
     until("it leads", || hosts.shoal("n1", &["node", "ls"]).status.success().then_some(()));
     faults
 }
 
 fn names(faults: &Path) -> BTreeSet<String> {
-    let files = std::fs::read_dir(faults).expect("the folder is ours").flatten();
+    let files = std::fs::read_dir(faults).expect("the directory is ours").flatten();
     files.filter_map(|file| file.file_name().into_string().ok()).collect()
 }
 

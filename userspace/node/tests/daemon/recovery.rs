@@ -102,14 +102,15 @@ fn a_backup_brings_the_cluster_back_and_a_damaged_one_touches_nothing() {
 
 /// Gives a host the certificate that it would have after 100 days without power.
 fn expire(hosts: &Hosts, host: &str, root: &Root, now: Timestamp) {
-    let folder = hosts.state(host).join("certificates");
-    let own = std::fs::read_to_string(folder.join("node.pem")).expect("a member has one");
+    let directory = hosts.state(host).join("certificates");
+    let own = std::fs::read_to_string(directory.join("node.pem")).expect("a member has one");
     let identity = Certificate::from_pem(&own).expect("it is one").identity;
     let key = Key::from_seed(&[hosts.lab.addr(host).octets()[3] + 100; 32]);
     let request = Csr::parse(&shoal_identity::request(&key)).expect("it was just made");
     let chain = root.issue(&request, &identity, now - 100 * DAY, 90 * DAY, [1; 16], "");
-    std::fs::write(folder.join("node.pem"), chain).expect("the folder is ours");
-    std::fs::write(folder.join("node.key"), key.to_pem().as_bytes()).expect("the folder is ours");
+    std::fs::write(directory.join("node.pem"), chain).expect("the directory is ours");
+    std::fs::write(directory.join("node.key"), key.to_pem().as_bytes())
+        .expect("the directory is ours");
 }
 
 #[test]
@@ -225,7 +226,7 @@ struct StateDisk(PathBuf);
 impl StateDisk {
     fn mount(hosts: &Hosts, host: &str) -> Self {
         let path = hosts.state(host);
-        std::fs::create_dir_all(&path).expect("the folder is ours");
+        std::fs::create_dir_all(&path).expect("the directory is ours");
         let options = Some("size=64m,mode=700");
         let mounted = mount(Some("shoal-test"), &path, Some("tmpfs"), MsFlags::empty(), options);
         mounted.expect("root may mount");

@@ -10,8 +10,12 @@ fn read(text: &str, dotenv: &str, other: &str) -> Result<Stack, String> {
     let read = |path: &Path, _| -> io::Result<Vec<u8>> {
         Ok(if path.ends_with(".env") { dotenv } else { other }.into())
     };
-    let outside =
-        HostContext { folder: Path::new("/srv"), profiles: &[], variable: &|_| None, read: &read };
+    let outside = HostContext {
+        directory: Path::new("/srv"),
+        profiles: &[],
+        variable: &|_| None,
+        read: &read,
+    };
     let text = Text { name: "a.yml".to_owned(), bytes: text.into() };
     let stack = Project::read(&[text], &outside).and_then(|project| project.stack("s", &outside));
     stack.map_err(|error| error.to_string())

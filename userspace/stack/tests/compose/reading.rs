@@ -1,4 +1,4 @@
-//! Reads stacks in tests: files of a folder, or texts and nothing else.
+//! Reads stacks in tests: files of a directory, or texts and nothing else.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read as _};
@@ -7,7 +7,7 @@ use std::path::Path;
 use shoal_api::{ContainerSpec, ServiceSpec, TaskSpec};
 use shoal_stack::{HostContext, Project, Stack, Text};
 
-/// Reads texts as files of an empty folder.
+/// Reads texts as files of an empty directory.
 pub fn read(texts: &[&str], variables: &[(&str, &str)]) -> Result<(Project, Stack), String> {
     let text = |(number, text): (usize, &&str)| Text {
         name: format!("{}.yml", ['a', 'b', 'c'][number]),
@@ -32,7 +32,7 @@ pub fn with_env_file(text: &str, variables: &str) -> Stack {
 pub fn checked(text: &str) -> Result<Vec<String>, String> {
     let missing = |_: &Path, _| Err(io::Error::from(io::ErrorKind::NotFound));
     let outside = HostContext {
-        folder: Path::new("/srv"),
+        directory: Path::new("/srv"),
         profiles: &[],
         variable: &|_| None,
         read: &missing,
@@ -42,17 +42,17 @@ pub fn checked(text: &str) -> Result<Vec<String>, String> {
     Ok(notes.map_err(|error| error.to_string())?.iter().map(ToString::to_string).collect())
 }
 
-/// Reads files of a folder below `tests/stacks`.
-pub fn folder(
-    folder: &str,
+/// Reads files of a directory below `tests/stacks`.
+pub fn directory(
+    directory: &str,
     files: &[&str],
     variables: &[(&str, &str)],
     profiles: &[&str],
 ) -> Stack {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stacks").join(folder);
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stacks").join(directory);
     let text = |name: &&str| Text {
         name: (*name).to_owned(),
-        bytes: std::fs::read(folder.join(name)).expect("the file is there"),
+        bytes: std::fs::read(directory.join(name)).expect("the file is there"),
     };
     let texts: Vec<Text> = files.iter().map(text).collect();
     let read = |path: &Path, most: u64| {
@@ -60,11 +60,11 @@ pub fn folder(
         std::fs::File::open(path)?.take(most).read_to_end(&mut bytes)?;
         Ok(bytes)
     };
-    let (project, stack) = load(&texts, &folder, variables, profiles, &read)
-        .unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
+    let (project, stack) = load(&texts, &directory, variables, profiles, &read)
+        .unwrap_or_else(|error| panic!("{}: {error}", directory.display()));
     // What `config` prints can be deployed, and is the same stack.
     let text = Text { name: "again.yml".into(), bytes: project.to_yaml().into_bytes() };
-    let again = load(&[text], &folder, &[], profiles, &read);
+    let again = load(&[text], &directory, &[], profiles, &read);
     let (_, again) = again.unwrap_or_else(|error| panic!("{error}\n{}", project.to_yaml()));
     let specs = |stack: &Stack| -> Vec<ServiceSpec> {
         stack.services.iter().map(|service| service.spec.clone()).collect()
@@ -75,7 +75,7 @@ pub fn folder(
 
 fn load(
     texts: &[Text],
-    folder: &Path,
+    directory: &Path,
     variables: &[(&str, &str)],
     profiles: &[&str],
     read: &dyn Fn(&Path, u64) -> io::Result<Vec<u8>>,
@@ -83,7 +83,7 @@ fn load(
     let variables: BTreeMap<&str, &str> = variables.iter().copied().collect();
     let variable = |name: &str| variables.get(name).map(|&value| value.to_owned());
     let profiles: Vec<String> = profiles.iter().map(|&name| name.to_owned()).collect();
-    let outside = HostContext { folder, profiles: &profiles, variable: &variable, read };
+    let outside = HostContext { directory, profiles: &profiles, variable: &variable, read };
     let project = Project::read(texts, &outside).map_err(|error| error.to_string())?;
     let stack = project.stack("s", &outside).map_err(|error| error.to_string())?;
     Ok((project, stack))

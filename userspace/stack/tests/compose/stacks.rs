@@ -6,7 +6,7 @@ use shoal_api::{
 };
 use shoal_stack::{NAMESPACE_LABEL, Origin, Stack};
 
-use crate::reading::{container, folder, read, spec, task, with_env_file};
+use crate::reading::{container, directory, read, spec, task, with_env_file};
 
 const COMPOSE: &[&str] = &["compose.yml"];
 
@@ -25,7 +25,7 @@ fn ports(stack: &Stack, name: &str) -> Vec<(u32, u32, Protocol)> {
 
 #[test]
 fn a_web_service_with_its_database() {
-    let stack = folder("web", COMPOSE, &[], &[]);
+    let stack = directory("web", COMPOSE, &[], &[]);
     assert_eq!((names(&stack), notes(&stack)), (vec!["s_db", "s_web"], vec![]));
     let web = spec(&stack, "web");
     assert_eq!(container(&stack, "web").image, "registry.example:5000/shop/web:1.4");
@@ -67,7 +67,7 @@ fn a_web_service_with_its_database() {
 
 #[test]
 fn monitoring_on_every_node() {
-    let stack = folder("monitoring", COMPOSE, &[], &[]);
+    let stack = directory("monitoring", COMPOSE, &[], &[]);
     let exporter = container(&stack, "node-exporter");
     assert_eq!(spec(&stack, "node-exporter").mode(), ServiceMode::Global);
     assert!(exporter.args[2].ends_with("|etc)($|/)"), "{:?}", exporter.args);
@@ -89,7 +89,7 @@ fn monitoring_on_every_node() {
 
 #[test]
 fn a_reverse_proxy_that_goes_by_labels() {
-    let stack = folder("proxy", COMPOSE, &[("DOMAIN", "shop.example")], &[]);
+    let stack = directory("proxy", COMPOSE, &[("DOMAIN", "shop.example")], &[]);
     let labels = &spec(&stack, "whoami").labels;
     assert_eq!(labels["traefik.http.routers.whoami.rule"], "Host(`shop.example`)");
     assert_eq!(labels["traefik.http.services.whoami.loadbalancer.server.port"], "80");
@@ -102,7 +102,7 @@ fn a_reverse_proxy_that_goes_by_labels() {
 
 #[test]
 fn a_queue_whose_workers_share_their_settings() {
-    let stack = folder("queue", COMPOSE, &[], &[]);
+    let stack = directory("queue", COMPOSE, &[], &[]);
     assert_eq!(names(&stack), ["s_images", "s_rabbit", "s_mails"]);
     assert_eq!(
         stack.services[2].after,
@@ -123,7 +123,7 @@ fn a_queue_whose_workers_share_their_settings() {
 
 #[test]
 fn jobs_that_run_to_their_end() {
-    let stack = folder("jobs", COMPOSE, &[], &[]);
+    let stack = directory("jobs", COMPOSE, &[], &[]);
     let modes = ["backup", "convert", "migrate"].map(|name| {
         let spec = spec(&stack, name);
         (spec.mode(), spec.replicas)
@@ -145,7 +145,7 @@ fn jobs_that_run_to_their_end() {
 
 #[test]
 fn logs_from_a_file_of_windows() {
-    let stack = folder("logs", COMPOSE, &[], &[]);
+    let stack = directory("logs", COMPOSE, &[], &[]);
     assert_eq!(container(&stack, "elasticsearch").env[2], "xpack.security.enabled=no");
     let udp_too = [(24224, 24224, Protocol::Tcp), (24224, 24224, Protocol::Udp)];
     assert_eq!(ports(&stack, "fluentd"), udp_too);
@@ -165,7 +165,7 @@ fn logs_from_a_file_of_windows() {
 
 #[test]
 fn a_blog_with_files_of_variables() {
-    let stack = folder("blog", COMPOSE, &[("WORDPRESS_DEBUG", "1")], &[]);
+    let stack = directory("blog", COMPOSE, &[("WORDPRESS_DEBUG", "1")], &[]);
     let wordpress = container(&stack, "wordpress");
     assert_eq!(wordpress.image, "wordpress:6.6");
     let env = [
@@ -206,7 +206,7 @@ fn a_variable_without_a_value_has_the_users_or_takes_that_of_the_image_away() {
 
 #[test]
 fn a_name_server_with_all_that_a_container_can_have() {
-    let stack = folder("names", COMPOSE, &[("VERSION", "4")], &[]);
+    let stack = directory("names", COMPOSE, &[("VERSION", "4")], &[]);
     let dns = container(&stack, "dns");
     assert_eq!(dns.hosts, ["10.0.0.1 gateway", "fd00::1 six"]);
     assert_eq!(dns.dns.clone().unwrap().nameservers, ["9.9.9.9"]);
@@ -225,7 +225,7 @@ fn a_name_server_with_all_that_a_container_can_have() {
 #[test]
 fn a_shop_with_settings_for_production_and_parts_of_other_files() {
     let files = &["compose.yml", "production.yml"];
-    let stack = folder("shop", files, &[], &[]);
+    let stack = directory("shop", files, &[], &[]);
     assert_eq!(names(&stack), ["s_web", "s_worker"]);
     let web = container(&stack, "web");
     assert_eq!(
@@ -240,13 +240,13 @@ fn a_shop_with_settings_for_production_and_parts_of_other_files() {
     assert_eq!(worker.env, ["QUEUE=orders", "RETRIES=3"]);
     assert!(worker.mounts[0].source.ends_with("/shop/common/scripts"), "{worker:?}");
     assert_eq!(spec(&stack, "worker").replicas, 2);
-    let development = folder("shop", files, &[], &["development"]);
+    let development = directory("shop", files, &[], &["development"]);
     assert_eq!(names(&development), ["s_mailbox", "s_web", "s_worker"]);
 }
 
 #[test]
 fn dockers_own_example() {
-    let stack = folder("voting", COMPOSE, &[], &[]);
+    let stack = directory("voting", COMPOSE, &[], &[]);
     assert_eq!(names(&stack), ["s_db", "s_redis", "s_vote", "s_worker"]);
     let networks = task(&stack, "worker").networks.iter().map(|it| it.target.as_str());
     assert_eq!(networks.collect::<Vec<_>>(), ["s_backend", "s_frontend"]);

@@ -29,7 +29,7 @@ pub(in crate::executor) fn names() -> Vec<String> {
     [HOSTS, HOSTNAME, RESOLV_CONF].map(str::to_owned).to_vec()
 }
 
-/// Writes the files into the task's folder.
+/// Writes the files into the task's directory.
 ///
 /// * `hostname` - the task's own.
 pub(in crate::executor) fn write(

@@ -5,8 +5,8 @@
 //! has its addresses, and the agent gives the container its networks as it gives them to a task.
 //! Then the container's own command runs. The task ends with the container.
 //!
-//! What a container is to have is in a folder under a key, which the container carries as a label:
-//! its id is not known when it is prepared.
+//! What a container is to have is in a directory under a key, which the container carries as a
+//! label: its id is not known when it is prepared.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -44,13 +44,13 @@ mod hosts;
 
 pub(super) use connect::Connections;
 
-/// Folder in the daemon's with one folder for each of them.
+/// Directory in the daemon's with one directory for each of them.
 pub(crate) const DIR: &str = "attached";
 /// File there with what was asked for.
 const DESIRED_NETWORKS: &str = "networks";
-/// File in the task's folder with the container's first process.
+/// File in the task's directory with the container's first process.
 const PID: &str = "attached.pid";
-/// Label with the key of a container's folder.
+/// Label with the key of a container's directory.
 const LABEL: &str = "shoal.attached";
 /// Length of an engine's short ids, which are the containers' host names.
 const SHORT_ID: usize = 12;
@@ -63,7 +63,7 @@ const FULL: &str = "no address is free";
 const FULL_TIMEOUT: Duration = Duration::from_secs(2);
 /// After a call that could not be taken.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// How often folders are looked for whose container was removed.
+/// How often directories are looked for whose container was removed.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 /// A container that is prepared may be made so much later: its image may still be pulled.
 const CREATE_TIMEOUT: Duration = Duration::from_hours(1);
@@ -104,7 +104,7 @@ pub enum PrepareError {
     /// The managers or the engine did not do their part for a container that runs.
     #[error("the container's networks were not changed: {0}")]
     Unchanged(String),
-    /// The folder cannot be written.
+    /// The directory cannot be written.
     #[error("cannot prepare the container's networks: {0}")]
     Files(#[from] io::Error),
 }
@@ -256,9 +256,9 @@ impl Shared {
 
     /// Keys of the containers that an earlier daemon prepared.
     fn left(&self) -> Vec<String> {
-        let folders = fs::read_dir(self.node.options.state_dir.join(DIR));
-        let folders = folders.into_iter().flatten().filter_map(Result::ok);
-        folders.filter_map(|folder| folder.file_name().into_string().ok()).collect()
+        let directories = fs::read_dir(self.node.options.state_dir.join(DIR));
+        let directories = directories.into_iter().flatten().filter_map(Result::ok);
+        directories.filter_map(|directory| directory.file_name().into_string().ok()).collect()
     }
 
     /// Forgets removed containers.
@@ -408,7 +408,7 @@ pub(super) struct AttachedController {
     node: Arc<Node>,
     container: String,
     task_id: String,
-    /// The task's folder.
+    /// The task's directory.
     dir: PathBuf,
     /// The networks are to go. The container is its user's and stays.
     released: bool,

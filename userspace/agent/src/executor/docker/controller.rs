@@ -39,7 +39,7 @@ const STOP_SIGNAL: &str = "SIGTERM";
 pub(super) struct DockerController {
     task: Task,
     node: Arc<Node>,
-    /// The task's folder.
+    /// The task's directory.
     dir: PathBuf,
     /// The container, once there is one.
     id: Option<String>,
@@ -330,7 +330,7 @@ fn writes_to(container: &ContainerInspectResponse) -> Vec<PathBuf> {
     layer.into_iter().chain(output.map(PathBuf::from)).chain(volumes).collect()
 }
 
-/// The folder that takes what a process writes to its root, where that is an overlay. An engine
+/// The directory that takes what a process writes to its root, where that is an overlay. An engine
 /// whose images are containerd's does not tell it.
 fn upper_layer(pid: u32) -> Option<PathBuf> {
     let mounts = fs::read_to_string(format!("/proc/{pid}/mounts")).ok()?;

@@ -30,7 +30,7 @@ const SECOND: u64 = 1_000_000_000;
 
 /// The output of a task.
 ///
-/// * `dir` - the task's folder: while it is there, a container may still come.
+/// * `dir` - the task's directory: while it is there, a container may still come.
 pub(super) fn stream(engine: Engine, task_id: &str, dir: PathBuf, options: &LogOptions) -> Logs {
     let following = Following {
         engine,

@@ -34,7 +34,7 @@ use self::engine::{Engine, EngineError, Owner, patiently};
 use self::log_config::Learned;
 use super::{Controller, Executor, Logs};
 
-/// File in a task's folder with what the engine was told. Only tasks of this executor have one.
+/// File in a task's directory with what the engine was told. Only tasks of this executor have one.
 const CONTAINER: &str = "container.json";
 /// How long an engine may take to say that it is there.
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
@@ -44,9 +44,9 @@ const PING_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Options {
     /// The engine's socket.
     pub socket: PathBuf,
-    /// Folder that holds one folder per task.
+    /// Directory that holds one directory per task.
     pub tasks_dir: PathBuf,
-    /// The daemon's folder, which tasks must not see.
+    /// The daemon's directory, which tasks must not see.
     pub state_dir: PathBuf,
     /// Binary that is started with `shim` to give a container its secrets.
     pub shim_exe: PathBuf,
@@ -108,7 +108,7 @@ impl Docker {
 
     /// Whether a task began with this executor.
     ///
-    /// * `dir` - the task's folder.
+    /// * `dir` - the task's directory.
     #[must_use]
     pub fn has_begun(dir: &Path) -> bool {
         dir.join(CONTAINER).exists()
@@ -141,7 +141,7 @@ impl Node {
         let owner = self.options.owner();
         let containers = patiently(None, || self.engine.all_of(&owner)).await?;
         for (container_id, task_id) in containers {
-            // A task's folder is there before its containers, and goes after them.
+            // A task's directory is there before its containers, and goes after them.
             if !self.options.tasks_dir.join(&task_id).exists() {
                 tracing::info!(task.id = %task_id, %container_id, "a former task's container goes");
                 patiently(None, || self.engine.remove(&container_id)).await?;

@@ -20,11 +20,12 @@ use super::starter;
 use crate::executor::container::{etc, hostname, is_on_host};
 use crate::executor::{ExecutorError, MemoryFile};
 
-/// First version of the API that mounts a folder of a volume; earlier ones would mount all of it.
+/// First version of the API that mounts a directory of a volume; earlier ones would mount all of
+/// it.
 const SUBPATH_SINCE: (u32, u32) = (1, 45);
 
-/// An empty file in a task's folder, which a container has wherever a secret or a config will cover
-/// it.
+/// An empty file in a task's directory, which a container has wherever a secret or a config will
+/// cover it.
 pub(super) const COVERED: &str = "covered";
 
 /// The task's container, but for its command. Its network comes later, and not from the engine.
@@ -184,7 +185,7 @@ fn mount(
             if source.is_ok_and(|source| source.starts_with(state_dir)) {
                 return Err(ExecutorError(format!(
                     "invalid mount config for type \"bind\": bind source path is in the daemon's \
-                     own folder: {}",
+                     own directory: {}",
                     mount.source
                 )));
             }
@@ -316,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volumes_folder_is_refused_where_the_engine_would_mount_all_of_it() {
+    fn a_volumes_directory_is_refused_where_the_engine_would_mount_all_of_it() {
         let mount = shoal_api::Mount {
             r#type: Kind::Volume.into(),
             source: "data".into(),

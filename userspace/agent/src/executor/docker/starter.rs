@@ -18,7 +18,7 @@ use tokio::net::{UnixListener, UnixStream};
 
 /// The program where the container has it.
 pub(super) const PROGRAM: &str = "/dev/shoal/start";
-/// The program on this host, beside the tasks' folders.
+/// The program on this host, beside the tasks' directories.
 const FILE: &str = "starter";
 
 /// What the program hears: its command begins, and the daemon says why it does not run.
@@ -69,7 +69,7 @@ pub(super) fn listen(task_dir: &Path) -> io::Result<UnixListener> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    // A socket's address holds 108 bytes, a path more: the folder goes in by descriptor.
+    // A socket's address holds 108 bytes, a path more: the directory goes in by descriptor.
     let dir = fs::File::open(task_dir)?;
     let listener =
         UnixListener::bind(format!("/proc/self/fd/{}/{STARTER_SOCKET}", dir.as_raw_fd()))?;

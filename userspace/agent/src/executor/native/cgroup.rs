@@ -85,17 +85,17 @@ impl Cgroups {
         fs::create_dir_all(&task).map_err(|error| failed("make", &task, &error))?;
         let mut made = vec![task.clone()];
         for controller in controllers {
-            let (folder, version) = if trees.enable(controller) {
+            let (directory, version) = if trees.enable(controller) {
                 (task.clone(), Version::Two)
             } else {
                 let old = trees.old.get(controller).ok_or_else(|| missing(controller))?;
                 (old.join(task_id), Version::One)
             };
-            fs::create_dir_all(&folder).map_err(|error| failed("make", &folder, &error))?;
+            fs::create_dir_all(&directory).map_err(|error| failed("make", &directory, &error))?;
             for setting in limits.settings(controller, version)? {
-                apply(&folder, &setting)?;
+                apply(&directory, &setting)?;
             }
-            made.push(folder);
+            made.push(directory);
         }
         made.dedup();
         Ok(made)
@@ -139,20 +139,20 @@ impl Trees {
     /// Gives the tasks a controller of the version 2 tree. `false` when that has none: it may be in
     /// a tree of version 1.
     fn enable(&self, controller: &str) -> bool {
-        let lists = |folder: &Path, file: &str| {
-            let text = fs::read_to_string(folder.join(file)).unwrap_or_default();
+        let lists = |directory: &Path, file: &str| {
+            let text = fs::read_to_string(directory.join(file)).unwrap_or_default();
             text.split_whitespace().any(|listed| listed == controller)
         };
         if !lists(&self.mount, "cgroup.controllers") {
             return false;
         }
-        let mut folders: Vec<&Path> =
+        let mut directories: Vec<&Path> =
             self.root.ancestors().take_while(|path| path.starts_with(&self.mount)).collect();
-        // From the top: a folder has what its parent passes on.
-        folders.reverse();
-        for folder in folders {
-            if !lists(folder, "cgroup.subtree_control") {
-                let file = folder.join("cgroup.subtree_control");
+        // From the top: a directory has what its parent passes on.
+        directories.reverse();
+        for directory in directories {
+            if !lists(directory, "cgroup.subtree_control") {
+                let file = directory.join("cgroup.subtree_control");
                 if let Err(error) = fs::write(&file, format!("+{controller}")) {
                     tracing::warn!(file = %file.display(), controller, %error, "no controller");
                     return false;
@@ -163,8 +163,8 @@ impl Trees {
     }
 }
 
-fn apply(folder: &Path, setting: &Setting) -> Result<(), ExecutorError> {
-    let file = folder.join(setting.file);
+fn apply(directory: &Path, setting: &Setting) -> Result<(), ExecutorError> {
+    let file = directory.join(setting.file);
     if !setting.needed && !file.exists() {
         return Ok(());
     }

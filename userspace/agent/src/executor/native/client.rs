@@ -43,7 +43,7 @@ impl Client {
     }
 
     async fn exchange(&self, request: Request) -> io::Result<Reply> {
-        // A socket's address holds 108 bytes, a path more: the folder goes in by descriptor.
+        // A socket's address holds 108 bytes, a path more: the directory goes in by descriptor.
         let dir = File::open(&self.dir)?;
         let path = format!("/proc/self/fd/{}/{SOCKET}", dir.as_raw_fd());
         let mut stream = UnixStream::connect(path).await?;

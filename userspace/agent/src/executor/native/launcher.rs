@@ -130,7 +130,7 @@ impl Launcher {
     }
 }
 
-/// One message: a task's folder, and its streams.
+/// One message: a task's directory, and its streams.
 fn send(socket: &OwnedFd, words: &[IoSlice<'_>], descriptors: &[RawFd]) -> nix::Result<()> {
     let message = [ControlMessage::ScmRights(descriptors)];
     let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;

@@ -16,8 +16,8 @@ use crate::logs::{Reader, Record};
 /// that are followed cost a look each.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The output in a task's folder. Each turn of the stream reads one block, so its consumer sets the
-/// pace.
+/// The output in a task's directory. Each turn of the stream reads one block, so its consumer sets
+/// the pace.
 pub(super) fn stream(dir: PathBuf, options: &LogOptions) -> Logs {
     let (options, reader) = (options.clone(), None);
     let following = Following { dir, options, until_ns: u64::MAX, reader, seen: false };
@@ -40,7 +40,7 @@ struct Following {
     /// than it is read would never come to one.
     until_ns: u64,
     reader: Option<Reader>,
-    /// The folder was there: when it is not any more, the task is removed.
+    /// The directory was there: when it is not any more, the task is removed.
     seen: bool,
 }
 

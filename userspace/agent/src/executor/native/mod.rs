@@ -1,9 +1,9 @@
 //! Runs tasks without an engine: one shim per task, which outlives the daemon.
 //!
-//! The image is one of the node's (`shoal_images`), or `rootfs:/DIR`, a folder of this host that
+//! The image is one of the node's (`shoal_images`), or `rootfs:/DIR`, a directory of this host that
 //! lies, read-only, below the task's root; `rootfs:/` is the host's own root. What a task writes to
 //! its root goes with it. A task of `rootfs:/` can read what root on the host can read, except the
-//! daemon's own folder. It shares the daemon's session keyring. Seccomp and volume drivers other
+//! daemon's own directory. It shares the daemon's session keyring. Seccomp and volume drivers other
 //! than `local` are not there yet: who asks for them is told so (`spec.rs`).
 
 mod cgroup;
@@ -42,13 +42,13 @@ const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
 /// What the native executor needs to know about its node.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Folder that holds one folder per task.
+    /// Directory that holds one directory per task.
     pub tasks_dir: PathBuf,
-    /// The daemon's folder, which tasks must not see.
+    /// The daemon's directory, which tasks must not see.
     pub state_dir: PathBuf,
     /// Binary whose `shim` subcommand is [`shoal_shim::main`].
     pub shim_exe: PathBuf,
-    /// Folder in a cgroup version 2 tree that holds one cgroup per task.
+    /// Directory in a cgroup version 2 tree that holds one cgroup per task.
     pub cgroup_root: Option<PathBuf>,
     /// What tasks run from.
     pub images: Images,
@@ -100,12 +100,12 @@ impl Executor for Native {
 #[derive(Debug)]
 struct NativeController {
     task: Task,
-    /// The task's folder.
+    /// The task's directory.
     dir: PathBuf,
     client: Client,
     options: Arc<Options>,
     cgroups: Arc<Cgroups>,
-    /// What it runs from, once that is here; never for a folder of this host.
+    /// What it runs from, once that is here; never for a directory of this host.
     image: Option<Ready>,
     /// Held while a volume may be filled from an image: two tasks would do it at once.
     populating: Arc<Mutex<()>>,
@@ -235,7 +235,7 @@ impl Controller for NativeController {
         // Without a container there is nothing to fetch, and `prepare` says why it cannot run.
         let Some(container) = self.container() else { return Ok(()) };
         let name = container.image.clone();
-        if self.image.is_some() || spec::is_folder(&name) {
+        if self.image.is_some() || spec::is_directory(&name) {
             return Ok(());
         }
         let reference =

@@ -25,7 +25,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 /// Runs commands in one task.
 #[derive(Debug)]
 pub(super) struct NativeRunner {
-    /// The task's folder.
+    /// The task's directory.
     dir: PathBuf,
     options: Arc<Options>,
 }

@@ -47,7 +47,7 @@ const ALL_CAPABILITIES: u64 = u64::MAX;
 
 /// What the shim is told; cgroups are the caller's to add. Makes volumes that are missing.
 ///
-/// * `image` - what the task runs from, unless that is a folder of this host.
+/// * `image` - what the task runs from, unless that is a directory of this host.
 pub(super) fn config(
     task: &Task,
     options: &Options,
@@ -61,7 +61,7 @@ pub(super) fn config(
     let container = merged.as_ref().unwrap_or(container);
     let root = match image {
         Some(_) => PathBuf::new(),
-        None => folder(&container.image, &options.state_dir)?,
+        None => directory(&container.image, &options.state_dir)?,
     };
     let argv: Vec<String> = container.command.iter().chain(&container.args).cloned().collect();
     if argv.is_empty() {
@@ -123,17 +123,17 @@ pub(super) fn stop_signal(container: &ContainerSpec) -> Option<i32> {
     }
 }
 
-/// Whether an image reference names a folder of this host.
-pub(crate) fn is_folder(reference: &str) -> bool {
+/// Whether an image reference names a directory of this host.
+pub(crate) fn is_directory(reference: &str) -> bool {
     reference.strip_prefix("rootfs:").is_some_and(|dir| dir.starts_with('/'))
 }
 
-/// The folder that an image reference names; what is in the daemon's own is no image.
-fn folder(reference: &str, state_dir: &Path) -> Result<PathBuf, ExecutorError> {
+/// The directory that an image reference names; what is in the daemon's own is no image.
+fn directory(reference: &str, state_dir: &Path) -> Result<PathBuf, ExecutorError> {
     let missing = || ExecutorError(format!("No such image: {reference}"));
     let dir = reference.strip_prefix("rootfs:").filter(|dir| dir.starts_with('/'));
     let dir = Path::new(dir.ok_or_else(missing)?);
-    // Resolved here, so that the daemon's folder is found inside it.
+    // Resolved here, so that the daemon's directory is found inside it.
     let dir = dir.canonicalize().map_err(|_| missing())?;
     if dir.is_dir() && !dir.starts_with(state_dir) { Ok(dir) } else { Err(missing()) }
 }
@@ -291,7 +291,7 @@ fn bind(mount: &Mount, state_dir: &Path) -> Result<Source, ExecutorError> {
     }
     let path = path.canonicalize().map_err(|_| invalid("bind source path does not exist"))?;
     if path.starts_with(state_dir) {
-        return Err(invalid("bind source path is in the daemon's own folder"));
+        return Err(invalid("bind source path is in the daemon's own directory"));
     }
     let propagation = match mount.propagation() {
         BindPropagation::Rprivate | BindPropagation::Private => Propagation::Private,
@@ -311,7 +311,7 @@ fn propagates(table: &str, path: &Path, propagation: Propagation) -> Result<(), 
     for line in table.lines() {
         let mut fields = line.splitn(7, ' ').skip(4);
         let (Some(point), Some(rest)) = (fields.next(), fields.nth(1)) else { continue };
-        // A later mount on the same folder covers the earlier one.
+        // A later mount on the same directory covers the earlier one.
         if path.starts_with(point) && point.len() >= mount.len() {
             (mount, kinds) = (point, rest.split(" - ").next().unwrap_or_default());
         }
@@ -381,9 +381,10 @@ mod tests {
     }
 
     #[test]
-    fn an_image_is_a_folder_of_this_host() {
+    fn an_image_is_a_directory_of_this_host() {
         let check = |reference: &str, expected: Result<&str, &str>| {
-            let got = folder(reference, Path::new("/nowhere")).map_err(|error| error.to_string());
+            let got =
+                directory(reference, Path::new("/nowhere")).map_err(|error| error.to_string());
             assert_eq!(got, expected.map(PathBuf::from).map_err(str::to_owned));
         };
         check("rootfs:/", Ok("/"));
@@ -393,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn the_daemons_own_folder_is_no_image_and_not_bound() {
+    fn the_daemons_own_directory_is_no_image_and_not_bound() {
         let dir = tempfile::tempdir().unwrap();
         let state = dir.path().canonicalize().unwrap();
         let inside = state.join("certificates");
@@ -403,10 +404,10 @@ mod tests {
         for path in [&state, &inside, &link] {
             let reference = format!("rootfs:{}", path.display());
             let missing = format!("No such image: {reference}");
-            assert_eq!(folder(&reference, &state), Err(ExecutorError(missing)));
+            assert_eq!(directory(&reference, &state), Err(ExecutorError(missing)));
             let mount = Mount { source: path.display().to_string(), ..Mount::default() };
             let error = bind(&mount, &state).unwrap_err().0;
-            assert!(error.contains("is in the daemon's own folder"), "{error}");
+            assert!(error.contains("is in the daemon's own directory"), "{error}");
         }
         std::fs::remove_file(link).unwrap();
     }

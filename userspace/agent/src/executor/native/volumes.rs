@@ -1,8 +1,8 @@
-//! The driver `local`: a volume is a folder in the daemon's.
+//! The driver `local`: a volume is a directory in the daemon's.
 //!
 //! `volumes/NAME/_data` holds what tasks put there, `volumes/NAME/volume.json` what the first task
 //! that used it said of it. A named volume stays until somebody removes it; one without a name is
-//! in its task's own folder and goes with it.
+//! in its task's own directory and goes with it.
 
 use std::collections::BTreeMap;
 use std::fs::DirBuilder;
@@ -23,7 +23,7 @@ use crate::executor::ExecutorError;
 const DATA: &str = "_data";
 /// What is known of a volume.
 const FACTS: &str = "volume.json";
-/// Longest name of a folder in common file systems.
+/// Longest name of a directory in common file systems.
 const NAME_MAX: usize = 255;
 
 /// What is kept of a volume beside its content.
@@ -33,9 +33,9 @@ struct Facts {
     labels: BTreeMap<String, String>,
 }
 
-/// The folder of a volume, made if it is missing.
+/// The directory of a volume, made if it is missing.
 ///
-/// * `state_dir` - the daemon's folder.
+/// * `state_dir` - the daemon's directory.
 /// * `task_dir` - the task's.
 /// * `number` - of the mount among the task's.
 pub(super) fn provide(
@@ -50,30 +50,30 @@ pub(super) fn provide(
     if let Some(option) = mount.driver_options.keys().next() {
         return Err(unsupported(&format!("volume driver option {option:?}")));
     }
-    let folder = if mount.source.is_empty() {
+    let directory = if mount.source.is_empty() {
         task_dir.join(VOLUMES).join(number.to_string())
     } else {
         check_name(&mount.source)?;
         state_dir.join(VOLUMES).join(&mount.source)
     };
-    make(&folder, mount)
-        .map_err(|error| ExecutorError(format!("create {}: {error}", folder.display())))?;
-    Ok(folder.join(DATA))
+    make(&directory, mount)
+        .map_err(|error| ExecutorError(format!("create {}: {error}", directory.display())))?;
+    Ok(directory.join(DATA))
 }
 
-fn make(folder: &Path, mount: &Mount) -> io::Result<()> {
-    make_private(folder)?;
-    if !folder.join(FACTS).exists() {
+fn make(directory: &Path, mount: &Mount) -> io::Result<()> {
+    make_private(directory)?;
+    if !directory.join(FACTS).exists() {
         let facts = Facts { driver: "local".into(), labels: mount.labels.clone() };
         let json = serde_json::to_vec_pretty(&facts).expect("plain fields have a JSON form");
-        replace(&folder.join(FACTS), &json)?;
+        replace(&directory.join(FACTS), &json)?;
     }
-    let data = folder.join(DATA);
+    let data = directory.join(DATA);
     // Who is root in a task is nobody else there: others may enter.
     if data.is_dir() { Ok(()) } else { DirBuilder::new().mode(0o755).create(&data) }
 }
 
-/// Names are folders' names: Docker's rule and words.
+/// Names are directories' names: Docker's rule and words.
 fn check_name(name: &str) -> Result<(), ExecutorError> {
     let first = name.starts_with(|c: char| c.is_ascii_alphanumeric());
     let rest = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-');

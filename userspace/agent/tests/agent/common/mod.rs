@@ -35,7 +35,7 @@ pub fn root() -> bool {
     root
 }
 
-/// Every file below a folder that holds the text.
+/// Every file below a directory that holds the text.
 pub fn holding(dir: &Path, text: &str) -> Vec<String> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {

@@ -1,4 +1,4 @@
-//! One node: a state folder, a cgroup and a kernel that outlive its agents.
+//! One node: a state directory, a cgroup and a kernel that outlive its agents.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -191,7 +191,7 @@ pub fn alive(pid: u32) -> bool {
     !stat.is_empty() && !stat.contains(") Z ")
 }
 
-/// What the task of that folder wrote.
+/// What the task of that directory wrote.
 pub fn output_in(task_dir: &Path) -> String {
     let mut reader = shoal_agent::logs::Reader::open(task_dir, None, 0).unwrap();
     let mut text = String::new();

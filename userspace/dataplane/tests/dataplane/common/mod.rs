@@ -1,5 +1,5 @@
 //! Hosts for tests: network namespaces without names, which are gone when the last descriptor is
-//! closed, and a pin folder each, which is unloaded when the host is dropped.
+//! closed, and a pin directory each, which is unloaded when the host is dropped.
 
 pub mod bpf;
 pub mod cluster;
@@ -55,7 +55,7 @@ pub fn plug_in(switch: &Switch, interface: &str, host: &Netns, address: Ipv4Addr
     switch.plug(&format!("p{}", address.octets()[3]), host, nic).unwrap();
 }
 
-/// A host with a pin folder.
+/// A host with a pin directory.
 pub struct Host {
     pub ns: Netns,
     pub options: Options,
@@ -94,7 +94,7 @@ impl Drop for Host {
         if let Err(error) = self.ns.block_on(|| async move { unload(&options).await }) {
             eprintln!("unload: {error}");
         }
-        // Also when unloading failed half-way: the mount must not outlive the folder.
+        // Also when unloading failed half-way: the mount must not outlive the directory.
         let _ = nix::mount::umount2(self.pin_dir(), nix::mount::MntFlags::MNT_DETACH);
         let _ = self.dir.path();
     }
@@ -252,7 +252,7 @@ pub fn held(plan: &Plan) -> Plan {
     Plan { index: 0, ..plan.clone() }
 }
 
-/// What is in a folder.
+/// What is in a directory.
 pub fn names(dir: &Path) -> Vec<String> {
     let Ok(entries) = std::fs::read_dir(dir) else { return Vec::new() };
     let mut names: Vec<String> =

@@ -100,11 +100,11 @@ impl Cluster {
             node_id: restored.node_id().to_owned(),
             created_at_ns: restored.created_at_ns(),
         };
-        let folder = self.raft_dir();
+        let directory = self.raft_dir();
         let written = async {
             // What a crash leaves of this belongs to nobody.
             self.0.state.save(&Record { phase: Phase::Leaving, ..record.clone() })?;
-            let vault = tokio::task::spawn_blocking(move || restored.write(&folder)).await??;
+            let vault = tokio::task::spawn_blocking(move || restored.write(&directory)).await??;
             self.0.certificates.save(&held, Some(&vault))?;
             self.save(&record)?;
             *self.0.restored.lock().await = Some(vault);

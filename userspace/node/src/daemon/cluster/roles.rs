@@ -1,6 +1,6 @@
 //! Worker becomes manager and manager becomes worker, while tasks and packets go on.
 //!
-//! Each step leaves on disk what the next start makes good: a worker's Raft folder belongs to
+//! Each step leaves on disk what the next start makes good: a worker's Raft directory belongs to
 //! nobody and is removed, and the certificate says which role the cluster gave last.
 
 use std::sync::Arc;

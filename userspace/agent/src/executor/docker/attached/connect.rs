@@ -60,7 +60,7 @@ impl AttachedContainers {
     }
 
     async fn change(&self, request: ConnectContainerRequest) -> Result<(), PrepareError> {
-        // The label is the user's to write, and this is a folder's name.
+        // The label is the user's to write, and this is a directory's name.
         if !usable_id(&request.key) {
             return Err(PrepareError::Unknown);
         }

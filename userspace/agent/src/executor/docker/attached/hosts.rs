@@ -1,8 +1,8 @@
 //! The lines of a container's `/etc/hosts` that give its own addresses.
 //!
 //! The engine writes that file anew at each start, and knows no address of the cluster. It is
-//! changed here by its path in the engine's folder, never through the container's file system. The
-//! container can write to it, so its content is untrusted.
+//! changed here by its path in the engine's directory, never through the container's file system.
+//! The container can write to it, so its content is untrusted.
 
 use std::fs::OpenOptions;
 use std::io::{self, Read as _};
