@@ -1,5 +1,5 @@
 //! Shoal's package on virtual machines with Debian's kernel, systemd and three kinds of network
-//! cards: the tour of `vagrant/README.md`, word by word, and what it does to the cards.
+//! NICs: the tour of `vagrant/README.md`, word by word, and what it does to the NICs.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,7 +10,7 @@ use shoal_tests::machines::{CARDS, CLIENT, CLIENT_ADDR, Machines, wait_for, why_
 use shoal_tests::{debian, needs_root};
 
 const HOSTS: [&str; 3] = ["n1", "n2", "n3"];
-/// What each of them says of its card.
+/// What each of them says of its NIC.
 const WITHOUT_XDP: [&str; 3] =
     ["eth1: its driver has none", "eth1: the driver igb may", "eth1: virtio gives up"];
 /// The tour's service.
@@ -18,7 +18,7 @@ const SERVICE: &str = "shoal service create --name web --replicas 3 -p 8080:80 r
      /usr/bin/shoal responder --port 80";
 /// Everything emulated waits for everything else.
 const EMULATED_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long the cards' links are watched, all of them at once.
+/// How long the NICs' links are watched, all of them at once.
 const WATCHED: Duration = Duration::from_secs(600);
 
 /// Lines of the tour that are commands.
@@ -40,7 +40,7 @@ fn follow(machines: &Machines, line: &str, token: &str) -> Result<String> {
             let command = command.replace("while sleep 0.3", "for try in 1 2 3 4 5 6");
             let (status, said) = with_a_leader(machines, host, &command)?;
             if said.contains("will continue in the background") {
-                // An emulated processor verifies the packet programs for a minute.
+                // An emulated CPU verifies the packet programs for a minute.
                 return wait_for("the node to join", EMULATED_TIMEOUT, || {
                     let state =
                         machines.run(host, "shoal info --format '{{.Swarm.LocalNodeState}}'")?;
@@ -67,7 +67,7 @@ fn with_a_leader(machines: &Machines, host: &str, command: &str) -> Result<(i32,
     })
 }
 
-/// What became of a machine's cards since it booted.
+/// What became of a machine's NICs since it booted.
 fn links(machines: &Machines, host: &str) -> Result<String> {
     machines.run(host, "pidof ip >/dev/null && { grep 'eth[01]' /run/links || true; }")
 }

@@ -18,7 +18,7 @@ pub fn run_all() -> Result<ExitCode> {
     step("fmt", 15, || format::all(true))?;
     step("tidy", 15, || chore("tidy"))?;
     std::thread::scope(|scope| {
-        // It waits for downloads and the disk, while the compiler has the processors.
+        // It waits for downloads and the disk, while the compiler has the CPUs.
         let tools = scope.spawn(|| step("setup", 420, test::install_for_check));
         let built = verify_ebpf().and_then(|()| {
             step("build and clippy", 660, || {

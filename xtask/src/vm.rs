@@ -11,7 +11,7 @@ use crate::shell::need_root;
 use crate::table::Table;
 use crate::{dist, setup};
 
-/// Debian's own kernel, systemd and network cards, emulated by QEMU.
+/// Debian's own kernel, systemd and NICs, emulated by QEMU.
 #[derive(clap::Args)]
 pub struct Args {
     /// Which machines, where several groups are up.
@@ -28,7 +28,7 @@ enum Verb {
         /// How many.
         #[arg(long, default_value_t = 3)]
         nodes: usize,
-        /// Their network cards, one after the other, by QEMU's names [default: e1000e, igb,
+        /// Their NICs, one after the other, by QEMU's names [default: e1000e, igb,
         /// virtio-net-pci].
         #[arg(long, value_name = "CARD")]
         card: Vec<String>,

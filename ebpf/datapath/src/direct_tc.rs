@@ -97,7 +97,7 @@ fn track<F: Family, P: Skb, T: Tables>(
     tables: &T,
     add: Counter,
 ) -> Result<(), Reason> {
-    // Without a virtual address, nothing can clash.
+    // Without a virtual IP, nothing can clash.
     let has_ring = tables.backend(endpoint.backend()).is_some_and(|it| it.service != 0);
     let (ip, error) = read::<F, _, _>(packet, endpoint.vni, tables);
     if !has_ring || error.is_some() || ip.coverage != Coverage::Whole {

@@ -1,6 +1,6 @@
 //! The address of a task that drains or has ended, which proxies and DNS caches still know.
 //!
-//! New connections to it go to the service's other tasks, as if it were the virtual address. While
+//! New connections to it go to the service's other tasks, as if it were the virtual IP. While
 //! the task drains, it has connections of its own there, too. So the client's node remembers which
 //! ones it has led to the service.
 

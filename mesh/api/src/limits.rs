@@ -5,7 +5,7 @@
 
 /// Nodes. Their numbers have 12 bits.
 pub const MOST_NODES: u32 = 4_095;
-/// Rings: one for each service, and one for each of its virtual addresses. Their numbers have 16
+/// Rings: one for each service, and one for each of its virtual IPs. Their numbers have 16
 /// bits.
 pub const MOST_RINGS: u32 = 65_535;
 /// Backends: one for each network of a task. Their numbers have 19 bits.

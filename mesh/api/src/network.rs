@@ -185,7 +185,7 @@ impl ServiceSpec {
         self.task.as_ref().map_or(&[], |task| &task.networks)
     }
 
-    /// Whether the service has a virtual address on each of its networks.
+    /// Whether the service has a virtual IP on each of its networks.
     #[must_use]
     pub fn has_virtual_ips(&self) -> bool {
         self.endpoint.as_ref().map_or(EndpointMode::Vip, EndpointSpec::mode) == EndpointMode::Vip

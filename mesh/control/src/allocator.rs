@@ -382,7 +382,7 @@ pub(crate) fn raft_id(draft: &mut Draft<'_>) -> u64 {
     id
 }
 
-/// Chooses numbers for the rings of a new service and of its virtual addresses.
+/// Chooses numbers for the rings of a new service and of its virtual IPs.
 pub(crate) fn number_rings(draft: &mut Draft<'_>, count: usize) -> Result<Vec<u32>, Refusal> {
     let mut last = cursors(draft).service;
     let mut numbers = Vec::with_capacity(count);

@@ -1,4 +1,4 @@
-//! Overlay networks as users ask for them, and the virtual address of a service on each.
+//! Overlay networks as users ask for them, and the virtual IP of a service on each.
 //!
 //! A network gets its subnet and number (VNI) when it is created. A subnet that the cluster chooses
 //! overlaps with no other. A subnet that a user names may overlap with others as long as no service
@@ -248,7 +248,7 @@ pub(crate) fn check_beside(
     Ok(())
 }
 
-/// Checks the networks of a service and chooses its virtual address on each. The service keeps the
+/// Checks the networks of a service and chooses its virtual IP on each. The service keeps the
 /// addresses that it has. New ones have no number yet.
 fn choose(
     store: &Store,

@@ -1,7 +1,7 @@
 //! Computes the writes that bring a kernel's tables from one plan to another.
 //!
 //! Packets keep coming meanwhile, so after every write the tables are consistent: each frontend and
-//! each virtual address has a ring, whose slots name existing backends of that service, on existing
+//! each virtual IP has a ring, whose slots name existing backends of that service, on existing
 //! nodes. Therefore nodes are added first, then backends, rings and frontends, and removed in the
 //! reverse order.
 //!

@@ -2,7 +2,7 @@
 //!
 //! | Name | Addresses |
 //! | --- | --- |
-//! | a service's name or alias | its virtual address, or its tasks' if it has none |
+//! | a service's name or alias | its virtual IP, or its tasks' if it has none |
 //! | `tasks.` and a service's name or alias | its tasks' |
 //! | a task's name, short id or host name | the task's, unless a service has the same name |
 //!
@@ -36,7 +36,7 @@ pub struct Names {
     /// Backends by network and name, in lower case. The flag says that it is the name of their
     /// service.
     by_name: OrdMap<(u32, String), OrdSet<(u32, bool)>>,
-    /// Networks and names of the virtual addresses, in lower case.
+    /// Networks and names of the virtual IPs, in lower case.
     services: OrdSet<(u32, String)>,
     /// Names by network and address.
     by_address: OrdMap<(u32, IpAddr), String>,

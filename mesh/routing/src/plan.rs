@@ -15,7 +15,7 @@
 //! A port in host mode is a frontend on the task's own node only. It names the task instead of a
 //! ring.
 //!
-//! On overlay networks, a service's virtual address has a ring, and a task's address names the
+//! On overlay networks, a service's virtual IP has a ring, and a task's address names the
 //! task. For a while after a task has ended, its address leads to the ring.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -501,7 +501,7 @@ impl State {
         }
     }
 
-    /// Plans the virtual addresses of services that have tasks, and the addresses of present and
+    /// Plans the virtual IPs of services that have tasks, and the addresses of present and
     /// former tasks on overlay networks.
     fn plan_peers(&mut self, plan: &mut Plan, members: &BTreeMap<u32, Vec<Member>>) {
         self.plan_virtual_ips(plan, members);

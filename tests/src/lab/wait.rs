@@ -1,4 +1,4 @@
-//! Polling with a deadline, at a pace that leaves the processors to what is waited for.
+//! Polling with a deadline, at a pace that leaves the CPUs to what is waited for.
 
 use std::time::{Duration, Instant};
 
@@ -41,7 +41,7 @@ pub fn poll<T>(
         if started.elapsed() > deadline {
             return Err(error.context(format!("waited {deadline:?} for {what}")));
         }
-        // A fifth of a processor at most.
+        // A fifth of a CPU at most.
         std::thread::sleep((tried.elapsed() * 4).clamp(PAUSE_MIN, pause_max));
     }
 }

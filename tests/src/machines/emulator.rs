@@ -8,7 +8,7 @@ const OWN: &str = "qemu-system-x86_64";
 /// Where Debian's packages have what it loads, besides its own directory.
 const FIRMWARE: [&str; 2] = ["/usr/share/seabios", "/usr/lib/ipxe/qemu"];
 
-/// Where `cargo xtask` unpacks a newer one, if the host's own lacks a card.
+/// Where `cargo xtask` unpacks a newer one, if the host's own lacks a NIC.
 #[must_use]
 pub fn newer_qemu() -> PathBuf {
     crate::root().join("target/qemu")

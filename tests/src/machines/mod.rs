@@ -1,7 +1,7 @@
-//! Virtual machines with Debian's own kernel, systemd and udev, and network cards that have a link
+//! Virtual machines with Debian's own kernel, systemd and udev, and NICs that have a link
 //! to lose: what hosts in namespaces cannot show.
 //!
-//! Each has two cards, as Vagrant's machines do: `eth0` with the same address on all of them, and
+//! Each has two NICs, as Vagrant's machines do: `eth0` with the same address on all of them, and
 //! `eth1` on a switch that they share with a client. The switch is in a namespace, which is the
 //! client. QEMU emulates all of it, so that no time that is measured there says anything.
 
@@ -23,7 +23,7 @@ use crate::lab::sweep::is_alive;
 use crate::lab::{self, checked};
 use crate::qemu::processor;
 
-/// Network cards by QEMU's names, each with another driver: the first machine gets the first one.
+/// NICs by QEMU's names, each with another driver: the first machine gets the first one.
 pub const CARDS: [&str; 3] = ["e1000e", "igb", "virtio-net-pci"];
 /// Name of the client among the machines.
 pub const CLIENT: &str = "client";
@@ -41,7 +41,7 @@ const REST: Duration = Duration::from_secs(5);
 const DISK_SIZE: &str = "3G";
 /// Units that a machine of ours starts with.
 const UNITS: [&str; 3] = ["answer", "systemd-networkd", "systemd-network-generator"];
-/// Chores that would only take processor time.
+/// Chores that would only take CPU time.
 const CHORES: [&str; 5] = [
     "apt-daily.timer",
     "apt-daily-upgrade.timer",
@@ -68,7 +68,7 @@ fn all() -> PathBuf {
 }
 
 /// Tries until something holds, as [`lab::wait_for`] does, but rests between tries: each takes the
-/// one processor that a machine has from what is waited for.
+/// one CPU that a machine has from what is waited for.
 ///
 /// # Errors
 /// The last one, once the deadline has passed.
@@ -187,13 +187,13 @@ impl Machines {
         qemu.args(processor()).args(["-smp", "1", "-m", "1G", "-nodefaults"]);
         qemu.args(["-no-user-config", "-display", "none", "-daemonize", "-name"]);
         qemu.arg(self.title(name));
-        // An emulated processor does not speculate, and pays much for the guards against that.
+        // An emulated CPU does not speculate, and pays much for the guards against that.
         qemu.args(["-kernel", "vmlinuz", "-initrd", "initrd", "-append"]).arg(format!(
             "root=/dev/vda rw console=ttyS0 quiet net.ifnames=0 systemd.hostname={name} \
              mitigations=off ip={addr}:::255.255.255.0::eth1:off ip=:::::eth0:dhcp"
         ));
         let drive = format!("file={name}.disk,format=raw,if=virtio,cache=unsafe");
-        // The way out is there, and leads nowhere. Both cards are of one kind: drivers that race
+        // The way out is there, and leads nowhere. Both NICs are of one kind: drivers that race
         // would give the names now to one and now to the other. Behind each, 16 slots on, is room
         // for the virtual ones that `igb` has.
         qemu.args(["-drive", &drive, "-netdev", "user,id=out,restrict=on"]);

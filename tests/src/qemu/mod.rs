@@ -2,7 +2,7 @@
 //!
 //! The guest has that program, what it is linked to, what it reads and calls, or else a disk with a
 //! root of its own. It has no network but its own namespaces. Where this machine lends its
-//! processor by KVM, guests have that; elsewhere, as on most machines that are virtual themselves,
+//! CPU by KVM, guests have that; elsewhere, as on most machines that are virtual themselves,
 //! QEMU emulates one. So a guest's clock says nothing about the code that it runs.
 
 mod initramfs;
@@ -54,7 +54,7 @@ pub fn why_not(version: &str) -> Option<String> {
     }
 }
 
-/// QEMU's options for a guest's processor.
+/// QEMU's options for a guest's CPU.
 pub fn processor() -> [&'static str; 4] {
     let device = File::options().read(true).write(true).open("/dev/kvm");
     let about = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
@@ -66,7 +66,7 @@ pub fn processor() -> [&'static str; 4] {
     }
 }
 
-/// Whether processors can run guests: KVM's device may be there all the same, and no guest boots.
+/// Whether CPUs can run guests: KVM's device may be there all the same, and no guest boots.
 fn can_lend(cpuinfo: &str) -> bool {
     let flags = cpuinfo.lines().find(|line| line.starts_with("flags"));
     flags.is_some_and(|flags| flags.split_whitespace().any(|flag| matches!(flag, "vmx" | "svm")))

@@ -1,4 +1,4 @@
-//! Hosts whose tasks take all of the processor.
+//! Hosts whose tasks take all of the CPU.
 
 use std::collections::BTreeSet;
 use std::fs;

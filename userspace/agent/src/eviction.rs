@@ -89,7 +89,7 @@ impl DiskMonitor {
                 let (state_dir, writers) = (state_dir.clone(), Arc::clone(&watched));
                 let look = tokio::task::spawn_blocking(move || look(&state_dir, &writers));
                 tell.send_replace(look.await.unwrap_or_default());
-                // Where nobody can be blamed, walking through all files must not keep a processor
+                // Where nobody can be blamed, walking through all files must not keep a CPU
                 // busy.
                 pause = CHECK_INTERVAL.max(begun.elapsed() * 10);
             }

@@ -1,4 +1,4 @@
-//! The daemon gets the processor before the tasks of its host.
+//! The daemon gets the CPU before the tasks of its host.
 //!
 //! On a host whose tasks take all of it, a daemon of the same priority waits: its heartbeats come
 //! late, the managers take the node for lost and replace tasks that were well.
@@ -29,7 +29,7 @@ pub fn raise() {
         debug!(%error, "the daemon has the priority of its tasks");
         return;
     }
-    // Linux may share the processor among sessions first (sched(7), "The autogroup feature"): then
+    // Linux may share the CPU among sessions first (sched(7), "The autogroup feature"): then
     // a thread's priority counts within its session only. A session of somebody else stays as it
     // is.
     if getsid(None) == Ok(Pid::this())

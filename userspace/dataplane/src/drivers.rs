@@ -1,7 +1,7 @@
 //! NIC drivers, and the side effects of native XDP on each.
 //!
-//! To most cards it is no small thing when a program comes or goes: the driver makes its queues
-//! anew, and many reset the card. The link is away for seconds then, and who manages the host's
+//! To most NICs it is no small thing when a program comes or goes: the driver makes its queues
+//! anew, and many reset the NIC. The link is away for seconds then, and who manages the host's
 //! network may take its address off meanwhile. None of this can be asked of a driver, so here is
 //! what its source says.
 //!
@@ -9,16 +9,16 @@
 //! before:
 //!
 //! - `sfc`: change a pointer (`efx_xdp_setup_prog`).
-//! - `igb`, `ixgbe`, `ena`: close and open the card, or its queues (`igb_xdp_setup`,
+//! - `igb`, `ixgbe`, `ena`: close and open the NIC, or its queues (`igb_xdp_setup`,
 //!   `ixgbe_xdp_setup`, `ena_xdp_set`); `i40e` resets it (`i40e_xdp_setup`), and so does
 //!   `vmxnet3` (`vmxnet3_xdp_set`, in `drivers/net/vmxnet3`).
 //! - `mlx4_en`, `gve`: stop the port, or its queues (`mlx4_xdp_set`, `gve_set_xdp`).
 //! - `ice`, `mana`: stop the queues (`ice_xdp_setup_prog`, `mana_xdp_set`).
 //! - `mlx5_core`: drop all that comes in until the old queues are closed
 //!   (`mlx5e_switch_priv_channels`).
-//! - `bnxt_en`: close and open the card, also for one program in place of another (`bnxt_xdp_set`).
+//! - `bnxt_en`: close and open the NIC, also for one program in place of another (`bnxt_xdp_set`).
 //!
-//! And `e1000e`, which has no native XDP, resets the card for each change of `rx-vlan-offload`
+//! And `e1000e`, which has no native XDP, resets the NIC for each change of `rx-vlan-offload`
 //! (`e1000_set_features`). Drivers that are not named here count as ones that reset.
 
 /// What comes of a program at a driver's interface.

@@ -4,7 +4,7 @@
 //! be silent meanwhile, and on a busy host be taken for lost; so programs are pinned beside their
 //! maps, and the next process of the same build takes them as they are. The kernel does nothing
 //! when a program is put in its own place; for another one in the place of XDP's, some drivers
-//! restart their card.
+//! restart their NIC.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -72,7 +72,7 @@ fn open(pins: &Pins, options: &Options, object: &[u8]) -> Result<Ebpf, LoadError
         .map_err(|error| LoadError::Feature { feature: "hold the maps", cause: error.into() })
 }
 
-/// Before Linux 6.16, each processor sets 128 places of such a map aside: of a small one, none
+/// Before Linux 6.16, each CPU sets 128 places of such a map aside: of a small one, none
 /// would be left for all.
 fn fragments_max(processors: usize) -> u32 {
     let each = u32::try_from(processors).unwrap_or(u32::MAX).saturating_mul(512);

@@ -131,12 +131,12 @@ pub enum ReplyMode {
 /// Whether and how an uplink gets an XDP program. Without one, TC does its work.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum XdpMode {
-    /// In drivers that are known to take it without a break, else not at all: many reset their card
+    /// In drivers that are known to take it without a break, else not at all: many reset their NIC
     /// for it, and generic XDP costs more than TC.
     #[default]
     Auto,
     /// In the driver, or loading fails; uplinks beside the data path's do without where theirs
-    /// cannot. For cards whose link may go down for a moment, and for a veth whose far end has an
+    /// cannot. For NICs whose link may go down for a moment, and for a veth whose far end has an
     /// XDP program.
     Native,
     /// In the stack, for tests.

@@ -27,7 +27,7 @@ use crate::tables::Settings;
 
 /// How long an uplink with native XDP may be without an address before it is let go.
 ///
-/// A card may lose its link when XDP comes or goes, and the host's network manager takes the
+/// A NIC may lose its link when XDP comes or goes, and the host's network manager takes the
 /// address of a link that was lost. If XDP followed the address, it would go on like this for ever.
 /// So it waits for longer than an address can take to return: a switch with spanning tree lets
 /// nothing through for up to 50 s, and DHCP's fifth question comes after 60 s.

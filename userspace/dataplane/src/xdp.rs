@@ -1,6 +1,6 @@
 //! The XDP program on uplinks: where it runs, and where it does not.
 //!
-//! A card may lose its link each time the program comes or goes: see [`drivers`](crate::drivers).
+//! A NIC may lose its link each time the program comes or goes: see [`drivers`](crate::drivers).
 //! So `auto` puts none where that could be, what was refused is not asked for again, and a program
 //! that is there is swapped in its place.
 

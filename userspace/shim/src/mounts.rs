@@ -53,7 +53,7 @@ const OWN: [&str; 5] = ["proc", "sys", "dev", "run", "tmp"];
 /// Parts of `/proc` that act on the whole host: readable at most. Docker's list.
 const PROC_READ_ONLY: [&str; 5] = ["bus", "fs", "irq", "sys", "sysrq-trigger"];
 /// Parts of `/proc` and `/sys` that tell about the whole host. Docker's list, which has the
-/// [temperature](THERMAL) of each processor, too.
+/// [temperature](THERMAL) of each CPU, too.
 const MASKED: [&str; 12] = [
     "/proc/acpi",
     "/proc/asound",
@@ -69,7 +69,7 @@ const MASKED: [&str; 12] = [
     "/sys/firmware",
 ];
 
-/// Where processors are, and what each tells of its temperature.
+/// Where CPUs are, and what each tells of its temperature.
 const PROCESSORS: &str = "/sys/devices/system/cpu";
 const THERMAL: &str = "thermal_throttle";
 

@@ -3,7 +3,7 @@
 //! They are those that Docker's default profile leaves out: ways to the kernel that reach beyond a
 //! task's namespaces, or that most attacks on it began with. Who has the capability that a call is
 //! for may make it. What Linux got after [`LAST`] is not there for a task, so that its libraries do
-//! without. Programs for other processors, 32-bit ones too, have other numbers and can make no call
+//! without. Programs for other CPUs, 32-bit ones too, have other numbers and can make no call
 //! at all.
 
 use std::io;
@@ -15,7 +15,7 @@ use super::sys;
 /// The last call that was looked at: `removexattrat` of Linux 6.13.
 const LAST: u32 = 466;
 
-/// Of Linux 6.8, with the same number on all processors; libc has no name for it yet.
+/// Of Linux 6.8, with the same number on all CPUs; libc has no name for it yet.
 const LSM_GET_SELF_ATTR: c_long = 459;
 
 // Bits of `include/uapi/linux/capability.h`.
@@ -92,7 +92,7 @@ const REFUSED: [(c_long, u64); 54] = [
     (libc::SYS_vhangup, SYS_TTY_CONFIG),
 ];
 
-/// Calls that only this processor's oldest programs know.
+/// Calls that only this CPU's oldest programs know.
 #[cfg(target_arch = "x86_64")]
 const OLD: [(c_long, u64); 6] = [
     (libc::SYS__sysctl, NOBODY),
@@ -105,7 +105,7 @@ const OLD: [(c_long, u64); 6] = [
 #[cfg(not(target_arch = "x86_64"))]
 const OLD: [(c_long, u64); 0] = [];
 
-/// `struct seccomp_data`: where the call's number, the processor and the first argument's lower
+/// `struct seccomp_data`: where the call's number, the CPU and the first argument's lower
 /// half are.
 const NUMBER: u32 = 0;
 const PROCESSOR: u32 = 4;

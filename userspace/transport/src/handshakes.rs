@@ -30,7 +30,7 @@ const HANDSHAKES: Limits = Limits {
     per_source: 128,
     // Two round trips over a long way.
     silent: Duration::from_millis(250),
-    // All places' handshakes on a slow processor.
+    // All places' handshakes on a slow CPU.
     heard: Duration::from_secs(2),
 };
 /// Connections taken in a row, before those have a turn to say their first words: whoever does not

@@ -91,7 +91,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
         // Without addresses, of which a network has too few.
         let many = stack(&lab, "many", args.services, "replicas: 0, endpoint_mode: dnsrr")?;
         let few = stack(&lab, "few", STACK, "replicas: 1")?;
-        // Its tasks take no processor time from the command.
+        // Its tasks take no CPU time from the command.
         let idle = stack(&lab, "idle", STACK, "replicas: 0")?;
         let deploy = ["stack", "deploy", "--resolve-image", "never", "--compose-file"];
         for host in HOSTS {

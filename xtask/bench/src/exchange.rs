@@ -3,7 +3,7 @@
 //! `wrk` and `iperf3` keep every core busy, so that their own work, and whoever else wants a core,
 //! hide the way between them. Here one client asks a server that does nothing but answer. Both stay
 //! on one core, and so does the kernel with their packets: the time of an exchange is all the
-//! processor time on its way. A round counts by its faster exchanges, and ways are compared within
+//! CPU time on its way. A round counts by its faster exchanges, and ways are compared within
 //! a round, where they met the same machine.
 //!
 //! Every way leads to the same kind of server: a process that the benchmark starts in a task's

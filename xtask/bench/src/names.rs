@@ -2,7 +2,7 @@
 //!
 //! `dnsperf` asks it from inside the task, as the task's own programs would. Beside it stands a
 //! server in the same place that does nothing but send the question back: what the machine and
-//! `dnsperf` itself cost. On a busy machine only the processor time of an answer means something:
+//! `dnsperf` itself cost. On a busy machine only the CPU time of an answer means something:
 //! the daemon waits for its turn like all others.
 
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
@@ -127,7 +127,7 @@ fn measure(lab: &Lab, from: &Path, way: &Way, seconds: u32) -> Result<[f64; FIGU
     Ok([rate, each, percentile(&times, 50), percentile(&times, 99)])
 }
 
-/// What a process has had of the processors since it began.
+/// What a process has had of the CPUs since it began.
 fn processor_time(process: i32) -> Result<Duration> {
     let text =
         std::fs::read_to_string(format!("/proc/{process}/stat")).context("no such process")?;

@@ -143,7 +143,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
 /// The kernel's VXLAN comes first: the others are compared with it.
 fn ways(lab: &Lab) -> Result<(Vec<Way>, Vec<Server>)> {
     for host in lab.nodes() {
-        // As on a card; a veth has it off at first.
+        // As on a NIC; a veth has it off at first.
         lab.inside(&host, || switch::offloads("eth0", &[("gro", true)]))??;
     }
     let [(left, _), (right, address)] = lab.add_bridged_tasks(["n3", "n4"])?;

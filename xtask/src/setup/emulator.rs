@@ -1,4 +1,4 @@
-//! A QEMU that has all network cards, unpacked where machines find it.
+//! A QEMU that has all NICs, unpacked where machines find it.
 
 use std::process::Command;
 

@@ -188,7 +188,7 @@ fn run_suite(suite: &Suite, selection: &Selection, args: &Args, shoal: &Path) ->
 
 impl Selection {
     /// All in one filter. nextest can partition a run only as a whole, and a second run would leave
-    /// processors idle at the end of the first, so the share's tests are named.
+    /// CPUs idle at the end of the first, so the share's tests are named.
     fn filter(&self) -> Result<String> {
         let Some((share, rotating)) = &self.rotating else { return Ok(self.tests.clone()) };
         let mut list = cargo();

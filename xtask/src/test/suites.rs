@@ -11,7 +11,7 @@ pub struct Suite {
     pub when: When,
     pub needs: Needs,
     pub needs_root: bool,
-    /// How many of its tests run at once for each processor: more where they mostly wait.
+    /// How many of its tests run at once for each CPU: more where they mostly wait.
     pub tests_per_cpu: usize,
     /// Seconds that it should take in the check, on two cores.
     pub budget: u64,

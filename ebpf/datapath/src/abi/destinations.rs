@@ -110,9 +110,9 @@ pub struct PeerKey {
 #[repr(C)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Peer {
-    /// The task's backend number; 0 for a virtual address, and once the task has ended.
+    /// The task's backend number; 0 for a virtual IP, and once the task has ended.
     pub backend: u32,
-    /// Number of the ring of the virtual address, or of the task's service; 0 if that has none.
+    /// Number of the ring of the virtual IP, or of the task's service; 0 if that has none.
     pub ring: u16,
     /// Zero, or for a task [`Peer::DRAINING`], [`Peer::ENDED`] or [`Peer::EXPIRED`].
     pub state: u16,

@@ -31,7 +31,7 @@ pub enum InvalidEndpoint {
     /// The service publishes the same port twice.
     #[error("EndpointSpec: duplicate published ports provided")]
     Duplicate,
-    /// In ingress mode a service needs a virtual address, which it does not have with `dnsrr`.
+    /// In ingress mode a service needs a virtual IP, which it does not have with `dnsrr`.
     #[error("EndpointSpec: port published with ingress mode can't be used with dnsrr mode")]
     IngressByName,
     /// Not a network.

@@ -44,7 +44,7 @@ pub(super) struct Routes {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct NodeView(u32, bool, bool);
 
-/// Number of the service, whether it publishes ports, and its virtual addresses.
+/// Number of the service, whether it publishes ports, and its virtual IPs.
 #[derive(Clone, Debug, PartialEq)]
 struct ServiceView(u32, bool, Vec<VirtualIp>);
 

@@ -17,7 +17,7 @@ use crate::id::Id;
 pub enum Claim {
     /// A service's name, until the service is being removed.
     ServiceName(String),
-    /// Number of a ring in the data plane. A service has one, and one for each virtual address.
+    /// Number of a ring in the data plane. A service has one, and one for each virtual IP.
     ServiceNumber(u32),
     /// A port published in ingress mode: protocol, by its protobuf number, and port.
     Port(i32, u32),

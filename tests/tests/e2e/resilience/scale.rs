@@ -1,6 +1,6 @@
-//! A larger cluster: its leader's death, busy processors, and what probing costs.
+//! A larger cluster: its leader's death, busy CPUs, and what probing costs.
 //!
-//! `SHOAL_FULL_LOAD` makes it 30 nodes with 300 tasks, and keeps the processors busy for ten
+//! `SHOAL_FULL_LOAD` makes it 30 nodes with 300 tasks, and keeps the CPUs busy for ten
 //! minutes.
 
 use std::fs;

@@ -27,7 +27,7 @@ fn offloads(ns: &Netns, settings: &str) {
     }
 }
 
-/// Has the veths of a namespace receive as cards do: in batches, and each flow on one processor.
+/// Has the veths of a namespace receive as NICs do: in batches, and each flow on one CPU.
 /// By itself a veth takes that of the sender, who moves: packets would pass each other without any
 /// balancer.
 fn receives_as_cards(ns: &Netns) {
@@ -71,7 +71,7 @@ fn counter(ns: &Netns, name: &str) -> u64 {
 #[test]
 fn gro_packets_and_single_ones_of_a_flow_stay_in_order() {
     needs_root!();
-    // The switch keeps its programs, so it copies each segment, and hosts merge them as cards do.
+    // The switch keeps its programs, so it copies each segment, and hosts merge them as NICs do.
     // Uncopied, single ones are still their sender's, and have another queue in the VXLAN device.
     let cluster = Cluster::new(XdpMode::Off, TcMode::Auto);
     let hosts = || cluster.hosts.iter().map(|host| &host.ns);

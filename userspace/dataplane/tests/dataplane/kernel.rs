@@ -98,7 +98,7 @@ fn a_restart_changes_nothing_that_was_right() {
     });
 }
 
-/// Some cards restart for each new one.
+/// Some NICs restart for each new one.
 #[test]
 fn an_xdp_program_is_swapped_for_another_build_s_only() {
     needs_root!();

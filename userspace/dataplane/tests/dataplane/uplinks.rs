@@ -140,7 +140,7 @@ fn a_link_is_taken_up_when_it_leads_out_and_let_go_without_an_address() {
     }
 }
 
-/// Does to `eth0` for some seconds what a network manager does where XDP resets the card: each time
+/// Does to `eth0` for some seconds what a network manager does where XDP resets the NIC: each time
 /// the program comes or goes, the address is away for two seconds. Returns how often the program
 /// came.
 async fn lose_the_link_for_xdp(host: &Host) -> usize {

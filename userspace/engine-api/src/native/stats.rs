@@ -103,7 +103,7 @@ fn read(task: &Task) -> Value {
     })
 }
 
-/// Time that each processor had until now, in nanoseconds.
+/// Time that each CPU had until now, in nanoseconds.
 fn passed() -> u64 {
     let uptime = fs::read_to_string("/proc/uptime").unwrap_or_default();
     let digits: String = uptime.split(' ').next().unwrap_or_default().replace('.', "");

@@ -44,7 +44,7 @@ use state::StateDir;
 /// How long what still works may take to end in order when the daemon cannot go on: a manager hands
 /// over and closes its log.
 const END: Duration = Duration::from_secs(10);
-/// Threads on hosts with fewer processors. The start of a task holds one up for milliseconds while
+/// Threads on hosts with fewer CPUs. The start of a task holds one up for milliseconds while
 /// the kernel makes its network, and commands must not wait for that.
 const THREADS_MIN: usize = 4;
 const NO_LEVEL: &str = "is not a log level: use error, warn, info, debug or trace, or MODULE=LEVEL";

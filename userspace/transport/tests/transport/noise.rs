@@ -148,7 +148,7 @@ async fn members_that_all_come_at_once_from_one_address_are_all_served() {
     for _ in 0..400 {
         let (client, addr) = (client.clone(), server.addr.clone());
         comers.spawn(async move {
-            // All of them share the server's processors: who came and had no turn to say a
+            // All of them share the server's CPUs: who came and had no turn to say a
             // word may be sent away, and comes again as a daemon does.
             let deadline = Instant::now() + Duration::from_secs(20);
             let channel = loop {

@@ -38,7 +38,7 @@ fn is_up_to_date(world: &World, agent: &Agent) -> bool {
         && wanted.is_some_and(|progress| progress.wanted_index == agent.held)
 }
 
-/// The overlay networks, and the services' virtual addresses on them.
+/// The overlay networks, and the services' virtual IPs on them.
 fn check_networks(store: &Store, agent: &Agent) {
     let networks = agent.networks.values().map(|network| (network.vni, network.name.as_str()));
     let known = store.networks().filter(|network| network.vni != 0);

@@ -28,7 +28,7 @@ const REFUSED: u8 = 1;
 /// Its command begins, and the program itself says why it does not run.
 pub(super) const BEGIN_AND_TELL: u8 = 2;
 
-/// For the processor that this daemon was built for.
+/// For the CPU that this daemon was built for.
 static STARTER: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/starter"));
 
 /// A container's first process, which waits to become the task.

@@ -2,7 +2,7 @@
 //!
 //! A cluster converges in a few hundred milliseconds, and an answer mostly costs well under one.
 //! But where it costs much, of a large cluster or on a slow host, questions one after the other
-//! would take the processor from the very tasks that are waited for: the daemon comes before them.
+//! would take the CPU from the very tasks that are waited for: the daemon comes before them.
 
 use std::time::{Duration, Instant};
 
