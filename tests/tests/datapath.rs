@@ -85,7 +85,7 @@ fn known_flows_stay_in_their_hook_and_rare_packets_go_to_a_stage() {
     check("the task's end of a connection to the outside is noted", None);
     check("VXLAN from the port of probes passes", None);
     check("a SYN is never sent on", Some(Stage::Begin));
-    check("an echo request leaves with another identifier", Some(Stage::Outside));
+    check("an echo request leaves with another identifier", Some(Stage::Egress));
     check("a task of the same node is reached at once", None);
     check("a connection to the task itself is remembered when it begins", Some(Stage::Direct));
     check("a response's round is stored", Some(Stage::Answer));
