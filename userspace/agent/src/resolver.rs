@@ -153,6 +153,10 @@ impl Resolver {
         let query = match question.queries.as_slice() {
             // Changes of zones and notices of them are for others, who may believe this host.
             _ if question.metadata.op_code != OpCode::Query => Err(ResponseCode::NotImp),
+            // RFC 6891, section 6.1.3.
+            _ if question.edns.as_ref().is_some_and(|edns| edns.version() > 0) => {
+                Err(ResponseCode::BADVERS)
+            }
             [query] => Ok(query),
             _ => Err(ResponseCode::FormErr),
         };

@@ -136,6 +136,11 @@ async fn what_is_no_question_is_refused_and_an_answer_is_not_answered() {
     }
     let update = good(|question| question.metadata.op_code = OpCode::Update);
     assert_eq!(code(&update).await, Some(ResponseCode::NotImp));
+    let future = good(|question| {
+        question.edns.insert(Edns::new()).set_version(1);
+    });
+    // BADSIG has the same number, and is what a decoder makes of it.
+    assert_eq!(code(&future).await.map(u16::from), Some(ResponseCode::BADVERS.into()));
     let strange = good(|question| {
         question.queries[0].set_query_type(RecordType::Unknown(65_280));
     });
