@@ -110,39 +110,69 @@ pub enum InvalidContainer {
 
 /// Checks the whole spec of a container.
 pub(super) fn check(container: &ContainerSpec) -> Result<(), InvalidContainer> {
+    // Without `..`, so that a new field does not compile until it is handled.
+    let ContainerSpec {
+        env,
+        dir,
+        labels,
+        mounts,
+        stop_signal,
+        hosts,
+        cap_add,
+        cap_drop,
+        sysctls,
+        oom_score_adj,
+        healthcheck,
+        // Checked by a function of their own, or with the rest of the service.
+        image: _,
+        command: _,
+        args: _,
+        user: _,
+        groups: _,
+        hostname: _,
+        dns: _,
+        ulimits: _,
+        secrets: _,
+        configs: _,
+        pull_options: _,
+        // Any value is valid.
+        stop_grace_period_ns: _,
+        tty: _,
+        read_only: _,
+        init: _,
+    } = container;
     image(&container.image)?;
     no_zero(container)?;
-    if let Some(entry) = container.env.iter().find(|it| it.is_empty() || it.starts_with('=')) {
+    if let Some(entry) = env.iter().find(|it| it.is_empty() || it.starts_with('=')) {
         return Err(InvalidContainer::Env { entry: entry.clone() });
     }
-    if !container.dir.is_empty() && !container.dir.starts_with('/') {
-        return Err(InvalidContainer::Dir { dir: container.dir.clone() });
+    if !dir.is_empty() && !dir.starts_with('/') {
+        return Err(InvalidContainer::Dir { dir: dir.clone() });
     }
     user(container)?;
     hostname(&container.hostname)?;
-    mounts::check(&container.mounts)?;
-    let signal = &container.stop_signal;
-    if !signal.is_empty() && linux::signal(signal).is_none() {
-        return Err(InvalidContainer::Signal { signal: signal.clone() });
+    mounts::check(mounts)?;
+    if !stop_signal.is_empty() && linux::signal(stop_signal).is_none() {
+        return Err(InvalidContainer::Signal { signal: stop_signal.clone() });
     }
-    container.hosts.iter().try_for_each(|line| host(line))?;
+    hosts.iter().try_for_each(|line| host(line))?;
     container.dns.as_ref().map_or(Ok(()), dns)?;
     ulimits(&container.ulimits)?;
-    let mut capabilities = container.cap_add.iter().chain(&container.cap_drop);
+    let mut capabilities = cap_add.iter().chain(cap_drop);
     if let Some(name) = capabilities.find(|name| linux::capability(name).is_none()) {
         return Err(InvalidContainer::Capability { name: name.clone() });
     }
-    let sysctl = container.sysctls.iter().find(|(name, _)| !linux::is_namespaced_sysctl(name));
+    let sysctl = sysctls.iter().find(|(name, _)| !linux::is_namespaced_sysctl(name));
     if let Some((name, value)) = sysctl {
         return Err(InvalidContainer::Sysctl { name: name.clone(), value: value.clone() });
     }
-    if !(-1_000..=1_000).contains(&container.oom_score_adj) {
-        return Err(InvalidContainer::OomScore { value: container.oom_score_adj });
+    if !(-1_000..=1_000).contains(oom_score_adj) {
+        return Err(InvalidContainer::OomScore { value: *oom_score_adj });
     }
-    if container.labels.keys().any(String::is_empty) {
+    if labels.keys().any(String::is_empty) {
         return Err(InvalidContainer::Label);
     }
-    container.healthcheck.as_ref().map_or(Ok(()), health)
+    healthcheck.as_ref().map_or(Ok(()), health)
 }
 
 fn health(config: &HealthConfig) -> Result<(), InvalidContainer> {

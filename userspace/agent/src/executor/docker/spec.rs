@@ -40,7 +40,38 @@ pub(super) fn body(
 ) -> Result<ContainerCreateBody, ExecutorError> {
     let spec = task.spec.clone().unwrap_or_default();
     let container = spec.container.clone().unwrap_or_default();
-    let mounts = container.mounts.iter().map(|it| mount(it, &options.state_dir, api));
+    // Without `..`, so that a new field does not compile until it is handled.
+    let ContainerSpec {
+        image,
+        dir,
+        user,
+        groups,
+        mounts,
+        stop_signal,
+        tty,
+        read_only,
+        init,
+        ulimits,
+        cap_add,
+        cap_drop,
+        oom_score_adj,
+        // Merged with defaults below; the command goes to the starter.
+        command: _,
+        args: _,
+        env: _,
+        hostname: _,
+        labels: _,
+        sysctls: _,
+        // The agent applies these, whatever the runtime.
+        stop_grace_period_ns: _,
+        hosts: _,
+        dns: _,
+        secrets: _,
+        configs: _,
+        pull_options: _,
+        healthcheck: _,
+    } = &container;
+    let mounts = mounts.iter().map(|it| mount(it, &options.state_dir, api));
     let mut mounts = mounts.collect::<Result<Vec<_>, _>>()?;
     // The spec's come in place of ours.
     let is_taken = |mount: &Mount| mounts.iter().any(|told| told.target == mount.target);
@@ -52,14 +83,14 @@ pub(super) fn body(
     let host = HostConfig {
         network_mode: Some(if on_host { "host" } else { "none" }.into()),
         mounts: Some(mounts),
-        readonly_rootfs: Some(container.read_only),
-        init: container.init,
-        group_add: some(&container.groups),
-        cap_add: some(&container.cap_add),
-        cap_drop: some(&container.cap_drop),
+        readonly_rootfs: Some(*read_only),
+        init: *init,
+        group_add: some(groups),
+        cap_add: some(cap_add),
+        cap_drop: some(cap_drop),
         sysctls: Some(sysctls),
-        oom_score_adj: Some(container.oom_score_adj.into()),
-        ulimits: Some(container.ulimits.iter().map(ulimit).collect()),
+        oom_score_adj: Some(i64::from(*oom_score_adj)),
+        ulimits: Some(ulimits.iter().map(ulimit).collect()),
         log_config: spec.log_driver.as_ref().map(|driver| HostConfigLogConfig {
             typ: Some(driver.name.clone()),
             config: Some(driver.options.clone().into_iter().collect()),
@@ -72,16 +103,16 @@ pub(super) fn body(
     Ok(ContainerCreateBody {
         hostname: Some(hostname(task, &container, &options.node_name)?),
         env: Some(environment(task, options, &container)),
-        working_dir: text(&container.dir),
-        user: text(&container.user),
-        stop_signal: text(&container.stop_signal),
-        tty: Some(container.tty),
+        working_dir: text(dir),
+        user: text(user),
+        stop_signal: text(stop_signal),
+        tty: Some(*tty),
         labels: Some(labels.into_iter().collect()),
         // Also for a container of no network, the engine would make a sandbox, and start itself
         // once more to do so: half of what a container's start costs.
         network_disabled: Some(!on_host),
         host_config: Some(host),
-        image: Some(container.image),
+        image: Some(image.clone()),
         ..ContainerCreateBody::default()
     })
 }

@@ -59,11 +59,42 @@ pub(super) fn config(
     let container = container.ok_or_else(|| refusal("no container spec"))?;
     let merged = image.map(|image| merge(container, image.config.clone()));
     let container = merged.as_ref().unwrap_or(container);
+    // Without `..`, so that a new field does not compile until it is handled.
+    let ContainerSpec {
+        command,
+        args,
+        user,
+        groups,
+        tty,
+        read_only,
+        init,
+        oom_score_adj,
+        // Converted below.
+        image: _,
+        env: _,
+        dir: _,
+        hostname: _,
+        labels: _,
+        mounts: _,
+        stop_signal: _,
+        ulimits: _,
+        cap_add: _,
+        cap_drop: _,
+        sysctls: _,
+        // The agent applies these, whatever the runtime.
+        stop_grace_period_ns: _,
+        hosts: _,
+        dns: _,
+        secrets: _,
+        configs: _,
+        pull_options: _,
+        healthcheck: _,
+    } = container;
     let root = match image {
         Some(_) => PathBuf::new(),
         None => directory(&container.image, &options.state_dir)?,
     };
-    let argv: Vec<String> = container.command.iter().chain(&container.args).cloned().collect();
+    let argv: Vec<String> = command.iter().chain(args).cloned().collect();
     if argv.is_empty() {
         return Err(refusal("no command specified"));
     }
@@ -71,7 +102,7 @@ pub(super) fn config(
         .ok_or_else(|| ExecutorError(format!("invalid signal: {}", container.stop_signal)))?;
     let hostname = hostname(task, container, &options.node_name)?;
     let (capabilities, capabilities_needed) = capabilities(container)?;
-    let init = container.init.unwrap_or_default();
+    let init = init.unwrap_or_default();
     if init && capabilities & 1 << SYS_PTRACE != 0 {
         // It could take the daemon's executable from the init, and write to it.
         return Err(unsupported("an init beside the capability SYS_PTRACE"));
@@ -88,12 +119,12 @@ pub(super) fn config(
         layer_on_disk: image.is_some() || !dir.starts_with(&root),
         layers: image.map(|image| image.layers.clone()).unwrap_or_default(),
         stop_signal,
-        read_only: container.read_only,
+        read_only: *read_only,
         root,
         argv,
         dir: container.dir.clone(),
-        user: container.user.clone(),
-        groups: container.groups.clone(),
+        user: user.clone(),
+        groups: groups.clone(),
         cgroups: Vec::new(),
         shim_cgroup: None,
         log: spec
@@ -102,14 +133,14 @@ pub(super) fn config(
         mounts: mounts(task, container, options, dir)?,
         files: Vec::new(),
         etc: etc::names(),
-        tty: container.tty,
+        tty: *tty,
         init,
         rlimits: rlimits(container)?,
         capabilities,
         capabilities_needed,
         sysctls: sysctls(container, is_on_host(task))?,
         host_network: is_on_host(task),
-        oom_score_adj: container.oom_score_adj,
+        oom_score_adj: *oom_score_adj,
         labels,
         hostname,
     })
