@@ -35,7 +35,7 @@ pub struct EndpointSpec {
 pub struct Mount {
     #[prost(enumeration = "MountType", tag = "1")]
     pub r#type: i32,
-    /// Folder or file of the host, or name of a volume. Empty for tmpfs, and for a volume that only
+    /// Directory or file of the host, or name of a volume. Empty for tmpfs, and for a volume that only
     /// this task uses. May contain placeholders.
     #[prost(string, tag = "2")]
     pub source: ::prost::alloc::string::String,
@@ -66,7 +66,7 @@ pub struct Mount {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// `VOLUME` only: the folder of the volume to mount.
+    /// `VOLUME` only: the directory of the volume to mount.
     #[prost(string, tag = "11")]
     pub subpath: ::prost::alloc::string::String,
     /// `TMPFS` only: size in bytes. 0 means the kernel's default.
@@ -98,7 +98,7 @@ pub struct DnsConfig {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ContainerSpec {
-    /// Image name, or `rootfs:/DIR` for a folder of the task's node.
+    /// Image name, or `rootfs:/DIR` for a directory of the task's node.
     #[prost(string, tag = "1")]
     pub image: ::prost::alloc::string::String,
     /// Replaces the image's entrypoint.
@@ -4506,7 +4506,7 @@ pub struct RouteNetwork {
     #[prost(bool, tag = "6")]
     pub attachable: bool,
 }
-/// A service's virtual address on a network. Key: number.
+/// A service's virtual IP on a network. Key: number.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RouteVirtualIp {
     /// Number of its ring, and `RouteBackend.service` of the service's tasks on that network.
@@ -4533,8 +4533,8 @@ pub struct RouteBackend {
     pub number: u32,
     #[prost(string, tag = "2")]
     pub task_id: ::prost::alloc::string::String,
-    /// Number of the ring: the service's on the ingress network, and its virtual address's on other
-    /// networks. 0 if there is no virtual address.
+    /// Number of the ring: the service's on the ingress network, and its virtual IP's on other
+    /// networks. 0 if there is no virtual IP.
     #[prost(uint32, tag = "3")]
     pub service: u32,
     #[prost(uint32, tag = "4")]
@@ -6551,7 +6551,7 @@ pub struct FindTaskRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FindTaskResponse {
-    /// Folder of the host in which the executor keeps the task.
+    /// Directory of the host in which the executor keeps the task.
     #[prost(string, tag = "1")]
     pub dir: ::prost::alloc::string::String,
     /// If a Docker Engine runs the task: the container, and the engine's socket.
