@@ -61,7 +61,12 @@ pub fn abridged(mut all: impl ExactSizeIterator<Item = String>) -> String {
 fn they_have<'v>(values: impl Iterator<Item = &'v str>) -> Option<String> {
     let values: BTreeSet<_> = values.filter(|value| !value.is_empty()).collect();
     let mut values = Vec::from_iter(values);
-    values.sort_by(|a, b| natural(a, b));
+    // Only the first few are named.
+    if values.len() > NAMED_MAX {
+        values.select_nth_unstable_by(NAMED_MAX, |a, b| natural(a, b));
+    }
+    let named = values.len().min(NAMED_MAX);
+    values[..named].sort_by(|a, b| natural(a, b));
     let values = abridged(values.into_iter().map(str::to_owned));
     (!values.is_empty()).then(|| format!(": they have {values}"))
 }

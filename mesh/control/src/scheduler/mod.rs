@@ -24,6 +24,7 @@ mod failures;
 mod filters;
 mod hash;
 mod node_set;
+mod pace;
 mod plan;
 mod succession;
 mod surplus;
@@ -43,6 +44,7 @@ use self::failures::SpecKey;
 use self::filters::Needs;
 use self::hash::{Map, Mix};
 use self::node_set::{NodeInfo, NodeSet};
+use self::pace::Pace;
 use self::plan::Plan;
 use self::succession::FreedCapacity;
 pub(crate) use self::succession::{CapacityCache, Succession};
@@ -58,10 +60,9 @@ use crate::store::Store;
 /// nodes come and go, its reason changes all the time, and telling every task would fill all
 /// batches.
 const TOLD_PER_SECOND: u64 = 1_000;
-/// A reason's details, such as free memory, change with other services' tasks. They are rewritten
-/// at most once in this interval, which grows by [`DETAILS_INTERVAL_PER_TASK`].
+/// A reason's details, such as free memory, change with other services' tasks. A group's are
+/// refreshed at most once in this interval, and within the cluster's [`Pace`].
 const DETAILS_INTERVAL: Duration = Duration::from_secs(5);
-const DETAILS_INTERVAL_PER_TASK: Duration = Duration::from_millis(100);
 
 /// A group: its spec version, and a digest of the host ports, since these may change while tasks
 /// with the old ones wait.
@@ -86,6 +87,7 @@ pub(crate) struct Scheduler {
     cut: bool,
     /// When waiting tasks may be told of a new reason.
     tell_at: Option<Timestamp>,
+    pace: Pace,
 }
 
 /// Waiting tasks with the same needs.
@@ -110,6 +112,8 @@ struct Group {
     quiet_until: Timestamp,
     /// Until then they are not told of other details of the same reason.
     details_until: Timestamp,
+    /// Its turn to refresh the details, once it has asked for one.
+    details_turn: Option<Timestamp>,
     /// Nothing can be done before something changes.
     idle: bool,
 }
@@ -129,6 +133,7 @@ impl Role for Scheduler {
     fn step(&mut self, draft: &mut Draft<'_>, news: &BTreeSet<Touched>, _: &mut StepContext<'_>) {
         let now = draft.now();
         (self.cut, self.tell_at) = (false, None);
+        self.pace.begin_step();
         self.nodes.expire_failures(now);
         for touched in news {
             match touched {
@@ -277,7 +282,6 @@ impl Scheduler {
         if let (Some(filter), Some(row), Some(group)) =
             (fails, self.nodes.row_of(&node), self.groups.get(&key))
         {
-            // The details change only with the node's own tasks, so they need no pace.
             tell(draft, &id, &Reason::on_node(filter, &group.needs, self.nodes.info(row)));
         }
         false
@@ -384,7 +388,7 @@ impl Scheduler {
             }
         }
         if !group.waiting.is_empty() && plan.best().is_none() {
-            let later = group.update_reason(nodes, plan.exclusions(), draft.now());
+            let later = group.update_reason(nodes, plan.exclusions(), &mut self.pace, draft.now());
             self.tell_at = self.tell_at.into_iter().chain(later).min();
             cut |= group.tell(draft);
             group.idle = later.is_none() && group.untold.is_empty();
@@ -414,6 +418,7 @@ impl Group {
             untold: BTreeSet::new(),
             quiet_until: Timestamp(0),
             details_until: Timestamp(0),
+            details_turn: None,
             idle: false,
         }
     }
@@ -461,6 +466,7 @@ impl Group {
         &mut self,
         nodes: &NodeSet,
         exclusions: Vec<Exclusion>,
+        pace: &mut Pace,
         now: Timestamp,
     ) -> Option<Timestamp> {
         let is_same = self.described.is_some() && exclusions == self.reason.typed.exclusions;
@@ -471,16 +477,26 @@ impl Group {
         if now < due {
             return Some(due);
         }
-        // Reading a node costs at most what telling a task does.
-        let read: u64 = exclusions.iter().map(|it| u64::from(it.nodes)).sum();
-        let reason = Reason::in_cluster(exclusions, &self.needs, nodes);
+        let read: u32 = exclusions.iter().map(|it| it.nodes).sum();
         let tasks = u32::try_from(self.waiting.len()).unwrap_or(u32::MAX);
+        if is_same {
+            let turn = *self.details_turn.get_or_insert_with(|| pace.book(tasks, read, now));
+            if now < turn {
+                return Some(turn);
+            }
+        }
+        // Tasks without any reason do not wait for one.
+        if !pace.may_read(read) && self.described.is_some() {
+            return Some(now);
+        }
+        let reason = Reason::in_cluster(exclusions, &self.needs, nodes);
         self.described = Some(nodes.position());
-        self.details_until = now + DETAILS_INTERVAL + DETAILS_INTERVAL_PER_TASK * tasks;
+        (self.details_until, self.details_turn) = (now + DETAILS_INTERVAL, None);
         if reason != self.reason {
             self.reason = reason;
             self.untold.clone_from(&self.waiting);
-            let seconds = read.max(tasks.into()) / TOLD_PER_SECOND;
+            // Reading a node costs at most what telling a task does.
+            let seconds = u64::from(read.max(tasks)) / TOLD_PER_SECOND;
             self.quiet_until = now + Duration::from_secs(seconds);
         }
         None

@@ -38,10 +38,11 @@ impl Reason {
         Self::new(exclusions, is_satisfiable, unmet)
     }
 
-    /// For a task that has its node already.
+    /// For a task that has its node already. Without the free amounts, which would have it
+    /// rewritten whenever another task starts or ends there.
     pub(super) fn on_node(filter: Filter, needs: &Needs, row: &NodeInfo) -> Self {
         let is_satisfiable = oversized(needs, row.node.as_deref().as_slice()).is_empty();
-        let details = (filter == Filter::Resource).then(|| shortage(needs, [row].into_iter()));
+        let details = (filter == Filter::Resource).then(|| shortage(needs, std::iter::empty()));
         let exclusion = Exclusion { filter: filter.into(), nodes: 1 };
         Self::new(vec![exclusion], is_satisfiable, Vec::from_iter(details))
     }
@@ -138,6 +139,11 @@ fn cpus(nanos: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn cpus_are_shown_without_trailing_zeros() {
+        assert_eq!([1_500_000_000, 10_000_000_000, 0].map(cpus), ["1.5", "10", "0"]);
+    }
 
     /// * `counts` - of the first filter, of those for obstacles, and of the others.
     fn check(first: u32, obstacles: [u32; 3], others: [u32; 6], expected: &str) {

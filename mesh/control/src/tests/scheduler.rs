@@ -292,7 +292,9 @@ fn a_task_that_has_its_node_waits_for_that_one() {
     rig.put_service(service("web", &Requirements { cpus: 3, ..Requirements::default() }));
     rig.add_tasks("web", &["n1", "n1"]);
     assert_eq!(rig.store.task("t00001").unwrap().state(), TaskState::Assigned);
-    assert_eq!(rig.err("t00002"), short("3 CPUs", "1 CPUs"));
+    let err = "no suitable node (insufficient resources on 1 node); \
+               a task reserves 3 CPUs, more than is free";
+    assert_eq!(rig.err("t00002"), err);
     rig.end_task("t00001", TaskState::Complete);
     assert_eq!(rig.store.task("t00002").unwrap().state(), TaskState::Assigned);
     rig.add_tasks("web", &["n3"]);
@@ -411,6 +413,40 @@ fn free_resources_in_a_reason_are_rewritten_at_an_interval() {
     let since = |task: &shoal_api::Task| task.status.as_ref().unwrap().timestamp_ns;
     assert_eq!(since(rig.store.task("t00002").unwrap()), since(&told));
     assert_eq!((rig.step(|_| {}), rig.scheduler.deadline()), (0, None));
+}
+
+#[test]
+fn the_details_of_many_services_are_rewritten_in_turns_at_20_tasks_a_second() {
+    let mut rig = rig(&["a"]);
+    rig.put_service(service("small", &Requirements { cpus: 1, ..Requirements::default() }));
+    rig.add_tasks("small", &[""]);
+    for name in (0..100).map(|number| format!("large{number}")) {
+        rig.put_service(service(&name, &Requirements { cpus: 4, ..Requirements::default() }));
+        rig.add_tasks(&name, &["", ""]);
+    }
+    rig.add_tasks("small", &[""]);
+    let (start, mut written) = (rig.scheduler.deadline().unwrap(), 0);
+    while let Some(deadline) = rig.scheduler.deadline() {
+        rig.now = deadline;
+        assert!(deadline >= start + std::time::Duration::from_millis(50) * written);
+        assert_eq!(rig.step(|_| {}), 2);
+        written += 2;
+    }
+    assert_eq!(written, 200);
+}
+
+#[test]
+fn a_shortage_names_the_node_with_most_free_memory_first() {
+    let mut rig = rig(&["a", "a"]);
+    for (name, node, mib) in [("one", "n1", 768), ("two", "n2", 512), ("web", "", 1_000)] {
+        let mut spec = service(name, &Requirements::default());
+        let resources = spec.task.as_mut().unwrap().resources.as_mut().unwrap();
+        resources.reservations.as_mut().unwrap().memory_bytes = mib << 20;
+        rig.put_service(spec);
+        rig.add_tasks(name, &[node]);
+    }
+    let err = rig.err("t00003");
+    assert!(err.ends_with(": n2 has 512MiB of memory, n1 has 256MiB of memory"), "{err}");
 }
 
 #[test]
