@@ -126,6 +126,10 @@ fn name_client<F: Family, P: Skb, T: Tables>(
     if !F::is_host_local(ip.source) {
         return ip.source == ip.destination || ip.source == own;
     }
+    // Its answer would go to the loopback's first address.
+    if ip.source != F::LOCALHOST {
+        return false;
+    }
     if let Some(uplink) = tables.uplink(config.uplink)
         && *F::snat_address(uplink) != [0; 16]
     {

@@ -122,6 +122,10 @@ fn clients() -> Vec<Case> {
             "a client by another of the host's addresses could not be answered",
             &on_host(STRANGER, HERE).tcp(40_000, 9090),
         ),
+        passes(
+            "nor could one at another address of the loopback",
+            &on_host(HOST_NAME, LOCALHOST).tcp(40_000, 9090),
+        ),
         passes("IP options are the host's to refuse", &asked(HERE).header_words(6)),
         host("a service without tasks is refused by the host", &{
             on_host(LOCALHOST, LOCALHOST).tcp_with(SYN, 40_000, 7070)
