@@ -17,6 +17,26 @@ const OWN_ROOT: &str = "rootfs:/";
 /// What tests run in tasks and busybox does not have.
 const TOOLS: [&str; 2] = ["curl", "getent"];
 
+/// What the manual runs in tasks of `nginx`. Add only what the public image has, too: it lacks `ps`
+/// and `kill`, for example.
+const NGINX_TOOLS: [&str; 3] = ["sh", "cat", "hostname"];
+/// As in the public image, but with one worker on any machine.
+const NGINX_CONF: &str = "\
+user nginx;
+worker_processes 1;
+error_log /var/log/nginx/error.log notice;
+pid /run/nginx.pid;
+events {}
+http {
+    access_log /var/log/nginx/access.log;
+    server {
+        listen 80;
+        listen [::]:80;
+        root /usr/share/nginx/html;
+    }
+}
+";
+
 impl Lab {
     /// Image and path of the lab's `shoal` binary in it: [`image`], or the engines'.
     ///
@@ -97,6 +117,38 @@ impl Lab {
             self.docker(&host, &["import", &archive.to_string_lossy(), name])?;
         }
         Ok(name.to_owned())
+    }
+
+    /// The one layer of a stand-in for the public image `nginx`, made of Debian's nginx.
+    ///
+    /// * `with_curl` - its libraries double the layer, which each daemon unpacks.
+    ///
+    /// # Errors
+    /// A program is missing.
+    pub fn nginx_layer(&self, with_curl: bool) -> Result<Vec<u8>> {
+        let (root, archive) = (self.dir().join("nginx"), self.dir().join("nginx.tar"));
+        for directory in ["etc/nginx", "run", "var/lib/nginx", "var/log/nginx"] {
+            fs::create_dir_all(root.join(directory))?;
+        }
+        let (program, page) = ("/usr/sbin/nginx", "/usr/share/nginx/html/index.html");
+        add_program(Path::new(program), &root, program)?;
+        copy_into(Path::new(page), &inside(&root, page))?;
+        for tool in NGINX_TOOLS.into_iter().chain(with_curl.then_some("curl")) {
+            add_program(&which(tool)?, &root, &format!("/bin/{tool}"))?;
+        }
+        for (file, text) in [
+            ("etc/nginx/nginx.conf", NGINX_CONF),
+            ("etc/passwd", "root:x:0:0::/root:/bin/sh\nnginx:x:101:101::/nonexistent:/bin/false\n"),
+            ("etc/group", "root:x:0:\nnginx:x:101:\n"),
+        ] {
+            fs::write(root.join(file), text)?;
+        }
+        symlink("/dev/stdout", root.join("var/log/nginx/access.log"))?;
+        symlink("/dev/stderr", root.join("var/log/nginx/error.log"))?;
+        // Whatever this process's umask is, the worker must be able to read the page.
+        checked("chmod", &Command::new("chmod").args(["-R", "a+rX"]).arg(&root).output()?)?;
+        pack(&root, &archive)?;
+        Ok(fs::read(archive)?)
     }
 }
 

@@ -3,14 +3,22 @@
 //! On each page, what stands between "```sh" and "```" runs in order on the first host of a fresh
 //! cluster, and after "```sh HOST" on that one. What cannot run in a lab, and what commands print,
 //! is "```text" there.
+//!
+//! The image `nginx` comes from a mirror on the client's host, which has a stand-in for the public
+//! one.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use serde_json::json;
 use shoal_tests::cluster::Cluster;
+use shoal_tests::images::{Registry, saved};
+use shoal_tests::lab::CLIENT;
 use shoal_tests::lab::underlay::Underlay;
 use shoal_tests::{needs_root, root};
+
+use crate::images::registry;
 
 /// Commands that the manual tells to run together.
 #[derive(Debug, PartialEq, Eq)]
@@ -46,17 +54,70 @@ fn blocks(page: &str) -> Vec<Block> {
     blocks
 }
 
-/// Runs a page; without blocks there would be nothing to check.
-fn follow(letter: &str, page: &str) {
-    needs_root!();
-    let text = fs::read_to_string(root().join("docs").join(page)).expect("the page is there");
-    run(&Cluster::up(letter, 3), page, &text);
+/// Gives hosts without daemons a mirror that has `nginx`, if the commands of `text` name it.
+fn mirror_for(cluster: &mut Cluster, text: &str) -> Option<Registry> {
+    let commands: String = blocks(text).into_iter().map(|block| block.commands).collect();
+    if !commands.contains("nginx") {
+        return None;
+    }
+    let mirror = registry(cluster, 5000, false);
+    let config = json!({
+        "Cmd": ["nginx", "-g", "daemon off;"],
+        "Env": ["PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"],
+        "ExposedPorts": { "80/tcp": {} },
+        "StopSignal": "SIGQUIT",
+    });
+    // At the start of a line, `curl` runs on the host.
+    let with_curl = commands.lines().any(|line| line.find("curl").is_some_and(|at| at > 0));
+    let layer = cluster.must(cluster.lab.nginx_layer(with_curl));
+    let archive = cluster.lab.dir().join("nginx-image.tar");
+    fs::write(&archive, saved("nginx:latest", &config, &[layer])).expect("the lab's directory");
+    // With its digest, the layer stays uncompressed: a debug build takes seconds to inflate it.
+    let copy = "skopeo --insecure-policy copy --quiet --dest-tls-verify=false --preserve-digests";
+    let (from, to) = (archive.display(), mirror.name("library/nginx:latest"));
+    cluster.must(cluster.lab.sh(CLIENT, &format!("{copy} 'docker-archive:{from}' docker://{to}")));
+    let (address, url) = (mirror.addr.to_string(), format!("http://{}", mirror.addr));
+    cluster.lab.set("SHOAL_REGISTRY_MIRRORS", &url);
+    // A daemon looks up the public registry's name even if its mirror responds. This keeps the C
+    // library from sending the query to this machine's DNS server.
+    cluster.lab.set("RES_OPTIONS", "attempts:0");
+    if cluster.lab.has_engines() {
+        // An engine pulls by itself, and the lab keeps one that already runs.
+        let options =
+            ["--live-restore", "--insecure-registry", &address, "--registry-mirror", &url];
+        let cluster = &*cluster;
+        std::thread::scope(|scope| {
+            for host in cluster.lab.nodes() {
+                scope.spawn(move || cluster.must(cluster.lab.start_engine(&host, &options)));
+            }
+        });
+    }
+    Some(mirror)
 }
 
-/// Commands have a worker's token in `$TOKEN` once there is a cluster.
-fn run(cluster: &Cluster, page: &str, text: &str) {
+/// Runs a page; without blocks there would be nothing to check.
+fn follow(letter: &str, page: &str) {
+    follow_and_expect(letter, &[], page);
+}
+
+/// Runs a page whose commands must print each of `expected`.
+fn follow_and_expect(letter: &str, expected: &[&str], page: &str) {
+    needs_root!();
+    let text = fs::read_to_string(root().join("docs").join(page)).expect("the page is there");
+    let mut cluster = Cluster::hosts(letter, 3);
+    let _mirror = mirror_for(&mut cluster, &text);
+    cluster.must(cluster.lab.form());
+    let printed = run(&cluster, page, &text);
+    for part in expected {
+        assert!(printed.contains(part), "docs/{page} did not print {part:?}:\n{printed}");
+    }
+}
+
+/// Gives what the commands printed. They have a worker's token in `$TOKEN` once there is a cluster.
+fn run(cluster: &Cluster, page: &str, text: &str) -> String {
     let blocks = blocks(text);
     assert!(!blocks.is_empty(), "{page} has no commands");
+    let mut printed = String::new();
     for Block { line, host, commands } in blocks {
         let mut shell = cluster.lab.command(&host, "sh");
         if commands.contains("$TOKEN") {
@@ -69,12 +130,18 @@ fn run(cluster: &Cluster, page: &str, text: &str) {
             "docs/{page}:{line}: {}\n{commands}{out}{err}",
             output.status
         );
+        assert!(
+            !err.contains("could not be accessed on a registry"),
+            "docs/{page}:{line}: the mirror lacks an image\n{commands}{err}"
+        );
+        printed += &out;
     }
+    printed
 }
 
 #[test]
 fn the_readme_works_as_it_stands() {
-    follow("mx", "../README.md");
+    follow_and_expect("mx", &["Welcome to nginx!"], "../README.md");
 }
 
 #[test]
@@ -84,7 +151,7 @@ fn the_tutorial_works_as_it_stands() {
 
 #[test]
 fn services_run_as_their_page_says() {
-    follow("ms", "services.md");
+    follow_and_expect("ms", &["(4/4 completed)   nginx:latest"], "services.md");
 }
 
 #[test]
@@ -100,7 +167,8 @@ fn clusters_form_on_other_networks_as_their_page_says() {
     let underlays = [Underlay::Vpn, Underlay::Nat, Underlay::Ipv6Only, Underlay::Lan];
     assert_eq!(sections.len(), underlays.len());
     for (section, underlay) in sections.into_iter().zip(underlays) {
-        let cluster = Cluster::hosts_on("mu", 2, underlay);
+        let mut cluster = Cluster::hosts_on("mu", 2, underlay);
+        let _mirror = mirror_for(&mut cluster, section);
         ["n1", "n2"].iter().for_each(|host| cluster.must(cluster.lab.start(host)));
         run(&cluster, "underlays.md", section);
     }
@@ -133,7 +201,7 @@ fn failures_are_met_as_their_page_says() {
 
 #[test]
 fn troubles_are_found_as_their_page_says() {
-    follow("mr", "troubleshooting.md");
+    follow_and_expect("mr", &["10.88.0.100 - - ", "\"GET / HTTP/1.1\" 200"], "troubleshooting.md");
 }
 
 #[test]

@@ -56,7 +56,7 @@ const TEST: [Tool; 14] = [
     // A Docker Engine.
     ("dockerd", "docker.io"),
 ];
-/// Programs that tests run as services.
+/// Programs that tests run as services. The manual's image `nginx` is made of the first.
 const PROGRAMS: [Tool; 4] = [
     ("nginx", "nginx"),
     ("redis-server", "redis-server"),
