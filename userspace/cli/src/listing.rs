@@ -97,7 +97,7 @@ impl Listing {
             }
             (false, Format::Columns(template)) => {
                 let cells = |text: &str| text.split('\t').map(str::to_owned).collect();
-                let header = template.render(&self.header(template));
+                let header = template.render_header(&self.header(template));
                 let rows = rows.map(|row| cells(&template.render_row(&self.json(row))));
                 align(&std::iter::once(cells(&header)).chain(rows).collect::<Vec<_>>())
             }

@@ -47,20 +47,33 @@ impl Template {
 
     /// Fills it with an object's fields.
     pub fn render(&self, object: &Value) -> String {
-        self.fill(object, false)
+        self.fill(object, Target::Document)
     }
 
     /// The same for one row of a list, where a value's line feeds and tabs would forge others.
     pub fn render_row(&self, object: &Value) -> String {
-        self.fill(object, true)
+        self.fill(object, Target::Row)
     }
 
-    fn fill(&self, object: &Value, is_row: bool) -> String {
+    /// The same for the header of a table.
+    pub fn render_header(&self, headers: &Value) -> String {
+        self.fill(headers, Target::Header)
+    }
+
+    fn fill(&self, object: &Value, target: Target) -> String {
         let variables = vec![("$", object.clone())];
-        let mut renderer = Renderer { text: String::new(), is_row, variables };
+        let mut renderer = Renderer { text: String::new(), target, variables };
         let _ends = renderer.fill(&self.nodes, object);
         renderer.text
     }
+}
+
+/// What a template is rendered as.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Target {
+    Document,
+    Row,
+    Header,
 }
 
 /// Whether a loop's item is filled to its end.
@@ -78,7 +91,7 @@ enum LoopControl {
 /// A template on its way to text.
 struct Renderer<'t> {
     text: String,
-    is_row: bool,
+    target: Target,
     /// The innermost comes last; `$` is the whole object.
     variables: Vec<(&'t str, Value)>,
 }
@@ -107,7 +120,7 @@ impl<'t> Renderer<'t> {
             }
             Node::Show(pipe) => {
                 let text = functions::text(&self.value(pipe, dot));
-                match self.is_row && !lays_out(pipe) {
+                match self.target == Target::Row && !lays_out(pipe) {
                     true => self.text += &escape::terminal(&text),
                     false => self.text += &output::lines(&text),
                 }
@@ -191,6 +204,12 @@ impl<'t> Renderer<'t> {
             let mut values: Vec<Value> = operands.iter().map(|it| self.operand(it, dot)).collect();
             values.extend(value.take());
             value = match function {
+                Some(function)
+                    if self.target == Target::Header
+                        && functions::KEEP_HEADERS.contains(&function.as_str()) =>
+                {
+                    values.into_iter().next()
+                }
                 Some(function) => Some(functions::call(function, &values)),
                 None => values.into_iter().next(),
             };
@@ -314,6 +333,12 @@ mod tests {
         let template =
             Template::parse("{{.ID}}\\t{{if .Self}}{{upper .Spec.Role}}{{end}}").unwrap();
         assert_eq!(template.fields().collect::<Vec<_>>(), ["ID", "Self", "Role"]);
+    }
+
+    #[test]
+    fn functions_leave_headers_as_they_are() {
+        let template = Template::parse(r#"{{lower .A}} {{split .A ":"}} {{.A | json}}"#).unwrap();
+        assert_eq!(template.render_header(&json!({ "A": "NAME" })), "NAME NAME NAME");
     }
 
     #[test]

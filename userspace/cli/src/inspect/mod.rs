@@ -107,11 +107,11 @@ fn escaped(value: &Value) -> Value {
 pub fn formatted(documents: &[Value], format: Option<&Format>) -> anyhow::Result<String> {
     let all = documents.iter();
     Ok(match format {
-        None | Some(Format::Table | Format::Columns(_)) => {
+        None | Some(Format::Table) => {
             printable_json(&serde_json::to_string_pretty(documents)?) + "\n"
         }
         Some(Format::Json) => all.map(|document| json_line(document) + "\n").collect(),
-        Some(Format::Template(template)) => {
+        Some(Format::Template(template) | Format::Columns(template)) => {
             all.map(|document| format!("{}\n", template.render(document))).collect()
         }
     })

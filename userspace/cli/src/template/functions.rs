@@ -16,6 +16,10 @@ pub const NAMES: [&str; 23] = [
     "or", "pad", "print", "printf", "println", "slice", "split", "title", "truncate", "upper",
 ];
 
+/// Those that leave a table's header as it is, as in Docker.
+pub const KEEP_HEADERS: [&str; 7] =
+    ["join", "json", "lower", "split", "title", "truncate", "upper"];
+
 /// Whether Go takes a value for true: not false, zero, empty or missing.
 pub fn is_true(value: &Value) -> bool {
     match value {
@@ -112,6 +116,10 @@ fn order(one: &Value, other: &Value) -> Option<Ordering> {
     match (one, other) {
         (Value::Number(one), Value::Number(other)) => one.as_f64()?.partial_cmp(&other.as_f64()?),
         (Value::String(one), Value::String(other)) => Some(one.cmp(other)),
+        // JSON omits the fields that have Go's zero value.
+        (Value::Null, Value::Number(other)) => 0.0_f64.partial_cmp(&other.as_f64()?),
+        (Value::Number(one), Value::Null) => one.as_f64()?.partial_cmp(&0.0),
+        (Value::Null, other) | (other, Value::Null) => (!is_true(other)).then_some(Ordering::Equal),
         (one, other) => (one == other).then_some(Ordering::Equal),
     }
 }
@@ -199,6 +207,10 @@ mod tests {
         check("and", json!([1, 0, 2]), json!(0));
         check("or", json!([0, "", "a"]), json!("a"));
         check("eq", json!([2, 1, 2]), json!(true));
+        check("eq", json!([null, ""]), json!(true));
+        check("eq", json!([null, false]), json!(true));
+        check("eq", json!([null, "a"]), json!(false));
+        check("lt", json!([null, 1]), json!(true));
         check("ne", json!(["a", 1]), json!(true));
         check("lt", json!(["a", "b"]), json!(true));
         check("le", json!([2, 2.0]), json!(true));
