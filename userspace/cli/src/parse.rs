@@ -25,7 +25,12 @@ pub fn truth(text: &str) -> Result<bool, String> {
 
 /// `64m`, `1.5GiB`, `512`: bytes, with units of 1024.
 pub fn bytes(text: &str) -> Result<u64, String> {
-    shoal_api::size::parse(text).map_err(|_| format!("invalid size: '{text}'"))
+    // Less than a byte would count as 0, which removes a limit.
+    let is_whole = |bytes: &u64| *bytes > 0 || !text.contains(|c| matches!(c, '1'..='9'));
+    shoal_api::size::parse(text)
+        .ok()
+        .filter(is_whole)
+        .ok_or_else(|| format!("invalid size: '{text}'"))
 }
 
 /// As [`bytes`], and -1 for no limit.
@@ -256,7 +261,7 @@ mod tests {
         check("64MB", 64 << 20);
         check("1.5GiB", 3 << 29);
         check("1 g", 1 << 30);
-        for bad in ["", "m", "-1", "1x", "1i", "9999999p", "1..5m"] {
+        for bad in ["0.5", "", "m", "-1", "1x", "1i", "9999999p", "1..5m"] {
             assert_eq!(bytes(bad), Err(format!("invalid size: '{bad}'")), "{bad}");
         }
         assert_eq!(bytes_or_unlimited("-1"), Ok(-1));

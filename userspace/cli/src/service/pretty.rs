@@ -5,8 +5,8 @@ use std::fmt::{Display, Result, Write as _};
 use serde::Deserialize;
 use serde_json::Value;
 use shoal_docker_model::{
-    ContainerSpec, EndpointSpec, File, LogDriver, Mode, Placement, Port, Resources, ServiceSpec,
-    UpdateConfig,
+    ContainerSpec, EndpointSpec, File, HealthConfig, LogDriver, Mode, Placement, Port, Resources,
+    ServiceSpec, UpdateConfig,
 };
 
 use crate::human::{ago, bytes, go_duration};
@@ -38,7 +38,8 @@ fn write(out: &mut String, service: &Value, now_ns: u64) -> Result {
     if let Some(config) = &spec.rollback {
         update(out, config, "Rollback", "Rollback order:   ")?;
     }
-    container(out, &spec.task.container.unwrap_or_default())?;
+    let container_spec = spec.task.container.unwrap_or_default();
+    container(out, &container_spec)?;
     if let Some(driver) = &spec.task.log_driver {
         log_driver(out, driver)?;
     }
@@ -50,7 +51,16 @@ fn write(out: &mut String, service: &Value, now_ns: u64) -> Result {
         writeln!(out, "Networks: {} ", networks.join(" "))?;
     }
     let ports: Vec<Port> = typed(&service["Endpoint"]["Ports"]);
-    endpoint(out, &spec.endpoint.unwrap_or_default(), &ports)
+    endpoint(out, &spec.endpoint.unwrap_or_default(), &ports)?;
+    container_spec.healthcheck.map_or(Ok(()), |check| healthcheck(out, &check))
+}
+
+fn healthcheck(out: &mut String, check: &HealthConfig) -> Result {
+    writeln!(out, " Healthcheck:\n  Interval = {}", go_duration(check.interval_ns))?;
+    writeln!(out, "  Retries = {}", check.retries)?;
+    writeln!(out, "  StartPeriod =\t{}", go_duration(check.start_period_ns))?;
+    writeln!(out, "  Timeout =\t{}", go_duration(check.timeout_ns))?;
+    section(out, "  Tests", check.test.iter().map(|word| format!("\tTest = {word}")))
 }
 
 /// A part of the document, in which the caller has escaped all text and named the networks.
@@ -222,6 +232,19 @@ mod tests {
 
     use super::*;
     use crate::inspect::Document as _;
+
+    #[test]
+    fn a_health_check_is_shown() {
+        let check =
+            serde_json::json!({ "Test": ["CMD", "true"], "StartPeriod": 120_000_000_000_u64 });
+        let spec =
+            serde_json::json!({ "TaskTemplate": { "ContainerSpec": { "Healthcheck": check } } });
+        let text = text(&serde_json::json!({ "Spec": spec }), 0);
+        assert!(
+            text.contains("StartPeriod =\t2m0s\n") && text.ends_with("Test = true\n"),
+            "{text}"
+        );
+    }
 
     #[test]
     fn a_service_that_says_little_is_laid_out_as_docker_does_it() {
