@@ -60,7 +60,7 @@ macro_rules! lists {
         #[group(skip)]
         pub struct Removed {
             $(
-                #[arg(help = concat!("Remove an entry that --", $add, " added"), id = $rm, long = $rm, value_parser = $by_parse, value_name = $by_value)]
+                #[arg(help = concat!("Remove an entry that --", $create, " or --", $add, " set"), id = $rm, long = $rm, value_parser = $by_parse, value_name = $by_value)]
                 $field: Vec<$by>,
             )*
         }
