@@ -31,6 +31,9 @@ impl Reason {
         let nodes: Vec<_> = set.rows().filter_map(|(_, row)| row.node.as_deref()).collect();
         let mut unmet = constraint::unmet(&needs.placement, &nodes);
         unmet.extend(oversized(needs, &nodes));
+        if unmet.is_empty() {
+            unmet.extend(unavailable(needs, set));
+        }
         let is_satisfiable = unmet.is_empty();
         if is_satisfiable && exclusions.iter().any(|it| it.filter() == Filter::Resource) {
             unmet.push(shortage(needs, set.rows().map(|(_, row)| row)));
@@ -96,6 +99,22 @@ fn oversized(needs: &Needs, nodes: &[&Node]) -> Vec<String> {
         }
     }
     unmet
+}
+
+/// A sentence if the placement excludes every available node: what those lack is then no cause.
+fn unavailable(needs: &Needs, set: &NodeSet) -> Option<String> {
+    let matches = constraint::matching(&needs.placement);
+    let (mut named, mut is_any_available) = (Vec::new(), false);
+    for (_, row) in set.rows() {
+        match row.node.as_deref().filter(|node| matches(node)) {
+            Some(_) if row.is_available() => return None,
+            Some(node) => named.push(node.hostname()),
+            None => is_any_available |= row.is_available(),
+        }
+    }
+    named.sort_unstable();
+    let named = abridged(named.into_iter().map(str::to_owned));
+    is_any_available.then(|| format!("the eligible nodes are down, paused or drained: {named}"))
 }
 
 /// What a task reserves, and what is free on the otherwise suitable nodes, the closest first.

@@ -436,6 +436,21 @@ fn the_details_of_many_services_are_rewritten_in_turns_at_20_tasks_a_second() {
 }
 
 #[test]
+fn a_task_whose_only_eligible_node_is_down_does_not_blame_the_resources_of_others() {
+    let mut rig = rig(&["a", "b"]);
+    rig.put_service(service("full", &Requirements { cpus: 4, ..Requirements::default() }));
+    rig.add_tasks("full", &["n1"]);
+    let mut down = rig.store.node("n2").unwrap().as_ref().clone();
+    down.status.as_mut().unwrap().set_state(NodeState::Down);
+    rig.put_node(down);
+    let constraints = vec!["node.id==n2"];
+    rig.put_service(service("web", &Requirements { cpus: 1, constraints, ..<_>::default() }));
+    rig.add_tasks("web", &[""]);
+    let err = rig.err("t00002");
+    assert!(err.ends_with("); the eligible nodes are down, paused or drained: n2"), "{err}");
+}
+
+#[test]
 fn a_shortage_names_the_node_with_most_free_memory_first() {
     let mut rig = rig(&["a", "a"]);
     for (name, node, mib) in [("one", "n1", 768), ("two", "n2", 512), ("web", "", 1_000)] {
