@@ -82,7 +82,7 @@ fn known_flows_stay_in_their_hook_and_rare_packets_go_to_a_stage() {
     check("a known flow reaches the service's task on this node", None);
     check("a known flow in a tunnel is not written again", None);
     check("a flow known where the ring sends it stays", None);
-    check("the task's end of a connection to the outside is noted", None);
+    check("the task's end of an egress connection is noted", None);
     check("VXLAN from the port of probes passes", None);
     check("a SYN is never sent on", Some(Stage::Begin));
     check("an echo request leaves with another identifier", Some(Stage::Egress));

@@ -40,6 +40,10 @@ pub fn of(case: &Case) -> Option<Case> {
     if case.hook == Hook::IngressTc && case.packet.get(36..38) == Some(&VXLAN_PORT.to_be_bytes()) {
         return None;
     }
+    // IPv6 has one loopback address.
+    if case.hook == Hook::HostTc && case.packet.get(26..30) == Some(&[127, 0, 1, 1]) {
+        return None;
+    }
     twin.name = Box::leak(format!("{} (IPv6)", case.name).into_boxed_str());
     let ports = source_ports(case);
     let port = |port: u16| ports.get(&port).copied().unwrap_or(port);
