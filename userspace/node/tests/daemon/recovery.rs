@@ -20,7 +20,8 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 fn one_manager_goes_on_by_force_when_the_other_is_lost() {
     needs_root!();
     let hosts = Hosts::pair("manager");
-    hosts.serve_web("1");
+    // One task on each node: a single one lands on either, as the random node ids fall.
+    hosts.serve_web("2");
     hosts.stop("n2", Signal::SIGKILL);
     let refused = until("the quorum is lost", || {
         let refused = hosts.shoal("n1", &["service", "ls"]);
