@@ -56,7 +56,7 @@ fn the_programs_know_their_node_and_its_addresses() {
         let mut held: Vec<u8> = addresses.keys().map(|address| address.unwrap()[15]).collect();
         held.sort_unstable();
         // The loopback's serve, too.
-        assert_eq!(held, [1, 1, 1, 9]);
+        assert_eq!(held, [1, 1, 1, 1, 9]);
         let numbers: HashMap<_, Address, u32> =
             pinned(host.pin_dir(), maps::NODE_NUMBERS).try_into().unwrap();
         let mut held: Vec<(u8, u32)> =
@@ -205,7 +205,7 @@ fn an_interface_that_was_replaced_is_used_again() {
         assert_eq!((programs_on("eth0").len(), programs_on("shoal-vx").len()), (1, 1));
         let addresses: HashMap<_, Address, u32> =
             pinned(host.pin_dir(), maps::ADDRESSES).try_into().unwrap();
-        assert_eq!(addresses.keys().count(), 4);
+        assert_eq!(addresses.keys().count(), 5);
     });
 }
 
