@@ -1,7 +1,8 @@
 //! Tasks' output through any host: all of it, the last lines, what comes while tasks come and go;
-//! a reader that does not read holds up nobody.
+//! a reader that does not read holds up nobody. Log drivers, and what log shippers see.
 
 use std::collections::BTreeSet;
+use std::os::unix::net::UnixDatagram;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -193,6 +194,65 @@ fn a_reader_that_does_not_read_holds_up_no_task_and_no_other_reader() {
     cluster.wait("the stuck reader to go on", 10, || {
         std::thread::sleep(Duration::from_millis(10));
         ensure!(stuck.lines().len() > held, "it stands still");
+        Ok(())
+    });
+}
+
+#[test]
+fn drivers_reach_shippers_and_a_late_syslog_and_service_logs_still_reads() {
+    needs_root!();
+    let cluster = Cluster::up("ld", 1);
+    let create = |name: &str, flags: &[&str]| {
+        let create = ["service", "create", "--quiet", "--update-monitor", "0s", "--name", name];
+        let command = [cluster.lab.image_of_tools(), "/bin/sh", "-c", TALKATIVE];
+        cluster.shoal(&[&create, flags, &command].concat());
+        cluster.wait("its lines", 10, || {
+            let (out, err) = lines(&cluster, "n1", &["service", "logs", "--raw", name])?;
+            ensure!(out.starts_with(&["one".into(), "three".into()]), "{out:?}");
+            ensure!(err == ["two"], "{err:?}");
+            Ok(())
+        });
+    };
+    let socket = cluster.lab.host_dir("n1").join("syslog");
+    let address = format!("syslog-address=unixgram://{}", socket.display());
+    let listen = || UnixDatagram::bind(&socket).unwrap();
+    // An engine starts no container without its receiver.
+    let early = cluster.lab.has_engines().then(listen);
+    let options = ["--log-opt", &address, "--log-opt", "tag=loud", "--log-opt=mode=non-blocking"];
+    create("loud", &[["--log-driver", "syslog"].as_slice(), &options].concat());
+    let syslog = early.unwrap_or_else(listen);
+    syslog.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+    let mut missing = vec![("<30>", "]: one\n"), ("<27>", "]: two\n"), ("<30>", "]: tick 3\n")];
+    for _ in 0..6 {
+        let mut buffer = [0; 256];
+        let length = syslog.recv(&mut buffer).unwrap();
+        let message = String::from_utf8_lossy(&buffer[..length]);
+        assert!(message.contains(" loud["), "{message}");
+        missing.retain(|(head, end)| !(message.starts_with(head) && message.ends_with(end)));
+    }
+    assert_eq!(missing, []);
+    drop(syslog);
+
+    let mount = "type=bind,source=/var/lib/docker/containers,target=/shipped,readonly";
+    // The lab's engines have their files elsewhere.
+    let mount: &[&str] = if cluster.lab.has_engines() { &[] } else { &["--mount", mount] };
+    create("web", &[mount, &["--env", "KEY=hidden", "--log-opt", "tag={{.Name}}"]].concat());
+    if cluster.lab.has_engines() {
+        return;
+    }
+    let shipped = |script| cluster.shoal(&["task", "exec", "web.1", "/bin/sh", "-c", script]);
+    let id = shipped("echo $SHOAL_TASK_ID").trim().to_owned();
+    let file = shipped("cat /shipped/*/$SHOAL_TASK_ID-json.log");
+    let line = format!(r#"{{"log":"one\n","stream":"stdout","attrs":{{"tag":"web.1.{id}"}},"#);
+    assert!(file.lines().any(|found| found.starts_with(&line)), "{file}");
+    let described = shipped("cat /shipped/*/config.v2.json");
+    assert!(described.contains(&format!(r#""Name":"/web.1.{id}""#)), "{described}");
+    assert!(described.contains("/loud.1.") && !described.contains("hidden"), "{described}");
+
+    cluster.shoal(&["service", "rm", "web", "loud"]);
+    cluster.wait("the shippers' files to go", 30, || {
+        let left = std::fs::read_dir(cluster.lab.state_dir("n1").join("containers"))?.count();
+        ensure!(left == 0, "{left} are left");
         Ok(())
     });
 }

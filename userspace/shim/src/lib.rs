@@ -22,6 +22,7 @@ mod privileges;
 pub mod protocol;
 mod reaper;
 mod relay;
+mod remount;
 mod seccomp;
 mod server;
 mod settings;
@@ -37,7 +38,7 @@ use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
-use nix::sched::{CloneFlags, unshare};
+use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, setsockopt, socketpair, sockopt};
 use nix::sys::time::{TimeVal, TimeValLike};
 use nix::unistd::{Pid, chdir, dup2_stderr, dup2_stdin, dup2_stdout, pipe2, read, setsid, write};
@@ -45,6 +46,7 @@ use nix::unistd::{Pid, chdir, dup2_stderr, dup2_stdin, dup2_stdout, pipe2, read,
 pub use executable::own_program;
 pub use mounts::inside;
 use protocol::{COMPLAINTS, CONFIG, Config, EXIT, LAYER, LOCK, SOCKET};
+pub use remount::{has_mounted, remount_socket};
 use shoal_images::remove_tree;
 
 /// How long the namespaces and the root may take to make.
@@ -138,6 +140,7 @@ fn keep(tell: &OwnedFd) -> i32 {
                 complain(&format!("shim: {error}"));
                 return 1;
             }
+            shim.leave();
             0
         }
         Err(error) => {
@@ -198,8 +201,17 @@ fn prepare() -> Result<server::Shim, ShimError> {
     };
     // All that a terminal shows is standard output.
     let stdout = terminal.unwrap_or(stdout);
+    if config.log.needs_threads() {
+        allow_threads().map_err(|source| step("return to the shim's PID namespace", source))?;
+    }
     server::Shim::new(task, control, [stdout, stderr], config.log, listener, lock)
         .map_err(|source| step("watch the task", source))
+}
+
+/// The kernel gives no threads to a process whose children would be in another PID namespace. The
+/// shim forks no more from here on.
+fn allow_threads() -> io::Result<()> {
+    Ok(setns(File::open("/proc/self/ns/pid")?, CloneFlags::CLONE_NEWPID)?)
 }
 
 /// Cuts the shim off from the daemon's streams; complaints go to a file.

@@ -3,22 +3,36 @@
 //! What the task writes is cut into lines, each stream apart, and every line becomes a record. A
 //! write that fails loses output, never the task: a full disk must not stop a service. How many
 //! lines were lost is said in the log once it can be written again.
+//!
+//! Whatever may take long is left to threads: compressing a full file, and sending lines on.
 
-use std::fs::{File, OpenOptions};
+use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::thread::{self, JoinHandle};
 
 use shoal_api::LogStream;
 
 use super::complain;
 use crate::logs::files::{self, Limits};
+use crate::logs::forward::Forwarder;
 use crate::logs::record::{PIECE, Record};
+use crate::logs::{Config, Entry, Format, json};
+
+/// Where Docker describes a container.
+const DESCRIPTION: &str = "config.v2.json";
 
 /// Both streams of a task, and the file that they go to.
 #[derive(Debug)]
 pub(super) struct Output {
     dir: PathBuf,
     limits: Limits,
+    format: Format,
+    compress: bool,
+    /// The thread that compresses the file that was full last.
+    compressing: Option<JoinHandle<()>>,
+    forwarder: Option<Forwarder>,
     /// `None` when nothing is kept.
     file: Option<File>,
     /// Of the file, all of them whole records.
@@ -33,10 +47,18 @@ pub(super) struct Output {
 
 impl Output {
     /// Opens the file in `dir` and goes on at its end.
-    pub(super) fn open(dir: &Path, limits: Limits) -> io::Result<Self> {
+    pub(super) fn open(dir: &Path, config: Config) -> io::Result<Self> {
+        let Config { limits, compress, format, entry, receiver } = config;
+        if let Some(entry) = entry {
+            publish(dir, &entry)?;
+        }
         let mut output = Self {
             dir: dir.to_owned(),
             limits,
+            format,
+            compress: compress && limits.max_files > 1,
+            compressing: None,
+            forwarder: None,
             file: None,
             bytes: 0,
             stdout: Vec::new(),
@@ -47,7 +69,14 @@ impl Output {
         if limits.max_files > 0 {
             output.open_file()?;
         }
+        output.forwarder = receiver.map(|receiver| Forwarder::start(dir, receiver)).transpose()?;
         Ok(output)
+    }
+
+    /// Leaves the files as they will stay. What comes back may still have lines to send.
+    pub(super) fn close(mut self) -> Option<Forwarder> {
+        self.finish_compressing();
+        self.forwarder
     }
 
     /// Takes what the task wrote to a stream; whole lines are written down.
@@ -98,10 +127,10 @@ impl Output {
         if self.lost > 0 {
             let text = format!("shoal: {} lines of output were lost here", self.lost).into();
             let (timestamp_ns, stream) = (self.stamp(now_ns), LogStream::Stderr);
-            Record { timestamp_ns, stream, partial: false, text }.write_to(&mut records);
+            self.encode(&Record { timestamp_ns, stream, partial: false, text }, &mut records);
         }
         let timestamp_ns = self.stamp(now_ns);
-        Record { timestamp_ns, stream, partial, text }.write_to(&mut records);
+        self.encode(&Record { timestamp_ns, stream, partial, text }, &mut records);
         match self.try_write(&records) {
             Ok(()) => self.lost = 0,
             Err(error) => {
@@ -110,6 +139,16 @@ impl Output {
                 }
                 self.lost += 1;
             }
+        }
+        if let Some(forwarder) = &self.forwarder {
+            forwarder.wake();
+        }
+    }
+
+    fn encode(&self, record: &Record, out: &mut Vec<u8>) {
+        match &self.format {
+            Format::Records => record.write_to(out),
+            Format::Json { attrs } => json::write(record, attrs, out),
         }
     }
 
@@ -122,8 +161,7 @@ impl Output {
     fn try_write(&mut self, records: &[u8]) -> io::Result<()> {
         let length = u64::try_from(records.len()).expect("a length fits in 64 bits");
         if self.file.is_some() && self.bytes > 0 && self.bytes + length > self.limits.max_bytes {
-            self.file = None;
-            files::rotate(&self.dir, self.limits)?;
+            self.rotate()?;
         }
         if self.file.is_none() {
             self.open_file()?;
@@ -140,9 +178,29 @@ impl Output {
         Ok(())
     }
 
+    fn rotate(&mut self) -> io::Result<()> {
+        self.file = None;
+        self.finish_compressing();
+        files::rotate(&self.dir, self.limits)?;
+        if self.compress {
+            let dir = self.dir.clone();
+            // A file that cannot be compressed stays as it is, and is read as well.
+            let compress = move || drop(files::compress(&dir));
+            self.compressing = thread::Builder::new().name("compress".into()).spawn(compress).ok();
+        }
+        Ok(())
+    }
+
+    fn finish_compressing(&mut self) {
+        if let Some(thread) = self.compressing.take() {
+            let _ = thread.join();
+        }
+    }
+
     fn open_file(&mut self) -> io::Result<()> {
         let path = files::path(&self.dir, 0);
-        let mut file = OpenOptions::new().create(true).append(true).read(true).open(path)?;
+        let mut options = OpenOptions::new();
+        let mut file = options.create(true).append(true).read(true).mode(files::MODE).open(path)?;
         let mut bytes = file.metadata()?.len();
         if bytes > 0 && !ends_with_line_feed(&file, bytes)? {
             file.write_all(b"\n")?;
@@ -153,6 +211,13 @@ impl Output {
     }
 }
 
+/// Makes the task's entry for log shippers; only root may enter it, as Docker's.
+fn publish(dir: &Path, entry: &Entry) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o710).create(&entry.dir)?;
+    fs::write(entry.dir.join(DESCRIPTION), &entry.description)?;
+    entry.output.as_ref().map_or(Ok(()), |output| files::redirect(dir, output))
+}
+
 fn ends_with_line_feed(file: &File, bytes: u64) -> io::Result<bool> {
     let mut last = [0];
     std::os::unix::fs::FileExt::read_exact_at(file, &mut last, bytes - 1)?;
@@ -161,9 +226,8 @@ fn ends_with_line_feed(file: &File, bytes: u64) -> io::Result<bool> {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-
     use super::*;
+    use crate::logs::reader::Reader;
 
     const OUT: LogStream = LogStream::Stdout;
     const ERR: LogStream = LogStream::Stderr;
@@ -173,7 +237,8 @@ mod tests {
     }
 
     fn open(dir: &Path, max_bytes: u64, max_files: u32) -> Output {
-        Output::open(dir, Limits { max_bytes, max_files }).unwrap()
+        let limits = Limits { max_bytes, max_files };
+        Output::open(dir, Config { limits, ..Config::default() }).unwrap()
     }
 
     #[test]
@@ -229,6 +294,41 @@ mod tests {
         let none = tempfile::tempdir().unwrap();
         open(none.path(), 20, 0).append(OUT, b"x\n", 1);
         assert_eq!(fs::read_dir(none.path()).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn shippers_find_the_only_copy_under_dockers_names() {
+        let (dir, containers) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let entry = containers.path().join("t1");
+        let growing = entry.join("t1-json.log");
+        let config = Config {
+            limits: Limits { max_bytes: 100, max_files: 3 },
+            compress: true,
+            format: Format::Json { attrs: [("tag".into(), "web".into())].into() },
+            entry: Some(Entry {
+                dir: entry.clone(),
+                description: "{}".into(),
+                output: Some(growing.clone()),
+            }),
+            receiver: None,
+        };
+        let mut output = Output::open(dir.path(), config).unwrap();
+        output.append(OUT, b"a\nb\nc\nd\n", 1);
+        output.close();
+        let names = |dir: &Path| {
+            let entries = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name());
+            let mut names: Vec<_> = entries.collect();
+            names.sort();
+            names
+        };
+        let expected = ["config.v2.json", "t1-json.log", "t1-json.log.1.gz", "t1-json.log.2.gz"];
+        assert_eq!(names(&entry), expected);
+        assert_eq!(names(dir.path()), ["output.log"]);
+        assert_eq!(fs::read_link(dir.path().join("output.log")).unwrap(), growing);
+        let line = r#"{"log":"d\n","stream":"stdout","attrs":{"tag":"web"},"time":"1970-"#;
+        assert!(fs::read_to_string(growing).unwrap().starts_with(line));
+        let records = Reader::open(dir.path(), None, 0).unwrap().read().unwrap();
+        assert_eq!(records.iter().map(|it| &it.text).collect::<Vec<_>>(), [b"b", b"c", b"d"]);
     }
 
     #[test]

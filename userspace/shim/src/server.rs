@@ -21,7 +21,7 @@ use super::init::START;
 use super::output::Output;
 use super::protocol::{EXIT, Exit, Reply, Request, SOCKET, Stage};
 use super::{complain, remove_stale, sys};
-use crate::logs::files::Limits;
+use crate::logs;
 
 /// Connections at a time: the daemon needs two, a person at a shell another.
 const CLIENTS: usize = 16;
@@ -72,7 +72,7 @@ impl Shim {
         task: Pid,
         control: OwnedFd,
         pipes: [OwnedFd; 2],
-        log: Limits,
+        log: logs::Config,
         listener: UnixListener,
         lock: File,
     ) -> io::Result<Self> {
@@ -123,6 +123,18 @@ impl Shim {
             self.read_signals()?;
             self.accept();
             self.hear_clients();
+        }
+    }
+
+    /// Lets go of the task, and then gives a log receiver the time to take the last lines: the
+    /// daemon does not wait for that.
+    pub(super) fn leave(self) {
+        let Self { output, listener, clients, _lock: lock, .. } = self;
+        drop((listener, clients));
+        let forwarder = output.close();
+        drop(lock);
+        if let Some(forwarder) = forwarder {
+            forwarder.finish();
         }
     }
 

@@ -3,7 +3,5 @@
 //! [`Reader`] gives what is there, from a point on and as it grows. Who may read and where it goes
 //! is not known here.
 
-mod reader;
-
-pub use reader::Reader;
+pub use shoal_shim::logs::reader::Reader;
 pub use shoal_shim::logs::record::Record;

@@ -1,14 +1,21 @@
 //! The files of one task's output: `output.log` grows, `output.log.1` is the one before it, and so
-//! on to the oldest.
+//! on to the oldest. A full file may be compressed, and is `output.log.1.gz` then.
+//!
+//! Output that log shippers are to find lies elsewhere, and only there. `output.log` is a symbolic
+//! link then, and the files are named after its target.
 
-use std::fs;
+use std::fs::{self, File, OpenOptions};
 use std::io;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
+use flate2::{Compression, GzBuilder};
 use serde::{Deserialize, Serialize};
 
 /// The file that grows.
 const OUTPUT: &str = "output.log";
+/// Permission bits of the files; Docker's.
+pub(crate) const MODE: u32 = 0o640;
 /// No task may keep more; a search for the oldest file ends here.
 pub const FILES_MAX: u32 = 1_000;
 
@@ -30,7 +37,22 @@ impl Default for Limits {
 
 /// Path of a file by its age; 0 is the one that grows.
 pub fn path(dir: &Path, age: u32) -> PathBuf {
-    if age == 0 { dir.join(OUTPUT) } else { dir.join(format!("{OUTPUT}.{age}")) }
+    let own = dir.join(OUTPUT);
+    let growing = fs::read_link(&own).unwrap_or(own);
+    if age == 0 { growing } else { growing.with_added_extension(age.to_string()) }
+}
+
+/// Path of the same file once it is compressed.
+pub(super) fn compressed(path: &Path) -> PathBuf {
+    path.with_added_extension("gz")
+}
+
+/// Has the output go to a file elsewhere, unless it has a place already.
+pub(crate) fn redirect(dir: &Path, growing: &Path) -> io::Result<()> {
+    match symlink(growing, dir.join(OUTPUT)) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
+        _ => Ok(()),
+    }
 }
 
 /// Makes room for a new growing file: every file is one older, and the oldest goes.
@@ -43,26 +65,61 @@ pub fn rotate(dir: &Path, limits: Limits) -> io::Result<()> {
     }
     let oldest = oldest(dir).unwrap_or(0).min(limits.max_files - 2);
     for age in (0..=oldest).rev() {
-        match fs::rename(path(dir, age), path(dir, age + 1)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
+        let (from, to) = (path(dir, age), path(dir, age + 1));
+        // What had that age goes, in either form.
+        if rename(&from, &to)? {
+            remove(&compressed(&to))?;
+        } else if rename(&compressed(&from), &compressed(&to))? {
+            remove(&to)?;
         }
     }
     Ok(())
 }
 
+/// Compresses the file that was full last. One of its two forms is whole at any time, and the new
+/// one names the inode of the old, by which a reader knows where it was.
+pub(crate) fn compress(dir: &Path) -> io::Result<()> {
+    let plain = path(dir, 1);
+    // Hidden from shippers that look for `*.log*`.
+    let temporary = plain.with_file_name(".compressing");
+    let write = || {
+        let mut input = File::open(&plain)?;
+        let mut options = OpenOptions::new();
+        let output = options.write(true).create(true).truncate(true).mode(MODE).open(&temporary)?;
+        let header = GzBuilder::new().comment(input.metadata()?.ino().to_string());
+        let mut encoder = header.write(output, Compression::default());
+        io::copy(&mut input, &mut encoder)?;
+        encoder.finish()?;
+        fs::rename(&temporary, compressed(&plain))
+    };
+    write().inspect_err(|_| drop(remove(&temporary)))?;
+    remove(&plain)
+}
+
 /// Age of the oldest file; `None` when there is none.
 pub fn oldest(dir: &Path) -> Option<u32> {
-    let first = u32::from(!path(dir, 0).exists());
-    let ages = (first..FILES_MAX).take_while(|age| path(dir, *age).exists());
-    ages.last()
+    let exists = |age: &u32| {
+        let path = path(dir, *age);
+        path.exists() || compressed(&path).exists()
+    };
+    (u32::from(!exists(&0))..FILES_MAX).take_while(exists).last()
+}
+
+/// `None` in the place of the error that there is no such file.
+pub(super) fn found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// `false` if there is no such file.
+fn rename(from: &Path, to: &Path) -> io::Result<bool> {
+    Ok(found(fs::rename(from, to))?.is_some())
 }
 
 fn remove(path: &Path) -> io::Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
+    found(fs::remove_file(path)).map(drop)
 }
 
 #[cfg(test)]

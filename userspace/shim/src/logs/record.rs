@@ -4,17 +4,23 @@
 //! or `e` for standard error, `F` for a full line or `P` for a piece whose line goes on in the next
 //! record of its stream, then the text to the line feed. It is the form of Kubernetes' CRI logs
 //! with a number for the time: a reader that begins in the middle, or meets what was torn by a
-//! crash, is right again with the next line.
+//! crash, is right again with the next line. The driver `json-file` has another form (`json.rs`);
+//! both are read here.
 
 use std::io::Write as _;
 
+use chrono::{DateTime, Utc};
 use shoal_api::LogStream;
+
+use super::json;
 
 /// Bytes of text in one record: a longer line is cut in pieces, as Docker cuts it.
 pub const PIECE: usize = 16 << 10;
 /// Bytes of one record with its head: of a line that is longer than that, the rest is a line of its
 /// own.
 pub const RECORD_MAX: usize = PIECE + 64;
+/// Bytes of the labels and variables that go with each line, in JSON.
+pub const ATTRS_MAX: usize = 64 << 10;
 
 /// One line of a task's output, or a piece of a long one.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,12 +51,24 @@ impl Record {
     /// Reads a line, without its line feed. One that is no record is what an older release wrote,
     /// the text alone, or the rest of what was torn: it is shown as it is.
     pub fn read(line: &[u8]) -> Self {
-        Self::parse(line).unwrap_or_else(|| Self {
+        let record =
+            if line.starts_with(json::BEGINNING) { json::read(line) } else { Self::parse(line) };
+        record.unwrap_or_else(|| Self {
             timestamp_ns: 0,
             stream: LogStream::Stdout,
             partial: false,
             text: line.to_vec(),
         })
+    }
+
+    /// Whether a line holds a piece whose line goes on; faster than to read it.
+    pub(super) fn is_partial(line: &[u8]) -> bool {
+        let is_short_json = line.len() < PIECE && line.starts_with(json::BEGINNING);
+        !is_short_json && Self::read(line).partial
+    }
+
+    pub(super) fn time(&self) -> DateTime<Utc> {
+        DateTime::from_timestamp_nanos(self.timestamp_ns.try_into().unwrap_or(i64::MAX))
     }
 
     fn parse(line: &[u8]) -> Option<Self> {

@@ -27,6 +27,8 @@ const BATCH: usize = 128;
 const _: () = assert!(BATCH * (16 << 10) <= 2 << 20);
 /// Nanoseconds in a second.
 const SECOND: u64 = 1_000_000_000;
+/// What an engine says of a driver that keeps no copy of the output.
+const UNREADABLE: &str = "does not support reading";
 
 /// The output of a task.
 ///
@@ -37,6 +39,7 @@ pub(super) fn stream(engine: Engine, task_id: &str, dir: PathBuf, options: &LogO
         task_id: task_id.to_owned(),
         dir,
         options: options.clone(),
+        driver: String::new(),
         output: None,
         failed: None,
         last_ns: 0,
@@ -46,10 +49,7 @@ pub(super) fn stream(engine: Engine, task_id: &str, dir: PathBuf, options: &LogO
         match following.next().await {
             Ok(records) if records.is_empty() => None,
             Ok(records) => Some((Ok(records), Some(following))),
-            Err(error) => {
-                let error = ExecutorError(format!("reading the task's output failed: {error}"));
-                Some((Err(error), None))
-            }
+            Err(error) => Some((Err(following.explain(&error)), None)),
         }
     }))
 }
@@ -59,6 +59,8 @@ struct Following {
     task_id: String,
     dir: PathBuf,
     options: LogOptions,
+    /// The container's log driver, once that was looked at.
+    driver: String,
     output: Option<BoxStream<'static, Vec<Result<LogOutput, EngineError>>>>,
     /// Why the output ended, where it did not by itself.
     failed: Option<EngineError>,
@@ -115,6 +117,8 @@ impl Following {
         };
         let state = found.as_ref().and_then(|container| container.state.clone());
         let state = state.unwrap_or_default();
+        let log = found.as_ref().and_then(|it| it.host_config.as_ref()?.log_config.as_ref());
+        self.driver = log.and_then(|log| log.typ.clone()).unwrap_or_default();
         let id = found.and_then(|container| container.id);
         // One that is being removed may be replaced, as a daemon's first is for its log settings.
         let has_output =
@@ -149,6 +153,20 @@ impl Following {
         };
         self.output = Some(Box::pin(self.engine.logs(&id, options).await?.ready_chunks(BATCH)));
         Ok(true)
+    }
+
+    /// Why the output ends here, for the user who wants it.
+    fn explain(&self, error: &EngineError) -> ExecutorError {
+        ExecutorError(match self.driver.as_str() {
+            _ if !error.to_string().contains(UNREADABLE) => {
+                format!("reading the task's output failed: {error}")
+            }
+            "none" => format!("{error}: the log driver \"none\" keeps no output"),
+            driver => format!(
+                "{error}: the Docker Engine keeps no copy of what the log driver {driver:?} \
+                 sends; read it at its destination, or set the log option cache-disabled=false"
+            ),
+        })
     }
 
     /// One line or piece of a line, unless it is older than wanted.
@@ -191,6 +209,7 @@ mod tests {
             task_id: String::new(),
             dir: PathBuf::new(),
             options: LogOptions { since_ns, ..LogOptions::default() },
+            driver: String::new(),
             output: None,
             failed: None,
             last_ns: 0,
@@ -218,6 +237,19 @@ mod tests {
             [(5, true, b"a".to_vec()), (6, false, b"b".to_vec()), (7, false, b"c d".to_vec())];
         assert_eq!(read(0), all);
         assert_eq!(read(SECOND + 6), all[1..]);
+    }
+
+    #[test]
+    fn a_driver_that_cannot_be_read_is_named_with_a_remedy() {
+        let check = |driver: &str, message: &str, expected: &str| {
+            let error = EngineError::Refused { status: 501, message: message.into() };
+            let text = Following { driver: driver.into(), ..reader(0) }.explain(&error).0;
+            assert!(text.contains(message) && text.contains(expected), "{text}");
+        };
+        let refusal = "configured logging driver does not support reading";
+        check("gelf", refusal, "log driver \"gelf\" sends; read it at its destination, or set");
+        check("none", refusal, "the log driver \"none\" keeps no output");
+        check("gelf", "disk failure", "reading the task's output failed");
     }
 
     #[test]

@@ -1,0 +1,151 @@
+//! One file of a task's output, compressed or not, read line by line.
+//!
+//! A file is known by its inode, which no other can get while it is open here. Its compressed form
+//! names that inode (`files::compress`).
+
+use std::fs::File;
+use std::io::{self, BufRead as _, BufReader, Read, Seek as _, SeekFrom};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use flate2::read::GzDecoder;
+
+use super::files::{self, found};
+use super::json;
+use super::record::RECORD_MAX;
+
+/// Bytes read at a time.
+const BLOCK: usize = 32 << 10;
+
+/// An open file.
+#[derive(Debug)]
+pub(super) struct Segment {
+    input: BufReader<Input>,
+    inode: u64,
+    /// The line that was given last, or as much of the next as there is.
+    line: Vec<u8>,
+    is_given: bool,
+    /// Of the next line, in the text.
+    offset: u64,
+}
+
+#[derive(Debug)]
+enum Input {
+    Plain(File),
+    Compressed(Box<GzDecoder<File>>),
+}
+
+impl Read for Input {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        match self {
+            Self::Plain(file) => file.read(buffer),
+            Self::Compressed(decoder) => decoder.read(buffer),
+        }
+    }
+}
+
+impl Segment {
+    /// `None` if there is no file of that age.
+    pub(super) fn open(dir: &Path, age: u32) -> io::Result<Option<Self>> {
+        let path = files::path(dir, age);
+        if let Some(file) = found(File::open(&path))? {
+            return Ok(Some(Self::new(file.metadata()?.ino(), Input::Plain(file), 0)));
+        }
+        let Some(file) = found(File::open(files::compressed(&path)))? else { return Ok(None) };
+        let inode = file.metadata()?.ino();
+        Ok(Some(Self::new(inode, Input::Compressed(Box::new(GzDecoder::new(file))), 0)))
+    }
+
+    fn new(inode: u64, input: Input, offset: u64) -> Self {
+        let input = BufReader::with_capacity(BLOCK, input);
+        Self { input, inode, line: Vec::new(), is_given: false, offset }
+    }
+
+    /// The same file, to be read from an offset on.
+    pub(super) fn at(self, offset: u64) -> io::Result<Self> {
+        let input = match self.input.into_inner() {
+            Input::Plain(mut file) => {
+                file.seek(SeekFrom::Start(offset))?;
+                Input::Plain(file)
+            }
+            Input::Compressed(decoder) => {
+                let mut file = decoder.into_inner();
+                file.rewind()?;
+                let mut decoder = GzDecoder::new(file);
+                io::copy(&mut decoder.by_ref().take(offset), &mut io::sink())?;
+                Input::Compressed(Box::new(decoder))
+            }
+        };
+        Ok(Self::new(self.inode, input, offset))
+    }
+
+    /// Where the next line begins.
+    pub(super) fn offset(&self) -> u64 {
+        self.offset
+    }
+
+    /// An offset that the text does not pass as it is now.
+    pub(super) fn length(&self) -> io::Result<u64> {
+        match self.input.get_ref() {
+            Input::Plain(file) => Ok(file.metadata()?.len()),
+            Input::Compressed(_) => Ok(u64::MAX),
+        }
+    }
+
+    /// The next line without its line feed; `None` until there is a whole one. What is longer than
+    /// any record is an older release's line, and given in pieces.
+    pub(super) fn line(&mut self) -> io::Result<Option<&[u8]>> {
+        if std::mem::take(&mut self.is_given) {
+            self.line.clear();
+        }
+        while !self.line.ends_with(b"\n") {
+            let is_json = self.line.starts_with(json::BEGINNING);
+            let room = if is_json { json::LINE_MAX } else { RECORD_MAX } - self.line.len();
+            if room == 0 {
+                break;
+            }
+            if self.input.by_ref().take(room as u64).read_until(b'\n', &mut self.line)? == 0 {
+                return Ok(None);
+            }
+        }
+        self.is_given = true;
+        self.offset += self.line.len() as u64;
+        Ok(Some(self.line.strip_suffix(b"\n").unwrap_or(&self.line)))
+    }
+
+    /// What the file ends with behind its last line feed, once [`Self::line`] has no more.
+    pub(super) fn into_rest(self) -> Vec<u8> {
+        self.line
+    }
+
+    /// The age that the file has now; `None` when it is gone.
+    pub(super) fn age(&self, dir: &Path) -> io::Result<Option<u32>> {
+        // A rotation has one age free at a time, and a file moves only towards later looks.
+        let mut missing = 0;
+        for age in 0..files::FILES_MAX {
+            match self.is(&files::path(dir, age))? {
+                Some(true) => return Ok(Some(age)),
+                Some(false) => missing = 0,
+                None if missing == 2 => break,
+                None => missing += 1,
+            }
+        }
+        Ok(None)
+    }
+
+    /// Whether this is the file of a path, in either form; `None` if there is none.
+    fn is(&self, path: &Path) -> io::Result<Option<bool>> {
+        if let Some(metadata) = found(path.metadata())? {
+            return Ok(Some(metadata.ino() == self.inode));
+        }
+        let Some(file) = found(File::open(files::compressed(path)))? else { return Ok(None) };
+        Ok(Some(match self.input.get_ref() {
+            Input::Compressed(_) => file.metadata()?.ino() == self.inode,
+            Input::Plain(_) => {
+                let decoder = GzDecoder::new(file);
+                let original = decoder.header().and_then(flate2::GzHeader::comment);
+                original == Some(self.inode.to_string().as_bytes())
+            }
+        }))
+    }
+}
