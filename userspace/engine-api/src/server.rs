@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use axum::body::{Body, HttpBody};
 use axum::response::IntoResponse as _;
-use axum::{Extension, Router};
+use axum::{Extension, Router, middleware};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use hyper::server::conn::http1;
@@ -18,7 +18,7 @@ use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::UnixListener;
+use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -33,7 +33,7 @@ use crate::engine::Engine;
 use crate::error::Error;
 use crate::execs::{Enter, Execs};
 use crate::stall::{IsStream, Watched};
-use crate::{routes, version};
+use crate::{read_only, routes, version};
 
 /// Connections at a time. When there are so many, idle ones make room: they cost some kilobytes
 /// each, and their clients connect again when they have a question.
@@ -52,7 +52,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// Answers clients until it is dropped, and their requests with it.
 ///
-/// * `services` - the daemon's: `Control`, `Local`, `Logs`, `Images` and `Proxy`.
+/// * `services` - the daemon's: `Control`, `Local`, `Logs`, `Images`, `Runtime` and `Proxy`.
 /// * `engine` - the socket of this host's Docker Engine, which need not be there.
 /// * `enter` - makes the process of a further command in a task.
 pub async fn serve(
@@ -72,14 +72,48 @@ pub(crate) async fn serve_at_most(
     engine: Option<PathBuf>,
     enter: Enter,
 ) -> Infallible {
-    let engine = engine.map(Engine::new);
-    let router = routes::all(Daemon {
-        services,
-        engine,
-        enter,
-        execs: Execs::default(),
-        is_for_others: false,
-    });
+    accept(router(services, engine, enter), clients_max, listener, |_| true).await
+}
+
+/// What the clients of a socket may do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
+    /// All that root may.
+    Full,
+    /// List, inspect and watch.
+    ReadOnly,
+}
+
+/// Like [`serve`], for a socket that tasks mount.
+///
+/// * `admits` - whether a client is served at all.
+pub async fn serve_tasks(
+    listener: UnixListener,
+    (services, engine, enter): (Routes, PathBuf, Enter),
+    access: Access,
+    admits: impl Fn(&UnixStream) -> bool,
+) -> Infallible {
+    let router = router(services, Some(engine), enter);
+    let router = match access {
+        Access::Full => router,
+        Access::ReadOnly => {
+            Router::new().fallback_service(router).layer(middleware::from_fn(read_only::guard))
+        }
+    };
+    accept(router, CLIENTS_MAX, listener, admits).await
+}
+
+fn router(services: Routes, engine: Option<PathBuf>, enter: Enter) -> Router {
+    let (engine, execs) = (engine.map(Engine::new), Execs::default());
+    routes::all(Daemon { services, engine, enter, execs, is_for_others: false })
+}
+
+async fn accept(
+    router: Router,
+    clients_max: usize,
+    listener: UnixListener,
+    admits: impl Fn(&UnixStream) -> bool,
+) -> Infallible {
     let places = Arc::new(Semaphore::new(clients_max));
     let mut clients = JoinSet::new();
     let mut crowded = CancellationToken::new();
@@ -91,7 +125,8 @@ pub(crate) async fn serve_at_most(
         let place = places.clone().acquire_owned().await.expect("nobody closes it");
         while clients.try_join_next().is_some() {}
         let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
+            Ok((stream, _)) if admits(&stream) => stream,
+            Ok(_) => continue,
             Err(error) => {
                 warn!(%error, "a client of the Engine API cannot be taken");
                 tokio::time::sleep(PAUSE).await;
@@ -108,8 +143,8 @@ pub(crate) async fn serve_at_most(
 
 /// Answers users on other nodes, who come through the managers.
 ///
-/// It is theirs only as far as [`routes::for_others`] goes: a manager commands this node's tasks,
-/// and not its engine.
+/// It is theirs only as far as [`routes::for_others`] goes: a manager commands this node's tasks
+/// and volumes, and not its engine.
 #[derive(Clone)]
 pub struct ForOthers(Router);
 

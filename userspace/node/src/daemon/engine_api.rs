@@ -4,6 +4,7 @@
 //! as services. What they ask goes to the same services as what the command line asks.
 
 mod remote;
+mod task_sockets;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -12,7 +13,7 @@ use std::sync::{Arc, OnceLock};
 use anyhow::{Context as _, bail, ensure};
 use nix::unistd::{Gid, Group, chown};
 use shoal_agent::TunnelHandler;
-use shoal_engine_api::ForOthers;
+use shoal_engine_api::{Access, ForOthers};
 use shoal_loops::{End, supervise};
 use shoal_shim::exec::{Exec, Streams};
 use tokio::task::JoinHandle;
@@ -20,6 +21,7 @@ use tonic::service::Routes;
 use tracing::info;
 
 use self::remote::Remote;
+use self::task_sockets::TaskSocket;
 use super::sockets::{DoorError, LocalSocket};
 use shoal_cli::config::Config;
 
@@ -68,6 +70,7 @@ impl EngineApi {
         if let Some(group) = group {
             chown(path, None, Some(group)).with_context(|| shown("give a group", path))?;
         }
+        task_sockets::remount(path.clone());
         let engine = config.docker_socket.clone();
         let remote = config.api_addr.map(|addr| Remote::bind(addr, &config.api_tls, path));
         Ok(Some(Self { socket, engine, remote: remote.transpose()? }))
@@ -93,6 +96,30 @@ impl EngineApi {
         let serving = std::iter::once(tokio::spawn(supervise("engine-api", serving)));
         let serving = serving.chain(remote.map(tokio::spawn)).collect();
         Serving { _socket: self.socket, serving }
+    }
+}
+
+/// The sockets of tasks that mount `/var/run/docker.sock`.
+pub struct ForTasks {
+    sockets: [TaskSocket; 2],
+    engine: PathBuf,
+}
+
+impl ForTasks {
+    /// Opens them. Their group is `api_group`, or `docker`, which stack files give their tasks.
+    ///
+    /// # Errors
+    /// The system refuses.
+    pub fn bind(config: &Config) -> anyhow::Result<Self> {
+        let group = group(config.api_group.as_deref().unwrap_or("docker")).ok();
+        let bind = |access| TaskSocket::bind(&config.state_dir, access, group);
+        let sockets = [bind(Access::Full)?, bind(Access::ReadOnly)?];
+        Ok(Self { sockets, engine: config.docker_socket.clone() })
+    }
+
+    /// Answers until aborted.
+    pub fn serve(self, services: &Routes) -> [JoinHandle<()>; 2] {
+        self.sockets.map(|it| it.serve(services.clone(), self.engine.clone(), Arc::new(enter)))
     }
 }
 

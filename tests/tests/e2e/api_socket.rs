@@ -1,0 +1,66 @@
+//! Tasks that mount `/var/run/docker.sock`, as proxies and monitoring agents do.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Result, ensure};
+use nix::sys::signal::Signal;
+use shoal_tests::cluster::Cluster;
+use shoal_tests::lab::tasks::Task;
+use shoal_tests::needs_root;
+
+const SOCKET: &str = "/var/run/docker.sock";
+
+#[test]
+fn a_mounted_socket_serves_through_restarts_and_a_read_only_one_changes_nothing() {
+    needs_root!();
+    check(&Cluster::up("so", 1));
+}
+
+/// The same for both runtimes.
+pub fn check(cluster: &Cluster) {
+    let lab = &cluster.lab;
+    let with = |name: &str, source: &str, target: &str, flags: &[&str]| {
+        let mount = format!("type=bind,source={source},target={target},readonly");
+        cluster.shells(name, &[&["--mount", &mount], flags].concat()).remove(0)
+    };
+    let full = with("full", SOCKET, SOCKET, &[]);
+    let reader = with("reader", SOCKET, SOCKET, &["--label", "shoal.api=read-only"]);
+    let by_setting = with("setting", lab.api_socket("n1").to_str().unwrap(), SOCKET, &[]);
+    let state_dir = lab.state_dir("n1");
+    let monitor = with("monitor", state_dir.parent().unwrap().to_str().unwrap(), "/mnt", &[]);
+    let status = |task: &Task, socket: &str, method: &str, path: &str| -> Result<String> {
+        let curl =
+            ["curl", "-sS", "-m", "5", "-o", "/dev/null", "-w", "%{http_code}", "-X", method];
+        let url = format!("http://api/v1.41{path}");
+        lab.run_in(task, &[&curl[..], &["--unix-socket", socket, &url]].concat())
+    };
+    let all_serve = || {
+        cluster.wait("every socket to list the services", 20, || {
+            for task in [&full, &reader, &by_setting] {
+                let status = status(task, SOCKET, "GET", "/services")?;
+                ensure!(status == "200", "{} gets {status}", task.name);
+            }
+            Ok(())
+        });
+        assert_eq!(cluster.must(status(&full, SOCKET, "GET", "/swarm")), "200");
+        for (method, path) in [("GET", "/swarm"), ("DELETE", "/services/full")] {
+            assert_eq!(cluster.must(status(&reader, SOCKET, method, path)), "403", "{path}");
+        }
+    };
+    all_serve();
+    let seen = format!("/mnt/{}/api/docker.sock", state_dir.file_name().unwrap().display());
+    cluster.must(lab.run_in(&monitor, &["sh", "-c", "test -S $0", &seen]));
+    assert!(status(&monitor, &seen, "GET", "/_ping").is_err(), "it has not mounted the socket");
+
+    let pids = || lab.tasks().into_iter().map(|task| task.pid).collect::<BTreeSet<_>>();
+    let before = pids();
+    cluster.must(lab.kill("n1"));
+    cluster.must(lab.start("n1"));
+    all_serve();
+    cluster.must(lab.stop("n1", Signal::SIGTERM));
+    cluster.must(lab.start("n1"));
+    all_serve();
+    assert_eq!(pids(), before, "no task was restarted");
+    let mounts = cluster.must(lab.run_in(&full, &["cat", "/proc/self/mountinfo"]));
+    assert_eq!(mounts.lines().filter(|it| it.contains("docker.sock")).count(), 1, "{mounts}");
+}
