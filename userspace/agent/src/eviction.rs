@@ -180,6 +180,11 @@ fn choose(
     (part(&taken) >= enough).then_some((id, pressure))
 }
 
+/// Bytes that all below a directory takes of its disk; 0 if there is no such directory.
+pub(crate) fn bytes_below(directory: PathBuf) -> u64 {
+    fs::metadata(&directory).map_or(0, |found| below(vec![directory], found.dev()).bytes)
+}
+
 /// What all below some directories takes of a disk. Tasks nest directories as deep as they like: no
 /// call per level.
 fn below(mut directories: Vec<PathBuf>, disk: u64) -> Usage {

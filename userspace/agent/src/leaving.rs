@@ -84,10 +84,11 @@ pub async fn remove_tasks(
 pub(crate) fn remove_files(state_dir: &Path) {
     let tasks = remove_tree(&state_dir.join(TASKS));
     let attached = remove_tree(&state_dir.join(attached::DIR));
+    let logs = remove_tree(&state_dir.join(native::log_config::CONTAINERS));
     let managers = fs::remove_file(state_dir.join(MANAGERS));
     let routes = fs::remove_file(state_dir.join(ROUTES));
     let starting = fs::remove_file(state_dir.join(STARTING));
-    for removed in [tasks, attached, managers, routes, starting] {
+    for removed in [tasks, attached, logs, managers, routes, starting] {
         match removed {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 tracing::warn!(dir = %state_dir.display(), %error, "files of the agent are left");

@@ -122,7 +122,12 @@ fn published_udp(task: &Task) -> Vec<(u16, u16)> {
 /// Whether a task may begin egress flows: it is on no network, or on one that lets it.
 fn has_egress(task: &Task) -> bool {
     let mut networks = task.attachments.iter().filter(|of| of.vni != 0).peekable();
-    networks.peek().is_none() || networks.any(|of| of.outside)
+    let on_bridge = task
+        .spec
+        .iter()
+        .flat_map(|spec| &spec.networks)
+        .any(shoal_api::NetworkAttachmentConfig::is_bridge);
+    on_bridge || networks.peek().is_none() || networks.any(|of| of.outside)
 }
 
 /// The link of a task that reaches external networks and has no clients there.

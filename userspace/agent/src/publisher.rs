@@ -142,7 +142,7 @@ impl Publisher {
     }
 }
 
-fn piece(
+pub(crate) fn piece(
     node_id: &str,
     task_id: &str,
     records: Result<Vec<Record>, ExecutorError>,

@@ -52,9 +52,10 @@ pub(super) fn take(config: &Config) -> Result<Taken<'_>, MountError> {
                 seal(&tree, mount, *recursive, kind)?;
                 Some(tree)
             }
-            Source::Volume { path, subpath, .. } => {
-                let tree = volume(path, subpath)?;
-                seal(&tree, &Mount { read_only: false, ..mount.clone() }, false, libc::MS_PRIVATE)?;
+            Source::Volume { path, subpath, recursive, .. } => {
+                let tree = volume(path, subpath, *recursive)?;
+                let writable = Mount { read_only: false, ..mount.clone() };
+                seal(&tree, &writable, *recursive, libc::MS_PRIVATE)?;
                 Some(tree)
             }
             Source::Tmpfs { .. } => None,
@@ -98,8 +99,8 @@ pub(super) fn put(taken: &Taken<'_>) -> Result<(), MountError> {
             let what = format!("copy {} to its volume", mount.target.display());
             done(&what, populate_empty(&from, &mount.target))?;
         }
-        if mount.read_only && matches!(mount.source, Source::Volume { .. }) {
-            seal(tree, mount, false, 0)?;
+        if let (true, Source::Volume { recursive, .. }) = (mount.read_only, &mount.source) {
+            seal(tree, mount, *recursive, 0)?;
         }
     }
     for (target, tree) in &taken.files {
@@ -136,7 +137,7 @@ pub(super) fn bound(path: &Path, recursive: bool) -> Result<OwnedFd, MountError>
 }
 
 /// A copy of a volume's mount, or of a directory inside it: links there cannot lead out of it.
-fn volume(path: &Path, subpath: &Path) -> Result<OwnedFd, MountError> {
+fn volume(path: &Path, subpath: &Path, recursive: bool) -> Result<OwnedFd, MountError> {
     let what = format!("open volume {}", path.display());
     let flags = OFlag::O_PATH | OFlag::O_CLOEXEC;
     let mut directory = call(&what, open(path, flags | OFlag::O_DIRECTORY, Mode::empty()))?;
@@ -148,7 +149,7 @@ fn volume(path: &Path, subpath: &Path) -> Result<OwnedFd, MountError> {
             },
         )?;
     }
-    sys::open_tree(directory.as_fd(), c"", false)
+    sys::open_tree(directory.as_fd(), c"", recursive)
         .map_err(|source| MountError::Call { what, source })
 }
 
@@ -217,7 +218,7 @@ pub(super) fn stays_inside(path: &Path) -> io::Result<()> {
 }
 
 /// Makes what a mount covers, where it is missing, as Docker does.
-fn mount_point(target: &Path, is_directory: bool) -> Result<(), MountError> {
+pub(super) fn mount_point(target: &Path, is_directory: bool) -> Result<(), MountError> {
     done(&format!("mount on {}", target.display()), stays_inside(target))?;
     if let Ok(there) = fs::metadata(target) {
         let path = target.display().to_string();

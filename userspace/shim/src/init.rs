@@ -9,7 +9,7 @@
 use std::convert::Infallible;
 use std::ffi::{CString, OsStr};
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd as _, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
@@ -22,7 +22,7 @@ use nix::sys::signal::Signal;
 use nix::sys::stat::Mode;
 use nix::unistd::{
     AccessFlags, Gid, Uid, access, dup2_stderr, dup2_stdin, dup2_stdout, execve, fchdir, fchown,
-    getcwd, read, sethostname, setsid, write,
+    getcwd, pipe, read, sethostname, setsid, write,
 };
 
 use super::protocol::Config;
@@ -88,7 +88,8 @@ fn set_up(
         terminal::hand_over(&terminal, control, READY)
             .map_err(|errno| failed("say ready", errno))?;
     } else {
-        standard_streams(output).map_err(|errno| failed("set standard streams", errno))?;
+        standard_streams(output, config.open_stdin)
+            .map_err(|errno| failed("set standard streams", errno))?;
         write(control, READY).map_err(|errno| failed("say ready", errno))?;
     }
     hear(control, START)?;
@@ -102,8 +103,15 @@ fn hear(control: &OwnedFd, word: &[u8]) -> Result<(), String> {
     if &buffer[..length] == word { Ok(()) } else { Err("the shim is gone".into()) }
 }
 
-fn standard_streams([stdout, stderr]: [&OwnedFd; 2]) -> nix::Result<()> {
-    dup2_stdin(open("/dev/null", OFlag::O_RDONLY, Mode::empty())?.as_fd())?;
+fn standard_streams([stdout, stderr]: [&OwnedFd; 2], open_stdin: bool) -> nix::Result<()> {
+    let stdin = if open_stdin {
+        // Opened for writing too, so that the pipe always has a writer.
+        let (pipe, _writer) = pipe()?;
+        open(format!("/proc/self/fd/{}", pipe.as_raw_fd()).as_str(), OFlag::O_RDWR, Mode::empty())?
+    } else {
+        open("/dev/null", OFlag::O_RDONLY, Mode::empty())?
+    };
+    dup2_stdin(stdin.as_fd())?;
     dup2_stdout(stdout.as_fd())?;
     dup2_stderr(stderr.as_fd())
 }

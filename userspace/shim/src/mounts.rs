@@ -11,7 +11,7 @@ use std::ffi::OsString;
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, symlink};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, chown, symlink};
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
@@ -22,7 +22,7 @@ use nix::unistd::{chdir, getcwd, mkdir, pivot_root};
 
 use super::attach::{self, Taken};
 use super::mounting::{MountError, call, directory, fresh};
-use super::protocol::{Config, IMAGE, LAYER, MEMORY, ROOT};
+use super::protocol::{Config, Device, IMAGE, LAYER, MEMORY, ROOT};
 use super::{files, settings, sys};
 
 /// Kernel file systems of the host: the task gets its own, or none.
@@ -129,13 +129,13 @@ pub(super) fn enter_root(config: &Config, data: OwnedFd) -> Result<OwnedFd, Moun
     call("enter the root", chdir("/"))?;
 
     let old = umask(Mode::empty());
-    let made = add_extra_addresses(config, &taken);
+    let made = populate_root(config, &taken);
     umask(old);
     made
 }
 
 /// Everything that is mounted inside the new root.
-fn add_extra_addresses(config: &Config, taken: &Taken<'_>) -> Result<OwnedFd, MountError> {
+fn populate_root(config: &Config, taken: &Taken<'_>) -> Result<OwnedFd, MountError> {
     let parameters = own_file_systems(config)?;
     attach::put(taken)?;
     // What programs know a container by, and where they look for its mounts. An image that has its
@@ -264,7 +264,7 @@ fn mounts_below<'a>(
 }
 
 /// Reads `\040` and the like, as the kernel writes blanks in its mount table.
-fn unescape(text: &str) -> PathBuf {
+pub(super) fn unescape(text: &str) -> PathBuf {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
     while let Some((&first, tail)) = rest.split_first() {
@@ -293,7 +293,7 @@ fn own_file_systems(config: &Config) -> Result<OwnedFd, MountError> {
     directory("/proc")?;
     fresh("/proc", "proc", closed, "")?;
     let parameters = call("open /proc/sys", settings::open_parameters())?;
-    dev()?;
+    dev(&config.devices)?;
     let is_host = config.layers.is_empty();
     if !is_host {
         directory("/sys")?;
@@ -332,21 +332,21 @@ fn own_file_systems(config: &Config) -> Result<OwnedFd, MountError> {
     Ok(parameters)
 }
 
-/// `/dev`: a handful of harmless devices. The task may put files there, as syslog daemons do their
-/// socket, and even devices, which open nothing.
-fn dev() -> Result<(), MountError> {
+/// `/dev`: a handful of harmless devices, and those that the task was given. The task may put files
+/// there, as syslog daemons do their socket, and even devices, which open nothing.
+fn dev(given: &[Device]) -> Result<(), MountError> {
     directory("/dev")?;
     let sealed = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
     let closed = sealed | MsFlags::MS_NODEV;
-    let devices = devices(sealed)?;
+    let standard = DEVICES.map(|(name, major, minor)| Device {
+        target: Path::new("/dev").join(name),
+        mode: SFlag::S_IFCHR.bits() | 0o666,
+        number: makedev(major, minor),
+        uid: 0,
+        gid: 0,
+    });
+    let nodes = device_nodes(standard.iter().chain(given), sealed)?;
     fresh("/dev", "tmpfs", closed, "mode=755,size=64m")?;
-    for (path, device) in &devices {
-        let made = |source| MountError::Call { what: format!("make {path}"), source };
-        fs::File::create_new(path).map_err(made)?;
-        let (from, none) = (by_descriptor(std::slice::from_ref(device)), None::<&str>);
-        let bound = mount(Some(from.as_str()), path.as_str(), none, MsFlags::MS_BIND, none);
-        call(&format!("bind {path}"), bound)?;
-    }
     for (name, target) in LINKS {
         let path = format!("/dev/{name}");
         symlink(target, &path)
@@ -358,7 +358,14 @@ fn dev() -> Result<(), MountError> {
     }
     fresh("/dev/pts", "devpts", sealed, "newinstance,ptmxmode=0666,mode=0620,gid=5")?;
     fresh("/dev/shm", "tmpfs", closed, "mode=1777,size=64m")?;
-    queues(closed)
+    queues(closed)?;
+    for (target, node) in nodes {
+        attach::mount_point(target, false)?;
+        let (from, none) = (by_descriptor(std::slice::from_ref(&node)), None::<&str>);
+        let bound = mount(Some(from.as_str()), target, none, MsFlags::MS_BIND, none);
+        call(&format!("bind {}", target.display()), bound)?;
+    }
+    Ok(())
 }
 
 /// POSIX message queues, which not every kernel has.
@@ -382,17 +389,21 @@ pub(super) fn console(terminal: &str) -> Result<(), MountError> {
 
 /// Makes the devices on a mount of their own, which [`dev`] covers: a task has `CAP_MKNOD`, and
 /// this is the one mount that knows devices. Returns each with its place.
-fn devices(flags: MsFlags) -> Result<Vec<(String, OwnedFd)>, MountError> {
+fn device_nodes<'a>(
+    devices: impl Iterator<Item = &'a Device>,
+    flags: MsFlags,
+) -> Result<Vec<(&'a Path, OwnedFd)>, MountError> {
     fresh("/dev", "tmpfs", flags, "mode=755,size=64k")?;
-    let mode = Mode::from_bits_truncate(0o666);
-    let make = |(name, major, minor): (&str, u64, u64)| {
-        let path = format!("/dev/{name}");
-        let what = format!("make {path}");
-        call(&what, mknod(path.as_str(), SFlag::S_IFCHR, mode, makedev(major, minor)))?;
-        let device = open(path.as_str(), OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty());
-        Ok((path, call(&what, device)?))
+    let make = |(index, device): (usize, &'a Device)| {
+        let (path, what) = (format!("/dev/{index}"), format!("make {}", device.target.display()));
+        let kind = SFlag::from_bits_truncate(device.mode) & SFlag::S_IFMT;
+        let mode = Mode::from_bits_truncate(device.mode & 0o777);
+        call(&what, mknod(path.as_str(), kind, mode, device.number))?;
+        attach::done(&what, chown(&path, Some(device.uid), Some(device.gid)))?;
+        let node = open(path.as_str(), OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty());
+        Ok((device.target.as_path(), call(&what, node)?))
     };
-    let devices = DEVICES.into_iter().map(make).collect::<Result<_, _>>()?;
+    let devices = devices.enumerate().map(make).collect::<Result<_, _>>()?;
     again("/dev", flags | MsFlags::MS_RDONLY)?;
     Ok(devices)
 }

@@ -23,7 +23,12 @@ pub(super) fn drop_privileges(config: &Config, identity: &Identity) -> io::Resul
     // A daemon that lacks some of the default ones passes on what it has.
     let wanted = config.capabilities & permitted;
     // As long as this process may: without the right to it the kernel takes no filter.
-    seccomp::refuse_calls(wanted)?;
+    if !config.seccomp_unconfined {
+        seccomp::refuse_calls(wanted)?;
+    }
+    if config.no_new_privileges {
+        prctl::set_no_new_privs()?;
+    }
     sys::bound_capabilities(wanted)?;
     let groups: Vec<Gid> = identity.groups.iter().copied().map(Gid::from_raw).collect();
     let (uid, gid) = (Uid::from_raw(identity.uid), Gid::from_raw(identity.gid));

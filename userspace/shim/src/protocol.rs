@@ -15,7 +15,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::logs::files::Limits;
+use crate::logs;
 
 /// What to run; written by the daemon before the shim starts.
 pub const CONFIG: &str = "config.json";
@@ -84,12 +84,15 @@ pub struct Config {
     pub shim_cgroup: Option<PathBuf>,
     /// Directories inside the root that the task must not see: the daemon's own.
     pub hide: Vec<PathBuf>,
-    /// How much of the output is kept.
+    /// Where the output goes, and how much of it is kept.
     #[serde(default)]
-    pub log: Limits,
+    pub log: logs::Config,
     /// In the order in which they are mounted.
     #[serde(default)]
     pub mounts: Vec<Mount>,
+    /// Devices besides the standard ones.
+    #[serde(default)]
+    pub devices: Vec<Device>,
     /// Files whose data comes over standard input.
     #[serde(default)]
     pub files: Vec<File>,
@@ -99,6 +102,9 @@ pub struct Config {
     /// Its standard streams are a terminal of its own.
     #[serde(default)]
     pub tty: bool,
+    /// Without a terminal, reading its standard input blocks instead of ending.
+    #[serde(default)]
+    pub open_stdin: bool,
     /// A process of ours is number 1 and reaps orphans.
     #[serde(default)]
     pub init: bool,
@@ -111,6 +117,12 @@ pub struct Config {
     /// Capabilities that it must have.
     #[serde(default)]
     pub capabilities_needed: u64,
+    /// Set-user-ID bits and file capabilities have no effect.
+    #[serde(default)]
+    pub no_new_privileges: bool,
+    /// No seccomp filter is installed.
+    #[serde(default)]
+    pub seccomp_unconfined: bool,
     /// Kernel parameters of the task's namespaces: name, value.
     #[serde(default)]
     pub sysctls: Vec<(String, String)>,
@@ -136,6 +148,21 @@ pub struct File {
     pub gid: u32,
     /// Permission bits.
     pub mode: u32,
+}
+
+/// A device node in the task's tree.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Device {
+    /// Absolute path inside.
+    pub target: PathBuf,
+    /// File type and permission bits, as stat(2) has them.
+    pub mode: u32,
+    /// Major and minor number, as stat(2) has them.
+    pub number: u64,
+    /// Owner.
+    pub uid: u32,
+    /// Group.
+    pub gid: u32,
 }
 
 /// Something of the host, or of its own, in the task's tree.
@@ -170,6 +197,9 @@ pub enum Source {
         subpath: PathBuf,
         /// An empty one takes over what the image has at the target.
         copy: bool,
+        /// With what is mounted below it.
+        #[serde(default)]
+        recursive: bool,
     },
     /// Memory of the task's own.
     Tmpfs {

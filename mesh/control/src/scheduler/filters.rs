@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 
 use shoal_api::constraint::{self, Constraint};
 use shoal_api::{
-    GenericResource, MountType, Node, Obstacle, Placement, PortConfig, SchedulerFilter as Filter,
-    Service, Task, TaskSpec, generic_resource, single_ports,
+    GenericResource, Node, Obstacle, Placement, PortConfig, SchedulerFilter as Filter, Service,
+    Task, generic_resource, single_ports,
 };
 
 use super::node_set::{HostPort, NodeInfo, host_port};
@@ -32,10 +32,8 @@ pub(super) const FILTERS: [Filter; 10] = [
     Filter::MaxReplicas,
 ];
 
-/// Log drivers that every node has.
-const LOG_DRIVERS: [&str; 4] = ["", "json-file", "local", "none"];
-/// Volume drivers that every node has.
-const VOLUME_DRIVERS: [&str; 2] = ["", "local"];
+/// Log drivers of the native runtime. A Docker Engine may have any.
+const NATIVE_LOG_DRIVERS: [&str; 6] = ["", "json-file", "local", "none", "journald", "syslog"];
 
 /// What a group of tasks needs.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -49,7 +47,9 @@ pub(super) struct Needs {
     host_ports: Vec<HostPort>,
     /// The spec leaves a host port open, so one must be chosen on the node.
     pub(super) chooses_ports: bool,
-    missing_plugin: bool,
+    /// Only a Docker Engine has its log driver. Volume plugins come and go, so a node that lacks one
+    /// rejects the task instead.
+    needs_engine: bool,
     /// The image is a directory of the host, which needs no Docker Engine.
     from_directory: bool,
     /// Labels whose values the tasks are spread over, the most important first.
@@ -90,7 +90,9 @@ impl Needs {
             placement: placement.clone(),
             host_ports: host.iter().copied().filter(|(_, port)| *port != 0).collect(),
             chooses_ports: host.iter().any(|(_, port)| *port == 0),
-            missing_plugin: spec.is_some_and(|spec| needs_plugin(spec)),
+            needs_engine: spec
+                .and_then(|spec| spec.log_driver.as_ref())
+                .is_some_and(|driver| !NATIVE_LOG_DRIVERS.contains(&driver.name.as_str())),
             from_directory: spec
                 .and_then(|spec| spec.container.as_ref())
                 .is_some_and(|container| container.image.starts_with("rootfs:/")),
@@ -114,7 +116,9 @@ impl Needs {
         if !self.has_resources(row) {
             return Some(Filter::Resource);
         }
-        if self.missing_plugin {
+        let has_engine =
+            node.description.as_ref().is_some_and(|it| it.runtime.starts_with("docker"));
+        if self.needs_engine && (self.from_directory || !has_engine) {
             return Some(Filter::Plugin);
         }
         if !self.constraints.as_ref().is_some_and(|it| constraint::matches(it, node)) {
@@ -194,13 +198,4 @@ pub(super) fn choose_ports(
         chosen[index].published_port = port;
     }
     Some(chosen)
-}
-
-fn needs_plugin(spec: &TaskSpec) -> bool {
-    let mounts = spec.container.as_ref().map_or(&[][..], |container| &container.mounts);
-    let volume = mounts.iter().any(|mount| {
-        mount.r#type() == MountType::Volume && !VOLUME_DRIVERS.contains(&mount.driver.as_str())
-    });
-    let log = spec.log_driver.as_ref().is_some_and(|it| !LOG_DRIVERS.contains(&it.name.as_str()));
-    volume || log
 }

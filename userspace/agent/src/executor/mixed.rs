@@ -79,7 +79,7 @@ impl Executor for Mixed {
 }
 
 /// What a new task begins with: no engine has images that are directories of this host.
-fn runtime_for(image: &str, runtime: Runtime) -> Runtime {
+pub(super) fn runtime_for(image: &str, runtime: Runtime) -> Runtime {
     if is_directory(image) { Runtime::Native } else { runtime }
 }
 

@@ -4,9 +4,12 @@
 //! shut down or terminated, and removed. The task's loop in `task.rs` decides when;
 //! a [`Controller`] does it and remembers nothing that a restarted daemon could not find again.
 
+pub mod api_socket;
 mod container;
 pub mod docker;
+mod findings;
 pub(crate) mod health;
+pub mod host;
 pub(crate) mod mixed;
 pub mod native;
 pub mod simulated;

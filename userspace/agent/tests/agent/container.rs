@@ -168,7 +168,7 @@ async fn later_mounts_of_the_host_reach_a_task_only_if_it_asks() {
         manager.put(container(id, text, |it| {
             let bind = mount(MountType::Bind, path.to_str().unwrap(), "/in");
             it.mounts = vec![
-                Mount { propagation: propagation.into(), ..bind },
+                Mount { propagation: Some(propagation.into()), ..bind },
                 mount(MountType::Bind, &go, "/go"),
             ];
         }));

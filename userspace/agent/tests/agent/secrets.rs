@@ -111,7 +111,7 @@ async fn no_link_leads_a_secret_to_where_the_host_would_see_it() {
             r#type: MountType::Bind.into(),
             source: path.to_str().unwrap().into(),
             target: "/run/shared".into(),
-            propagation: BindPropagation::Rshared.into(),
+            propagation: Some(BindPropagation::Rshared.into()),
             ..Mount::default()
         }];
     }));

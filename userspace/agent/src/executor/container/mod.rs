@@ -1,13 +1,18 @@
 //! Container settings that all executors share.
 //!
 //! [`image`] puts together what a service and its image say, [`etc`] writes the files that are the
-//! task's own, and [`files`] hands over its secrets and configs.
+//! task's own, [`files`] hands over its secrets and configs, and [`devices`] finds its devices.
 
+pub(super) mod cdi;
+pub(super) mod devices;
 pub(super) mod etc;
 pub(super) mod files;
 mod host_gateway;
 pub(super) mod image;
 
+use std::collections::BTreeMap;
+
+use shoal_api::generic_resource::Value;
 use shoal_api::{ContainerSpec, Predefined, Task};
 
 use super::ExecutorError;
@@ -42,5 +47,36 @@ pub(super) fn hostname(
         Ok(name.clone())
     } else {
         Err(ExecutorError(format!("invalid hostname format: {name}")))
+    }
+}
+
+/// `DOCKER_RESOURCE_KIND=…` for each kind of generic resource that the task has reserved, as in
+/// Swarm. NVIDIA's container runtime reads them.
+pub(super) fn resource_variables(task: &Task) -> impl Iterator<Item = String> {
+    let mut kinds = BTreeMap::<String, Vec<String>>::new();
+    for resource in &task.generic {
+        let values = kinds.entry(resource.kind.to_uppercase()).or_default();
+        values.extend(resource.value.iter().map(|value| match value {
+            Value::Discrete(count) => count.to_string(),
+            Value::Named(name) => name.clone(),
+        }));
+    }
+    kinds.into_iter().map(|(kind, values)| format!("DOCKER_RESOURCE_{kind}={}", values.join(",")))
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_api::GenericResource;
+
+    use super::*;
+
+    #[test]
+    fn a_task_learns_its_generic_resources_from_one_variable_for_each_kind() {
+        let of = |kind: &str, value| GenericResource { kind: kind.into(), value: Some(value) };
+        let named = |name: &str| of("gpu", Value::Named(name.into()));
+        let generic = vec![named("a"), of("ssd", Value::Discrete(3)), named("b")];
+        let task = Task { generic, ..Task::default() };
+        let variables: Vec<_> = resource_variables(&task).collect();
+        assert_eq!(variables, ["DOCKER_RESOURCE_GPU=a,b", "DOCKER_RESOURCE_SSD=3"]);
     }
 }

@@ -12,7 +12,9 @@
 
 pub mod attached;
 mod controller;
+mod devices;
 mod engine;
+pub(super) mod host;
 mod image;
 mod log_config;
 mod logs;

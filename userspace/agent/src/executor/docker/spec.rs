@@ -15,10 +15,9 @@ use shoal_api::{
     BindPropagation, ContainerSpec, MountType as Kind, ResourceRequirements, Task, template,
 };
 
-use super::Options;
-use super::starter;
-use crate::executor::container::{etc, hostname, is_on_host};
-use crate::executor::{ExecutorError, MemoryFile};
+use super::{Options, devices, starter};
+use crate::executor::container::{etc, hostname, is_on_host, resource_variables};
+use crate::executor::{ExecutorError, MemoryFile, api_socket};
 
 /// First version of the API that mounts a directory of a volume; earlier ones would mount all of
 /// it.
@@ -55,6 +54,9 @@ pub(super) fn body(
         cap_add,
         cap_drop,
         oom_score_adj,
+        devices,
+        privileges,
+        open_stdin,
         // Merged with defaults below; the command goes to the starter.
         command: _,
         args: _,
@@ -62,6 +64,7 @@ pub(super) fn body(
         hostname: _,
         labels: _,
         sysctls: _,
+        api_read_only: _,
         // The agent applies these, whatever the runtime.
         stop_grace_period_ns: _,
         hosts: _,
@@ -71,7 +74,7 @@ pub(super) fn body(
         pull_options: _,
         healthcheck: _,
     } = &container;
-    let mounts = mounts.iter().map(|it| mount(it, &options.state_dir, api));
+    let mounts = mounts.iter().map(|it| mount(it, &container, &options.state_dir, api));
     let mut mounts = mounts.collect::<Result<Vec<_>, _>>()?;
     // The spec's come in place of ours.
     let is_taken = |mount: &Mount| mounts.iter().any(|told| told.target == mount.target);
@@ -80,6 +83,7 @@ pub(super) fn body(
     let on_host = is_on_host(task);
     let mut sysctls = sysctls(!on_host && Path::new("/proc/sys/net/ipv6").exists());
     sysctls.extend(container.sysctls.clone());
+    let (devices, requests) = devices::convert(&task.id, devices, api)?;
     let host = HostConfig {
         network_mode: Some(if on_host { "host" } else { "none" }.into()),
         mounts: Some(mounts),
@@ -88,6 +92,9 @@ pub(super) fn body(
         group_add: some(groups),
         cap_add: some(cap_add),
         cap_drop: some(cap_drop),
+        devices: some(&devices),
+        device_requests: some(&requests),
+        security_opt: privileges.as_ref().map(devices::security_options),
         sysctls: Some(sysctls),
         oom_score_adj: Some(i64::from(*oom_score_adj)),
         ulimits: Some(ulimits.iter().map(ulimit).collect()),
@@ -107,6 +114,7 @@ pub(super) fn body(
         user: text(user),
         stop_signal: text(stop_signal),
         tty: Some(*tty),
+        open_stdin: Some(*open_stdin),
         labels: Some(labels.into_iter().collect()),
         // Also for a container of no network, the engine would make a sandbox, and start itself
         // once more to do so: half of what a container's start costs.
@@ -147,7 +155,7 @@ pub(super) fn sysctls(has_ipv6: bool) -> HashMap<String, String> {
 }
 
 /// Nothing said is the image's or the engine's own.
-fn some(list: &[String]) -> Option<Vec<String>> {
+fn some<T: Clone>(list: &[T]) -> Option<Vec<T>> {
     (!list.is_empty()).then(|| list.to_vec())
 }
 
@@ -166,6 +174,7 @@ fn environment(task: &Task, options: &Options, container: &ContainerSpec) -> Vec
         format!("SHOAL_NODE_NAME={}", options.node_name),
     ]
     .into_iter()
+    .chain(resource_variables(task))
     .map(|entry| (name(&entry), entry))
     .collect();
     env.extend(container.env.iter().map(|entry| (name(entry), entry.clone())));
@@ -199,8 +208,9 @@ fn resources(resources: Option<&ResourceRequirements>) -> HostConfig {
     }
 }
 
-fn mount(
+pub(super) fn mount(
     mount: &shoal_api::Mount,
+    container: &ContainerSpec,
     state_dir: &Path,
     api: (u32, u32),
 ) -> Result<Mount, ExecutorError> {
@@ -219,6 +229,11 @@ fn mount(
                      own directory: {}",
                     mount.source
                 )));
+            }
+            if let Some(socket) =
+                api_socket::substitute(mount.source.as_ref(), container, state_dir)
+            {
+                told.source = Some(socket.to_string_lossy().into_owned());
             }
             told.typ = Some(MountType::BIND);
             told.bind_options = Some(MountBindOptions {

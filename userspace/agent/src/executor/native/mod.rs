@@ -3,18 +3,23 @@
 //! The image is one of the node's (`shoal_images`), or `rootfs:/DIR`, a directory of this host that
 //! lies, read-only, below the task's root; `rootfs:/` is the host's own root. What a task writes to
 //! its root goes with it. A task of `rootfs:/` can read what root on the host can read, except the
-//! daemon's own directory. It shares the daemon's session keyring. Seccomp and volume drivers other
-//! than `local` are not there yet: who asks for them is told so (`spec.rs`).
+//! daemon's own directory. It shares the daemon's session keyring. What this runtime cannot do is
+//! refused with a sentence (`spec.rs`).
 
 mod cgroup;
+mod check;
 mod client;
+mod devices;
 mod launcher;
 mod limits;
+pub(crate) mod log_config;
 mod logs;
+mod mounts;
 mod runner;
 pub(crate) mod spec;
-mod volumes;
+pub(super) mod volumes;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::os::fd::OwnedFd;
@@ -24,15 +29,17 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use nix::sys::signal::Signal;
-use shoal_api::{ContainerSpec, HealthConfig, LogOptions, Reference, Task};
+use shoal_api::{ContainerSpec, HealthConfig, LogOptions, MountType, Reference, Task};
 use shoal_images::{Images, Login, Ready};
 use shoal_shim::protocol::{self, CONFIG, Reply, Request, Source, Stage};
 use tokio::sync::Mutex;
 
 use self::cgroup::Cgroups;
+pub(super) use self::check::check;
 use self::client::Client;
 use self::launcher::Launcher;
 use self::limits::Limits;
+use self::volumes::Store;
 use super::container::{etc, files, image};
 use super::{Controller, Executor, ExecutorError, Exit, Logs, MemoryFile, RunState, Runner};
 use crate::executor::health;
@@ -114,8 +121,18 @@ struct NativeController {
 
 impl NativeController {
     /// Writes down what the shim is told, with what it points to; or why the task can never run.
-    fn configure(&self, files: &[MemoryFile]) -> Result<protocol::Config, ExecutorError> {
-        let mut config = spec::config(&self.task, &self.options, &self.dir, self.image.as_ref())?;
+    async fn configure(&self, files: &[MemoryFile]) -> Result<protocol::Config, ExecutorError> {
+        let own = self.container().ok_or_else(|| ExecutorError("no container spec".into()))?;
+        let merged = self.image.as_ref().map(|image| image::merge(own, image.config.clone()));
+        let merged = merged.as_ref().unwrap_or(own);
+        let mut volumes = BTreeMap::new();
+        for (number, mount) in merged.mounts.iter().enumerate() {
+            if mount.r#type() == MountType::Volume {
+                volumes.insert(number, self.volumes().mount(&self.task.id, number, mount).await?);
+            }
+        }
+        let mut config =
+            spec::config(&self.task, merged, &self.options, self.image.as_ref(), &volumes)?;
         let spec = self.task.spec.clone().unwrap_or_default();
         let limits = Limits::of(spec.resources.as_ref())?;
         config.cgroups = self.cgroups.make(&self.task.id, &limits)?;
@@ -135,6 +152,17 @@ impl NativeController {
 
     fn container(&self) -> Option<&ContainerSpec> {
         self.task.spec.as_ref()?.container.as_ref()
+    }
+
+    fn volumes(&self) -> Store {
+        Store::new(&self.options.state_dir)
+    }
+
+    /// A plugin that is down must not keep an ended task from being cleaned up.
+    async fn release_volumes(&self) {
+        if let Err(error) = self.volumes().release(&self.task.id).await {
+            tracing::warn!(task.id = %self.task.id, %error, "a volume may still be mounted");
+        }
     }
 
     /// What asks the task to stop, as its shim was told: the image may say it.
@@ -252,7 +280,7 @@ impl Controller for NativeController {
             return Ok(());
         }
         self.fetch().await?;
-        let config = self.configure(files)?;
+        let config = self.configure(files).await?;
         let copies =
             |mount: &protocol::Mount| matches!(mount.source, Source::Volume { copy: true, .. });
         let _alone = match config.mounts.iter().any(copies) {
@@ -325,8 +353,15 @@ impl Controller for NativeController {
         }
         self.cgroups.remove(&self.task.id).await?;
         self.remove_own().await?;
+        self.release_volumes().await;
         let released = self.options.images.release(&self.task.id).await;
         released.map_err(|error| ExecutorError(error.to_string()))
+    }
+
+    async fn forget(&mut self) -> Result<(), ExecutorError> {
+        self.release_volumes().await;
+        log_config::forget(&self.task.id, &self.options)
+            .map_err(|error| failed("remove the task's logs", &error))
     }
 }
 

@@ -5,18 +5,19 @@
 //! Validation has looked at the spec before (`shoal_api::validate`), but placeholders were filled
 //! in since, and a node may run another release than the managers.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use shoal_api::linux::{self, Capability};
-use shoal_api::{BindPropagation, ContainerSpec, LogDriver, Mount, MountType, Task, template};
+use shoal_api::{ContainerSpec, Privileges, SeccompMode, Task, template};
 use shoal_images::Ready;
-use shoal_shim::logs::files::{FILES_MAX, Limits as LogLimits};
-use shoal_shim::protocol::{self, Propagation, Rlimit, Source};
+use shoal_shim::protocol::{self, Rlimit};
 
-use super::{Options, volumes};
+use super::volumes::Mounted;
+use super::{Options, devices, log_config, mounts};
 use crate::executor::ExecutorError;
-use crate::executor::container::image::merge;
-use crate::executor::container::{etc, hostname, is_on_host};
+use crate::executor::container::devices::available;
+use crate::executor::container::{etc, hostname, is_on_host, resource_variables};
 use crate::files;
 
 /// Commands are looked for here, as in Docker.
@@ -45,20 +46,18 @@ const DEFAULT_CAPABILITIES: [u32; 14] = [
 /// All that the kernel knows, and some that it may know one day.
 const ALL_CAPABILITIES: u64 = u64::MAX;
 
-/// What the shim is told; cgroups are the caller's to add. Makes volumes that are missing.
+/// What the shim is told; cgroups are the caller's to add.
 ///
+/// * `container` - the task's, merged with its image's.
 /// * `image` - what the task runs from, unless that is a directory of this host.
+/// * `volumes` - by the index of their mount.
 pub(super) fn config(
     task: &Task,
+    container: &ContainerSpec,
     options: &Options,
-    dir: &Path,
     image: Option<&Ready>,
+    volumes: &BTreeMap<usize, Mounted>,
 ) -> Result<protocol::Config, ExecutorError> {
-    let spec = task.spec.as_ref();
-    let container = spec.and_then(|spec| spec.container.as_ref());
-    let container = container.ok_or_else(|| refusal("no container spec"))?;
-    let merged = image.map(|image| merge(container, image.config.clone()));
-    let container = merged.as_ref().unwrap_or(container);
     // Without `..`, so that a new field does not compile until it is handled.
     let ContainerSpec {
         command,
@@ -69,6 +68,8 @@ pub(super) fn config(
         read_only,
         init,
         oom_score_adj,
+        privileges,
+        open_stdin,
         // Converted below.
         image: _,
         env: _,
@@ -81,6 +82,8 @@ pub(super) fn config(
         cap_add: _,
         cap_drop: _,
         sysctls: _,
+        devices: _,
+        api_read_only: _,
         // The agent applies these, whatever the runtime.
         stop_grace_period_ns: _,
         hosts: _,
@@ -102,21 +105,18 @@ pub(super) fn config(
         .ok_or_else(|| ExecutorError(format!("invalid signal: {}", container.stop_signal)))?;
     let hostname = hostname(task, container, &options.node_name)?;
     let (capabilities, capabilities_needed) = capabilities(container)?;
-    let init = init.unwrap_or_default();
-    if init && capabilities & 1 << SYS_PTRACE != 0 {
-        // It could take the daemon's executable from the init, and write to it.
-        return Err(unsupported("an init beside the capability SYS_PTRACE"));
-    }
+    let privileges = privileges.clone().unwrap_or_default();
+    check_privileges(&privileges)?;
     let mut labels = template::system_labels(task);
     labels.extend(container.labels.clone());
-    Ok(protocol::Config {
+    let mut config = protocol::Config {
         env: environment(task, options, container, &hostname),
         hide: match image {
             Some(_) => Vec::new(),
             None => shoal_shim::inside(&root, &options.state_dir).into_iter().collect(),
         },
         // An overlay cannot hold its own changes: what is inside the image goes to memory.
-        layer_on_disk: image.is_some() || !dir.starts_with(&root),
+        layer_on_disk: image.is_some() || !options.tasks_dir.starts_with(&root),
         layers: image.map(|image| image.layers.clone()).unwrap_or_default(),
         stop_signal,
         read_only: *read_only,
@@ -127,23 +127,51 @@ pub(super) fn config(
         groups: groups.clone(),
         cgroups: Vec::new(),
         shim_cgroup: None,
-        log: spec
-            .and_then(|spec| spec.log_driver.as_ref())
-            .map_or_else(|| Ok(LogLimits::default()), log)?,
-        mounts: mounts(task, container, options, dir)?,
+        log: log_config::config(task, container, image, options)?,
+        mounts: mounts::all(container, &options.state_dir, volumes)?,
+        devices: Vec::new(),
         files: Vec::new(),
         etc: etc::names(),
         tty: *tty,
-        init,
+        open_stdin: *open_stdin,
+        init: init.unwrap_or_default(),
         rlimits: rlimits(container)?,
         capabilities,
         capabilities_needed,
+        no_new_privileges: privileges.no_new_privileges,
+        seccomp_unconfined: privileges.seccomp() == SeccompMode::Unconfined,
         sysctls: sysctls(container, is_on_host(task))?,
         host_network: is_on_host(task),
         oom_score_adj: *oom_score_adj,
         labels,
         hostname,
-    })
+    };
+    for device in available(&task.id, &container.devices, devices::resolve)? {
+        device.add_to(&mut config);
+    }
+    // Outer ones first.
+    config.mounts.sort_by_key(|mount| mount.target.components().count());
+    Ok(config)
+}
+
+/// Why a task would be rejected for its root directory or the settings of its process.
+pub(super) fn check(container: &ContainerSpec, state_dir: &Path) -> Result<(), ExecutorError> {
+    if is_directory(&container.image) {
+        directory(&container.image, state_dir)?;
+    }
+    capabilities(container)?;
+    rlimits(container)?;
+    sysctls(container, false).map(drop)
+}
+
+/// This runtime applies neither AppArmor profiles nor SELinux labels, and ignores their options.
+pub(super) fn check_privileges(privileges: &Privileges) -> Result<(), ExecutorError> {
+    match privileges.seccomp() {
+        SeccompMode::Default | SeccompMode::Unconfined => Ok(()),
+        SeccompMode::Custom => {
+            Err(refusal("a custom seccomp profile needs a node with a Docker Engine"))
+        }
+    }
 }
 
 /// The number of the signal that asks the task to stop; `None` when there is no such signal.
@@ -184,6 +212,7 @@ fn environment(
         format!("SHOAL_NODE_ID={}", options.node_id),
         format!("SHOAL_NODE_NAME={}", options.node_name),
     ];
+    env.extend(resource_variables(task));
     if container.tty {
         env.push("TERM=xterm".to_owned());
     }
@@ -209,13 +238,18 @@ fn capabilities(container: &ContainerSpec) -> Result<(u64, u64), ExecutorError> 
     };
     let (add, drop) = (mask(&container.cap_add, "CapAdd")?, mask(&container.cap_drop, "CapDrop")?);
     let default = DEFAULT_CAPABILITIES.iter().fold(0, |mask, number| mask | 1_u64 << number);
-    Ok(match (add, drop) {
+    let (wanted, needed) = match (add, drop) {
         // Of all, what the daemon has itself; what is dropped counts.
         (ALL_CAPABILITIES, ALL_CAPABILITIES) => (ALL_CAPABILITIES, 0),
         (ALL_CAPABILITIES, drop) => (ALL_CAPABILITIES & !drop, 0),
         // What is added counts, also beside the same that is dropped.
         (add, drop) => (default & !drop | add, add),
-    })
+    };
+    if container.init.unwrap_or_default() && wanted & 1 << SYS_PTRACE != 0 {
+        // It could take the daemon's executable from the init, and write to it.
+        return Err(unsupported("an init beside the capability SYS_PTRACE"));
+    }
+    Ok((wanted, needed))
 }
 
 fn rlimits(container: &ContainerSpec) -> Result<Vec<Rlimit>, ExecutorError> {
@@ -251,127 +285,19 @@ fn sysctls(
     }
 }
 
-/// How much of the output is kept. Docker's drivers for files mean our own file.
-fn log(driver: &LogDriver) -> Result<LogLimits, ExecutorError> {
-    let mut limits = LogLimits::default();
-    match driver.name.as_str() {
-        "" | "json-file" | "local" => {}
-        "none" => limits.max_files = 0,
-        other => return Err(unsupported(&format!("log driver {other:?}"))),
-    }
-    for (name, value) in &driver.options {
-        let invalid = || ExecutorError(format!("invalid value for log option {name}: {value:?}"));
-        match name.as_str() {
-            "max-size" => {
-                let bytes = shoal_api::size::parse(value).ok().filter(|bytes| *bytes > 0);
-                limits.max_bytes = bytes.ok_or_else(invalid)?;
-            }
-            "max-file" if driver.name == "none" => {}
-            "max-file" => {
-                let files = value.parse().ok().filter(|files| *files > 0);
-                limits.max_files = files.ok_or_else(invalid)?;
-                if limits.max_files > FILES_MAX {
-                    return Err(unsupported(&format!("log option max-file above {FILES_MAX}")));
-                }
-            }
-            other => return Err(unsupported(&format!("log option {other:?}"))),
-        }
-    }
-    Ok(limits)
-}
-
-/// The mounts, outer ones first.
-fn mounts(
-    task: &Task,
-    container: &ContainerSpec,
-    options: &Options,
-    dir: &Path,
-) -> Result<Vec<protocol::Mount>, ExecutorError> {
-    let mut mounts = Vec::new();
-    for (number, mount) in container.mounts.iter().enumerate() {
-        let target = PathBuf::from(&mount.target);
-        if !target.is_absolute() || target == Path::new("/") {
-            let text = format!("invalid mount target, must be an absolute path: {}", mount.target);
-            return Err(ExecutorError(text));
-        }
-        let source = match mount.r#type() {
-            MountType::Bind => bind(mount, &options.state_dir)?,
-            MountType::Volume => Source::Volume {
-                path: volumes::provide(&options.state_dir, dir, number, mount)?,
-                subpath: mount.subpath.clone().into(),
-                copy: !mount.no_copy && mount.subpath.is_empty(),
-            },
-            MountType::Tmpfs => {
-                Source::Tmpfs { size_bytes: mount.tmpfs_size_bytes, mode: mount.tmpfs_bits() }
-            }
-        };
-        mounts.push(protocol::Mount { target, read_only: mount.read_only, source });
-    }
-    mounts.sort_by_key(|mount| mount.target.components().count());
-    tracing::trace!(task.id = %task.id, mounts = mounts.len(), "mounts");
-    Ok(mounts)
-}
-
-fn bind(mount: &Mount, state_dir: &Path) -> Result<Source, ExecutorError> {
-    let invalid = |what: &str| {
-        ExecutorError(format!("invalid mount config for type \"bind\": {what}: {}", mount.source))
-    };
-    let path = Path::new(&mount.source);
-    if !path.is_absolute() {
-        return Err(invalid("invalid mount path, must be absolute"));
-    }
-    let path = path.canonicalize().map_err(|_| invalid("bind source path does not exist"))?;
-    if path.starts_with(state_dir) {
-        return Err(invalid("bind source path is in the daemon's own directory"));
-    }
-    let propagation = match mount.propagation() {
-        BindPropagation::Rprivate | BindPropagation::Private => Propagation::Private,
-        BindPropagation::Rslave | BindPropagation::Slave => Propagation::Slave,
-        BindPropagation::Rshared | BindPropagation::Shared => Propagation::Shared,
-    };
-    if propagation != Propagation::Private {
-        let table = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-        propagates(&table, &path, propagation).map_err(ExecutorError)?;
-    }
-    Ok(Source::Bind { path, recursive: !mount.non_recursive, propagation })
-}
-
-/// Whether later mounts can be passed on at all, in Docker's words.
-fn propagates(table: &str, path: &Path, propagation: Propagation) -> Result<(), String> {
-    let (mut mount, mut kinds) = ("/", "");
-    for line in table.lines() {
-        let mut fields = line.splitn(7, ' ').skip(4);
-        let (Some(point), Some(rest)) = (fields.next(), fields.nth(1)) else { continue };
-        // A later mount on the same directory covers the earlier one.
-        if path.starts_with(point) && point.len() >= mount.len() {
-            (mount, kinds) = (point, rest.split(" - ").next().unwrap_or_default());
-        }
-    }
-    let shared = kinds.contains("shared:");
-    match propagation {
-        Propagation::Shared if !shared => Err(format!(
-            "path {} is mounted on {mount} but it is not a shared mount",
-            path.display()
-        )),
-        Propagation::Slave if !shared && !kinds.contains("master:") => Err(format!(
-            "path {} is mounted on {mount} but it is not a shared or slave mount",
-            path.display()
-        )),
-        _ => Ok(()),
-    }
-}
-
 fn refusal(text: &str) -> ExecutorError {
     ExecutorError(text.to_owned())
 }
 
 /// What a later release may do.
-pub(super) fn unsupported(what: &str) -> ExecutorError {
+fn unsupported(what: &str) -> ExecutorError {
     ExecutorError(format!("native executor: {what} is not supported yet"))
 }
 
 #[cfg(test)]
 mod tests {
+    use shoal_api::Mount;
+
     use super::*;
 
     fn check_spec(change: impl FnOnce(&mut ContainerSpec), expected: &str) {
@@ -381,13 +307,7 @@ mod tests {
             ..ContainerSpec::default()
         };
         change(&mut container);
-        let task = Task {
-            id: "t1".into(),
-            spec: Some(
-                shoal_api::TaskSpec { container: Some(container), ..Default::default() }.into(),
-            ),
-            ..Task::default()
-        };
+        let task = Task { id: "t1".into(), ..Task::default() };
         let dir = tempfile::tempdir().unwrap();
         let images = shoal_images::Options {
             dir: dir.path().join("images"),
@@ -407,7 +327,7 @@ mod tests {
             node_id: String::new(),
             node_name: String::new(),
         };
-        let got = config(&task, &options, Path::new("/nowhere/tasks/t1"), None);
+        let got = config(&task, &container, &options, None, &BTreeMap::new());
         assert_eq!(got.map_err(|error| error.0), Err(expected.to_owned()));
     }
 
@@ -437,7 +357,7 @@ mod tests {
             let missing = format!("No such image: {reference}");
             assert_eq!(directory(&reference, &state), Err(ExecutorError(missing)));
             let mount = Mount { source: path.display().to_string(), ..Mount::default() };
-            let error = bind(&mount, &state).unwrap_err().0;
+            let error = mounts::bind(&mount, &ContainerSpec::default(), &state).unwrap_err().0;
             assert!(error.contains("is in the daemon's own directory"), "{error}");
         }
         std::fs::remove_file(link).unwrap();
@@ -458,6 +378,12 @@ mod tests {
         check_spec(
             |it| it.sysctls = [("kernel.panic".into(), "1".into())].into(),
             "sysctl 'kernel.panic=1' is not allowed",
+        );
+        let custom =
+            Privileges { seccomp: Some(SeccompMode::Custom.into()), ..Privileges::default() };
+        check_spec(
+            |it| it.privileges = Some(custom),
+            "a custom seccomp profile needs a node with a Docker Engine",
         );
         let ulimit = shoal_api::Ulimit { name: "as".into(), soft: 1, hard: 1 };
         check_spec(|it| it.ulimits = vec![ulimit], "invalid ulimit type: as");
@@ -492,50 +418,5 @@ mod tests {
         check(&["NET_ADMIN"], &["CAP_CHOWN"], (default & !1 | 1 << 12, 1 << 12));
         check(&["CHOWN"], &["ALL"], (1, 1));
         check(&["ALL"], &["CHOWN"], (!1, 0));
-    }
-
-    #[test]
-    fn the_log_is_kept_as_the_driver_says() {
-        let check = |name: &str, options: &[(&str, &str)], expected: Result<(u64, u32), &str>| {
-            let options = options.iter().map(|&(name, value)| (name.into(), value.into()));
-            let driver = LogDriver { name: name.into(), options: options.collect() };
-            let got = log(&driver).map(|limits| (limits.max_bytes, limits.max_files));
-            assert_eq!(got, expected.map_err(|text| ExecutorError(text.into())), "{driver:?}");
-        };
-        let default = LogLimits::default();
-        check("json-file", &[], Ok((default.max_bytes, default.max_files)));
-        check("local", &[("max-size", "3m"), ("max-file", "7")], Ok((3 << 20, 7)));
-        check("none", &[], Ok((default.max_bytes, 0)));
-        let text = "native executor: log driver \"syslog\" is not supported yet";
-        check("syslog", &[], Err(text));
-        let text = "native executor: log option \"tag\" is not supported yet";
-        check("json-file", &[("tag", "x")], Err(text));
-        check("", &[("max-size", "0")], Err("invalid value for log option max-size: \"0\""));
-        let text = "native executor: log option max-file above 1000 is not supported yet";
-        check("", &[("max-file", "1001")], Err(text));
-        check("", &[("max-file", "0")], Err("invalid value for log option max-file: \"0\""));
-    }
-
-    #[test]
-    fn mounts_are_passed_on_only_where_they_can_be() {
-        let table = "22 1 8:1 / / rw shared:1 - ext4 /dev/vda rw\n\
-                     23 22 8:2 / /srv rw - ext4 /dev/vdb rw\n\
-                     24 22 8:3 / /mnt rw master:7 - ext4 /dev/vdc rw\n";
-        let check = |path: &str, propagation, expected: Result<(), &str>| {
-            let got = propagates(table, Path::new(path), propagation);
-            assert_eq!(got, expected.map_err(str::to_owned));
-        };
-        check("/etc", Propagation::Shared, Ok(()));
-        check("/mnt/x", Propagation::Slave, Ok(()));
-        check(
-            "/srv/x",
-            Propagation::Slave,
-            Err("path /srv/x is mounted on /srv but it is not a shared or slave mount"),
-        );
-        check(
-            "/mnt/x",
-            Propagation::Shared,
-            Err("path /mnt/x is mounted on /mnt but it is not a shared mount"),
-        );
     }
 }
