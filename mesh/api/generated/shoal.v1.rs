@@ -30,6 +30,12 @@ pub struct EndpointSpec {
     /// clients.
     #[prost(string, repeated, tag = "4")]
     pub allow_from: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Names of ports, for people, by `PUBLISHED:TARGET/PROTOCOL`.
+    #[prost(btree_map = "string, string", tag = "5")]
+    pub port_names: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Mount {
@@ -44,9 +50,9 @@ pub struct Mount {
     pub target: ::prost::alloc::string::String,
     #[prost(bool, tag = "4")]
     pub read_only: bool,
-    /// `BIND` only.
-    #[prost(enumeration = "BindPropagation", tag = "5")]
-    pub propagation: i32,
+    /// `BIND` only. Unset means `RPRIVATE`.
+    #[prost(enumeration = "BindPropagation", optional, tag = "5")]
+    pub propagation: ::core::option::Option<i32>,
     /// `BIND` only: leaves out file systems that are mounted below the source.
     #[prost(bool, tag = "6")]
     pub non_recursive: bool,
@@ -174,6 +180,64 @@ pub struct ContainerSpec {
     /// Unset means the image's health check.
     #[prost(message, optional, tag = "33")]
     pub healthcheck: ::core::option::Option<HealthConfig>,
+    #[prost(message, repeated, tag = "34")]
+    pub devices: ::prost::alloc::vec::Vec<Device>,
+    #[prost(message, optional, tag = "35")]
+    pub privileges: ::core::option::Option<Privileges>,
+    /// Standard input stays open, so that a read waits instead of finding its end.
+    #[prost(bool, tag = "36")]
+    pub open_stdin: bool,
+    /// A mount of Docker's socket can only list and watch. The managers derive it from the label
+    /// `shoal.api` on every write.
+    #[prost(bool, tag = "37")]
+    pub api_read_only: bool,
+}
+/// A device of the task's node that the task may use.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Device {
+    /// Absolute path of a device node or of a directory of them, or a CDI name such as
+    /// `nvidia.com/gpu=all`.
+    #[prost(string, tag = "1")]
+    pub source: ::prost::alloc::string::String,
+    /// Absolute path inside the task. Empty means the source's path. Not for CDI names.
+    #[prost(string, tag = "2")]
+    pub target: ::prost::alloc::string::String,
+    /// Any of `r`, `w` and `m`. Empty means all three. Not for CDI names.
+    #[prost(string, tag = "3")]
+    pub permissions: ::prost::alloc::string::String,
+    /// On a node that lacks the device, the task runs without it instead of being rejected.
+    #[prost(bool, tag = "4")]
+    pub optional: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SeLinuxContext {
+    #[prost(bool, tag = "1")]
+    pub disable: bool,
+    #[prost(string, tag = "2")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub role: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub r#type: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub level: ::prost::alloc::string::String,
+}
+/// Security options of a container.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Privileges {
+    /// Set-user-ID bits and file capabilities have no effect.
+    #[prost(bool, tag = "1")]
+    pub no_new_privileges: bool,
+    /// Unset means `DEFAULT`, as in `apparmor`.
+    #[prost(enumeration = "SeccompMode", optional, tag = "2")]
+    pub seccomp: ::core::option::Option<i32>,
+    /// `CUSTOM` only: a profile in Docker's JSON format.
+    #[prost(bytes = "vec", tag = "3")]
+    pub seccomp_profile: ::prost::alloc::vec::Vec<u8>,
+    #[prost(enumeration = "AppArmorMode", optional, tag = "4")]
+    pub apparmor: ::core::option::Option<i32>,
+    #[prost(message, optional, tag = "5")]
+    pub selinux: ::core::option::Option<SeLinuxContext>,
 }
 /// How a node checks whether a task is healthy.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -281,7 +345,7 @@ pub struct ResourceReservations {
     pub nano_cpus: u64,
     #[prost(uint64, tag = "2")]
     pub memory_bytes: u64,
-    /// Only discrete values: how many of each kind.
+    /// How many of each kind. A named value counts as one of its kind.
     #[prost(message, repeated, tag = "3")]
     pub generic: ::prost::alloc::vec::Vec<GenericResource>,
 }
@@ -309,13 +373,14 @@ pub struct RestartPolicy {
     /// Number of restarts within `window_ns`. 0 means no limit.
     #[prost(uint64, tag = "3")]
     pub max_attempts: u64,
-    /// 0 means that all restarts count, however long ago.
-    #[prost(uint64, tag = "4")]
-    pub window_ns: u64,
+    /// Unset or 0 means that all restarts count, however long ago.
+    #[prost(uint64, optional, tag = "4")]
+    pub window_ns: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PlacementPreference {
     /// `node.labels.NAME` or `engine.labels.NAME`. Tasks are spread evenly over the label's values.
+    /// Anything else has no effect.
     #[prost(string, tag = "1")]
     pub spread: ::prost::alloc::string::String,
 }
@@ -349,7 +414,7 @@ pub struct Placement {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LogDriver {
-    /// `json-file`, `local` or `none`.
+    /// Empty means the default driver of the node's runtime.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     #[prost(btree_map = "string, string", tag = "2")]
@@ -359,14 +424,20 @@ pub struct LogDriver {
     >,
 }
 /// A network that a service's tasks are on, besides the ingress network.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NetworkAttachmentConfig {
-    /// Id or name of the network.
+    /// Id or name of the network, or `host`, `none` or `bridge`.
     #[prost(string, tag = "1")]
     pub target: ::prost::alloc::string::String,
     /// More names by which tasks on the network find the service.
     #[prost(string, repeated, tag = "2")]
     pub aliases: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Kept for clients that compare specs. They have no effect.
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub driver_options: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TaskSpec {
@@ -412,6 +483,7 @@ pub struct UpdateConfig {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ServiceSpec {
+    /// The managers choose one for a new service that has none.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     #[prost(btree_map = "string, string", tag = "2")]
@@ -437,6 +509,21 @@ pub struct ServiceSpec {
     pub update: ::core::option::Option<UpdateConfig>,
     #[prost(message, optional, tag = "9")]
     pub rollback: ::core::option::Option<UpdateConfig>,
+    /// Jobs only. Unset means that the job runs whenever it is created or updated.
+    #[prost(message, optional, tag = "10")]
+    pub schedule: ::core::option::Option<Schedule>,
+}
+/// When a job runs.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Schedule {
+    /// Cron expression of five fields, or a macro such as `@daily`.
+    #[prost(string, tag = "1")]
+    pub cron: ::prost::alloc::string::String,
+    /// IANA name, such as `Europe/Berlin`. Empty means UTC.
+    #[prost(string, tag = "2")]
+    pub time_zone: ::prost::alloc::string::String,
+    #[prost(enumeration = "ScheduleOverlap", tag = "3")]
+    pub overlap: i32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeSpec {
@@ -564,7 +651,7 @@ pub struct NetworkSpec {
     /// Empty, or the address that follows from `gateway`.
     #[prost(string, tag = "11")]
     pub gateway6: ::prost::alloc::string::String,
-    /// Driver options with Docker's names. The only one is `com.docker.network.driver.mtu`.
+    /// Driver options with Docker's names. Only `com.docker.network.driver.mtu` has an effect.
     #[prost(btree_map = "string, string", tag = "12")]
     pub options: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
@@ -752,6 +839,61 @@ impl BindPropagation {
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
+pub enum SeccompMode {
+    Default = 0,
+    Unconfined = 1,
+    Custom = 2,
+}
+impl SeccompMode {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Default => "SECCOMP_MODE_DEFAULT",
+            Self::Unconfined => "SECCOMP_MODE_UNCONFINED",
+            Self::Custom => "SECCOMP_MODE_CUSTOM",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SECCOMP_MODE_DEFAULT" => Some(Self::Default),
+            "SECCOMP_MODE_UNCONFINED" => Some(Self::Unconfined),
+            "SECCOMP_MODE_CUSTOM" => Some(Self::Custom),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum AppArmorMode {
+    Default = 0,
+    Disabled = 1,
+}
+impl AppArmorMode {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Default => "APP_ARMOR_MODE_DEFAULT",
+            Self::Disabled => "APP_ARMOR_MODE_DISABLED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "APP_ARMOR_MODE_DEFAULT" => Some(Self::Default),
+            "APP_ARMOR_MODE_DISABLED" => Some(Self::Disabled),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
 pub enum RestartCondition {
     Any = 0,
     OnFailure = 1,
@@ -865,6 +1007,39 @@ impl UpdateOrder {
         match value {
             "UPDATE_ORDER_STOP_FIRST" => Some(Self::StopFirst),
             "UPDATE_ORDER_START_FIRST" => Some(Self::StartFirst),
+            _ => None,
+        }
+    }
+}
+/// What happens when a scheduled run is due while the previous one has not finished.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ScheduleOverlap {
+    /// The due run is skipped.
+    Skip = 0,
+    /// The due run starts when the previous one has finished.
+    Queue = 1,
+    /// The previous run is stopped.
+    Replace = 2,
+}
+impl ScheduleOverlap {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Skip => "SCHEDULE_OVERLAP_SKIP",
+            Self::Queue => "SCHEDULE_OVERLAP_QUEUE",
+            Self::Replace => "SCHEDULE_OVERLAP_REPLACE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SCHEDULE_OVERLAP_SKIP" => Some(Self::Skip),
+            "SCHEDULE_OVERLAP_QUEUE" => Some(Self::Queue),
+            "SCHEDULE_OVERLAP_REPLACE" => Some(Self::Replace),
             _ => None,
         }
     }
@@ -6166,1745 +6341,6 @@ pub mod images_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct InitRequest {
-    /// Address or interface, optionally with a port. Empty means the configured address, or the host's
-    /// only one.
-    #[prost(string, tag = "1")]
-    pub advertise_addr: ::prost::alloc::string::String,
-    /// IP:PORT. Empty means the configured one.
-    #[prost(string, tag = "2")]
-    pub listen_addr: ::prost::alloc::string::String,
-    /// Address or interface. Empty means the advertised address.
-    #[prost(string, tag = "3")]
-    pub data_path_addr: ::prost::alloc::string::String,
-    /// 0 means the configured port.
-    #[prost(uint32, tag = "4")]
-    pub data_path_port: u32,
-    #[prost(string, repeated, tag = "5")]
-    pub address_pools: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    #[prost(uint32, tag = "6")]
-    pub subnet_size: u32,
-    #[prost(enumeration = "NodeAvailability", tag = "7")]
-    pub availability: i32,
-    #[prost(message, optional, tag = "8")]
-    pub spec: ::core::option::Option<ClusterSpec>,
-    /// Continues from this manager's state, or from a restored backup, without the other managers.
-    #[prost(bool, tag = "9")]
-    pub force_new_cluster: bool,
-    /// The cluster's root. Unset lets the cluster create one.
-    #[prost(message, optional, tag = "10")]
-    pub root: ::core::option::Option<SigningCa>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct InitResponse {
-    #[prost(string, tag = "1")]
-    pub node_id: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub cluster_id: ::prost::alloc::string::String,
-    /// host:port for `shoal join`.
-    #[prost(string, tag = "3")]
-    pub addr: ::prost::alloc::string::String,
-    #[prost(string, tag = "4")]
-    pub worker_token: ::prost::alloc::string::String,
-    /// Only with autolock.
-    #[prost(string, tag = "5")]
-    pub unlock_key: ::prost::alloc::string::String,
-    /// The host's own address, if the advertised one is taken to be translated to it by NAT.
-    #[prost(string, tag = "6")]
-    pub private_addr: ::prost::alloc::string::String,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct JoinClusterRequest {
-    /// HOST:PORT of managers. Names are looked up again for each attempt.
-    #[prost(string, repeated, tag = "1")]
-    pub addrs: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    #[prost(string, tag = "2")]
-    pub token: ::prost::alloc::string::String,
-    #[prost(string, tag = "3")]
-    pub advertise_addr: ::prost::alloc::string::String,
-    #[prost(string, tag = "4")]
-    pub listen_addr: ::prost::alloc::string::String,
-    #[prost(string, tag = "5")]
-    pub data_path_addr: ::prost::alloc::string::String,
-    #[prost(enumeration = "NodeAvailability", tag = "6")]
-    pub availability: i32,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct JoinClusterResponse {
-    #[prost(string, tag = "1")]
-    pub node_id: ::prost::alloc::string::String,
-    #[prost(enumeration = "NodeRole", tag = "2")]
-    pub role: i32,
-    /// As in InitResponse.
-    #[prost(string, tag = "3")]
-    pub addr: ::prost::alloc::string::String,
-    #[prost(string, tag = "4")]
-    pub private_addr: ::prost::alloc::string::String,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct LeaveRequest {
-    #[prost(bool, tag = "1")]
-    pub force: bool,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct LeaveResponse {}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct UnlockRequest {
-    #[prost(string, tag = "1")]
-    pub unlock_key: ::prost::alloc::string::String,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct UnlockResponse {}
-/// Answered by the backup file in pieces. It is encrypted with the key in the first piece.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct BackupRequest {
-    /// `SHBKP-1-…`. Empty lets the daemon create a key.
-    #[prost(string, tag = "1")]
-    pub key: ::prost::alloc::string::String,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct BackupPiece {
-    /// Only in the first piece.
-    #[prost(string, tag = "1")]
-    pub key: ::prost::alloc::string::String,
-    #[prost(bytes = "vec", tag = "2")]
-    pub data: ::prost::alloc::vec::Vec<u8>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct RestoreRequest {
-    /// Only in the first message.
-    #[prost(string, tag = "1")]
-    pub key: ::prost::alloc::string::String,
-    #[prost(bytes = "vec", tag = "2")]
-    pub data: ::prost::alloc::vec::Vec<u8>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RestoreResponse {
-    #[prost(string, tag = "1")]
-    pub cluster_id: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub node_id: ::prost::alloc::string::String,
-    /// When the backup was made.
-    #[prost(uint64, tag = "3")]
-    pub created_at_ns: u64,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Way {
-    /// host:port of the other node's data path.
-    #[prost(string, tag = "1")]
-    pub addr: ::prost::alloc::string::String,
-    #[prost(enumeration = "WayState", tag = "2")]
-    pub state: i32,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct InfoRequest {}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct InfoResponse {
-    #[prost(enumeration = "LocalState", tag = "1")]
-    pub state: i32,
-    #[prost(string, tag = "2")]
-    pub node_id: ::prost::alloc::string::String,
-    #[prost(string, tag = "3")]
-    pub cluster_id: ::prost::alloc::string::String,
-    #[prost(enumeration = "NodeRole", tag = "4")]
-    pub role: i32,
-    #[prost(string, tag = "5")]
-    pub addr: ::prost::alloc::string::String,
-    #[prost(string, tag = "6")]
-    pub version: ::prost::alloc::string::String,
-    /// Choices that the data plane made when it was loaded, each as `key=value`.
-    #[prost(string, repeated, tag = "7")]
-    pub dataplane: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Raft index that this node's kernel holds.
-    #[prost(uint64, tag = "8")]
-    pub held_index: u64,
-    #[prost(message, repeated, tag = "9")]
-    pub counters: ::prost::alloc::vec::Vec<Counter>,
-    #[prost(string, tag = "10")]
-    pub error: ::prost::alloc::string::String,
-    /// host:port of each manager that this node knows.
-    #[prost(string, repeated, tag = "11")]
-    pub managers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// When this node's certificate expires. 0 if it has none.
-    #[prost(uint64, tag = "12")]
-    pub certificate_not_after_ns: u64,
-    #[prost(string, tag = "13")]
-    pub name: ::prost::alloc::string::String,
-    /// As in `NodeDescription`.
-    #[prost(string, tag = "14")]
-    pub runtime: ::prost::alloc::string::String,
-    /// To the other nodes, but for those that are open.
-    #[prost(message, repeated, tag = "15")]
-    pub ways: ::prost::alloc::vec::Vec<Way>,
-    /// Since when the node has had no session with a manager. 0 while it has one.
-    #[prost(uint64, tag = "16")]
-    pub no_manager_since_ns: u64,
-    /// Host names of the nodes that do not respond to this node's probes.
-    #[prost(string, repeated, tag = "17")]
-    pub unreachable_nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The cluster's health port. 0 if it has none.
-    #[prost(uint32, tag = "18")]
-    pub health_port: u32,
-    /// Why this node fails health checks. Empty if it passes them.
-    #[prost(string, tag = "19")]
-    pub unhealthy: ::prost::alloc::string::String,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Counter {
-    #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
-    #[prost(uint64, tag = "2")]
-    pub packets: u64,
-    #[prost(uint64, tag = "3")]
-    pub bytes: u64,
-}
-/// A task as this node knows it from its assignments.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct TaskPlace {
-    /// `web.2`. Empty if the node does not know the task.
-    #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub task_id: ::prost::alloc::string::String,
-    #[prost(string, tag = "3")]
-    pub node_id: ::prost::alloc::string::String,
-    #[prost(string, tag = "4")]
-    pub service: ::prost::alloc::string::String,
-}
-/// Which packets to report. Empty and 0 mean all.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct TraceRequest {
-    /// Address of one end, or its network in CIDR notation.
-    #[prost(string, tag = "1")]
-    pub client: ::prost::alloc::string::String,
-    #[prost(uint32, tag = "2")]
-    pub client_port: u32,
-    /// Port of the other end.
-    #[prost(uint32, tag = "3")]
-    pub port: u32,
-    /// Dropped packets only.
-    #[prost(bool, tag = "4")]
-    pub drops: bool,
-    /// Reports one packet in `sample`.
-    #[prost(uint32, tag = "5")]
-    pub sample: u32,
-}
-/// What one BPF program did with one packet.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct TraceEvent {
-    /// Number of events that were lost before this one. The other fields may be empty then.
-    #[prost(uint64, tag = "1")]
-    pub lost: u64,
-    #[prost(uint64, tag = "2")]
-    pub time_ns: u64,
-    /// Name of the program.
-    #[prost(string, tag = "3")]
-    pub hook: ::prost::alloc::string::String,
-    /// Interface on which the packet arrived.
-    #[prost(string, tag = "4")]
-    pub interface: ::prost::alloc::string::String,
-    #[prost(uint32, tag = "5")]
-    pub bytes: u32,
-    #[prost(message, optional, tag = "6")]
-    pub came: ::core::option::Option<PacketEnds>,
-    /// The packet as it left, if the program changed its addresses or ports.
-    #[prost(message, optional, tag = "7")]
-    pub left: ::core::option::Option<PacketEnds>,
-    /// Counters that the packet raised. The first one is the reason for the verdict.
-    #[prost(message, repeated, tag = "8")]
-    pub reasons: ::prost::alloc::vec::Vec<ReasonCount>,
-    #[prost(bool, tag = "9")]
-    pub dropped: bool,
-    /// Ids of the nodes from which and to which the packet is tunnelled.
-    #[prost(string, tag = "10")]
-    pub from_node: ::prost::alloc::string::String,
-    #[prost(string, tag = "11")]
-    pub to_node: ::prost::alloc::string::String,
-    /// Interface on which the packet was sent.
-    #[prost(string, tag = "12")]
-    pub to_interface: ::prost::alloc::string::String,
-    /// The task that sent the packet, or gets it.
-    #[prost(message, optional, tag = "13")]
-    pub task: ::core::option::Option<TaskPlace>,
-    /// The client's slot in the service's ring.
-    #[prost(uint32, optional, tag = "14")]
-    pub slot: ::core::option::Option<u32>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PacketEnds {
-    /// `tcp`, `udp`, `icmp`, …
-    #[prost(string, tag = "1")]
-    pub protocol: ::prost::alloc::string::String,
-    /// ADDRESS:PORT, or an address.
-    #[prost(string, tag = "2")]
-    pub source: ::prost::alloc::string::String,
-    #[prost(string, tag = "3")]
-    pub destination: ::prost::alloc::string::String,
-    /// TCP flags as letters; `part` for a fragment, `error` for an ICMP error.
-    #[prost(string, tag = "4")]
-    pub note: ::prost::alloc::string::String,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ExplainRequest {
-    /// ADDRESS:PORT.
-    #[prost(string, tag = "1")]
-    pub client: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub destination: ::prost::alloc::string::String,
-    #[prost(enumeration = "Protocol", tag = "3")]
-    pub protocol: i32,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ExplainResponse {
-    /// Why the client would be refused. Empty if it would not.
-    #[prost(string, tag = "1")]
-    pub refusal: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub service: ::prost::alloc::string::String,
-    #[prost(uint32, tag = "3")]
-    pub target_port: u32,
-    #[prost(uint32, tag = "4")]
-    pub hash: u32,
-    /// Unset for ports in host mode, which have no ring.
-    #[prost(uint32, optional, tag = "5")]
-    pub slot: ::core::option::Option<u32>,
-    /// The slot's owner, then its previous owners.
-    #[prost(message, repeated, tag = "6")]
-    pub candidates: ::prost::alloc::vec::Vec<Candidate>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Candidate {
-    #[prost(uint32, tag = "1")]
-    pub backend: u32,
-    #[prost(message, optional, tag = "2")]
-    pub task: ::core::option::Option<TaskPlace>,
-    /// The task runs on this node.
-    #[prost(bool, tag = "3")]
-    pub here: bool,
-    /// The task runs on this node, which has an entry for the flow.
-    #[prost(bool, tag = "4")]
-    pub remembered: bool,
-    /// Route to a task on another node: the node's address, the interface, and the MAC address of the
-    /// next hop. Empty if unknown.
-    #[prost(string, tag = "5")]
-    pub address: ::prost::alloc::string::String,
-    #[prost(string, tag = "6")]
-    pub interface: ::prost::alloc::string::String,
-    #[prost(string, tag = "7")]
-    pub next_hop: ::prost::alloc::string::String,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct TrafficRequest {}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct TrafficResponse {
-    /// Traffic from clients through this node, for each service.
-    #[prost(message, repeated, tag = "1")]
-    pub services: ::prost::alloc::vec::Vec<Counter>,
-    #[prost(message, repeated, tag = "2")]
-    pub tasks: ::prost::alloc::vec::Vec<TaskTraffic>,
-    #[prost(message, repeated, tag = "3")]
-    pub reasons: ::prost::alloc::vec::Vec<ReasonCount>,
-}
-/// Traffic of one interface of a task.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct TaskTraffic {
-    #[prost(message, optional, tag = "1")]
-    pub task: ::core::option::Option<TaskPlace>,
-    /// Name of the interface inside the task.
-    #[prost(string, tag = "2")]
-    pub interface: ::prost::alloc::string::String,
-    #[prost(uint64, tag = "3")]
-    pub received_packets: u64,
-    #[prost(uint64, tag = "4")]
-    pub received_bytes: u64,
-    #[prost(uint64, tag = "5")]
-    pub sent_packets: u64,
-    #[prost(uint64, tag = "6")]
-    pub sent_bytes: u64,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ReasonCount {
-    #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub meaning: ::prost::alloc::string::String,
-    /// Packets are dropped for this reason.
-    #[prost(bool, tag = "3")]
-    pub drops: bool,
-    #[prost(uint64, tag = "4")]
-    pub packets: u64,
-    #[prost(uint64, tag = "5")]
-    pub bytes: u64,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct FindTaskRequest {
-    /// `web.1`, `web.1.ID`, or the beginning of an id.
-    #[prost(string, tag = "1")]
-    pub task: ::prost::alloc::string::String,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct FindTaskResponse {
-    /// Directory of the host in which the executor keeps the task.
-    #[prost(string, tag = "1")]
-    pub dir: ::prost::alloc::string::String,
-    /// If a Docker Engine runs the task: the container, and the engine's socket.
-    #[prost(string, tag = "2")]
-    pub container_id: ::prost::alloc::string::String,
-    #[prost(string, tag = "3")]
-    pub engine_socket: ::prost::alloc::string::String,
-}
-/// Prepares the networks of a container that the host's Docker Engine is about to make. Fails with
-/// NOT_FOUND if none of them is the cluster's.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct PrepareContainerRequest {
-    #[prost(message, repeated, tag = "1")]
-    pub networks: ::prost::alloc::vec::Vec<NetworkAttachmentConfig>,
-    /// Host name that the user gave the container.
-    #[prost(string, tag = "2")]
-    pub hostname: ::prost::alloc::string::String,
-    #[prost(message, optional, tag = "3")]
-    pub dns: ::core::option::Option<DnsConfig>,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct PrepareContainerResponse {
-    /// Label for the container, as `KEY=VALUE`.
-    #[prost(string, tag = "1")]
-    pub label: ::prost::alloc::string::String,
-    /// Program that the container must begin with. Its arguments are the container's own command.
-    #[prost(string, tag = "2")]
-    pub program: ::prost::alloc::string::String,
-    /// Files that the container must see.
-    #[prost(message, repeated, tag = "3")]
-    pub mounts: ::prost::alloc::vec::Vec<Mount>,
-    /// Settings of its network.
-    #[prost(btree_map = "string, string", tag = "4")]
-    pub sysctls: ::prost::alloc::collections::BTreeMap<
-        ::prost::alloc::string::String,
-        ::prost::alloc::string::String,
-    >,
-}
-/// Changes the networks of a container that was prepared: at once, and for its later starts.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ConnectContainerRequest {
-    /// Value of the label that `PrepareContainerResponse` gave.
-    #[prost(string, tag = "1")]
-    pub key: ::prost::alloc::string::String,
-    #[prost(message, optional, tag = "2")]
-    pub network: ::core::option::Option<NetworkAttachmentConfig>,
-    /// Takes the container from the network.
-    #[prost(bool, tag = "3")]
-    pub disconnect: bool,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ConnectContainerResponse {}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListOwnTasksRequest {}
-/// This node's tasks, as it observed them last, until the managers forget them.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ListOwnTasksResponse {
-    #[prost(message, repeated, tag = "1")]
-    pub tasks: ::prost::alloc::vec::Vec<Task>,
-}
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum LocalState {
-    Inactive = 0,
-    Pending = 1,
-    Active = 2,
-    /// The node is a member of a cluster, but cannot continue. `error` says why.
-    Error = 3,
-    /// The manager waits for the unlock key.
-    Locked = 4,
-}
-impl LocalState {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Inactive => "LOCAL_STATE_INACTIVE",
-            Self::Pending => "LOCAL_STATE_PENDING",
-            Self::Active => "LOCAL_STATE_ACTIVE",
-            Self::Error => "LOCAL_STATE_ERROR",
-            Self::Locked => "LOCAL_STATE_LOCKED",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "LOCAL_STATE_INACTIVE" => Some(Self::Inactive),
-            "LOCAL_STATE_PENDING" => Some(Self::Pending),
-            "LOCAL_STATE_ACTIVE" => Some(Self::Active),
-            "LOCAL_STATE_ERROR" => Some(Self::Error),
-            "LOCAL_STATE_LOCKED" => Some(Self::Locked),
-            _ => None,
-        }
-    }
-}
-/// What this node knows of the way that its packets take to another node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum WayState {
-    /// Nothing yet.
-    Unknown = 0,
-    Open = 1,
-    /// Long packets get lost.
-    Narrow = 2,
-    Closed = 3,
-}
-impl WayState {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Unknown => "WAY_STATE_UNKNOWN",
-            Self::Open => "WAY_STATE_OPEN",
-            Self::Narrow => "WAY_STATE_NARROW",
-            Self::Closed => "WAY_STATE_CLOSED",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "WAY_STATE_UNKNOWN" => Some(Self::Unknown),
-            "WAY_STATE_OPEN" => Some(Self::Open),
-            "WAY_STATE_NARROW" => Some(Self::Narrow),
-            "WAY_STATE_CLOSED" => Some(Self::Closed),
-            _ => None,
-        }
-    }
-}
-/// Generated client implementations.
-pub mod local_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    #[derive(Debug, Clone)]
-    pub struct LocalClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl LocalClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
-    impl<T> LocalClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> LocalClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            LocalClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        pub async fn init(
-            &mut self,
-            request: impl tonic::IntoRequest<super::InitRequest>,
-        ) -> std::result::Result<tonic::Response<super::InitResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Local/Init");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Local", "Init"));
-            self.inner.unary(req, path, codec).await
-        }
-        pub async fn join(
-            &mut self,
-            request: impl tonic::IntoRequest<super::JoinClusterRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::JoinClusterResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Local/Join");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Local", "Join"));
-            self.inner.unary(req, path, codec).await
-        }
-        pub async fn leave(
-            &mut self,
-            request: impl tonic::IntoRequest<super::LeaveRequest>,
-        ) -> std::result::Result<tonic::Response<super::LeaveResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Local/Leave");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Local", "Leave"));
-            self.inner.unary(req, path, codec).await
-        }
-        pub async fn unlock(
-            &mut self,
-            request: impl tonic::IntoRequest<super::UnlockRequest>,
-        ) -> std::result::Result<tonic::Response<super::UnlockResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Local/Unlock");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Local", "Unlock"));
-            self.inner.unary(req, path, codec).await
-        }
-        pub async fn backup(
-            &mut self,
-            request: impl tonic::IntoRequest<super::BackupRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::BackupPiece>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Local/Backup");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Local", "Backup"));
-            self.inner.server_streaming(req, path, codec).await
-        }
-        pub async fn restore(
-            &mut self,
-            request: impl tonic::IntoStreamingRequest<Message = super::RestoreRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RestoreResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Local/Restore");
-            let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Local", "Restore"));
-            self.inner.client_streaming(req, path, codec).await
-        }
-        pub async fn info(
-            &mut self,
-            request: impl tonic::IntoRequest<super::InfoRequest>,
-        ) -> std::result::Result<tonic::Response<super::InfoResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Local/Info");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Local", "Info"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Reports what this node's BPF programs do with packets, until the caller ends the call.
-        pub async fn trace(
-            &mut self,
-            request: impl tonic::IntoRequest<super::TraceRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::TraceEvent>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Local/Trace");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Local", "Trace"));
-            self.inner.server_streaming(req, path, codec).await
-        }
-        pub async fn explain(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ExplainRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ExplainResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Local/Explain");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Local", "Explain"));
-            self.inner.unary(req, path, codec).await
-        }
-        pub async fn traffic(
-            &mut self,
-            request: impl tonic::IntoRequest<super::TrafficRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::TrafficResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Local/Traffic");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Local", "Traffic"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Finds a running task of this node.
-        pub async fn find_task(
-            &mut self,
-            request: impl tonic::IntoRequest<super::FindTaskRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::FindTaskResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Local/FindTask");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Local", "FindTask"));
-            self.inner.unary(req, path, codec).await
-        }
-        pub async fn list_own_tasks(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListOwnTasksRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListOwnTasksResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/shoal.v1.Local/ListOwnTasks",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Local", "ListOwnTasks"));
-            self.inner.unary(req, path, codec).await
-        }
-        pub async fn prepare_container(
-            &mut self,
-            request: impl tonic::IntoRequest<super::PrepareContainerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PrepareContainerResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/shoal.v1.Local/PrepareContainer",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Local", "PrepareContainer"));
-            self.inner.unary(req, path, codec).await
-        }
-        pub async fn connect_container(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ConnectContainerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ConnectContainerResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/shoal.v1.Local/ConnectContainer",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Local", "ConnectContainer"));
-            self.inner.unary(req, path, codec).await
-        }
-    }
-}
-/// Generated server implementations.
-pub mod local_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with LocalServer.
-    #[async_trait]
-    pub trait Local: std::marker::Send + std::marker::Sync + 'static {
-        async fn init(
-            &self,
-            request: tonic::Request<super::InitRequest>,
-        ) -> std::result::Result<tonic::Response<super::InitResponse>, tonic::Status>;
-        async fn join(
-            &self,
-            request: tonic::Request<super::JoinClusterRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::JoinClusterResponse>,
-            tonic::Status,
-        >;
-        async fn leave(
-            &self,
-            request: tonic::Request<super::LeaveRequest>,
-        ) -> std::result::Result<tonic::Response<super::LeaveResponse>, tonic::Status>;
-        async fn unlock(
-            &self,
-            request: tonic::Request<super::UnlockRequest>,
-        ) -> std::result::Result<tonic::Response<super::UnlockResponse>, tonic::Status>;
-        /// Server streaming response type for the Backup method.
-        type BackupStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::BackupPiece, tonic::Status>,
-            >
-            + std::marker::Send
-            + 'static;
-        async fn backup(
-            &self,
-            request: tonic::Request<super::BackupRequest>,
-        ) -> std::result::Result<tonic::Response<Self::BackupStream>, tonic::Status>;
-        async fn restore(
-            &self,
-            request: tonic::Request<tonic::Streaming<super::RestoreRequest>>,
-        ) -> std::result::Result<tonic::Response<super::RestoreResponse>, tonic::Status>;
-        async fn info(
-            &self,
-            request: tonic::Request<super::InfoRequest>,
-        ) -> std::result::Result<tonic::Response<super::InfoResponse>, tonic::Status>;
-        /// Server streaming response type for the Trace method.
-        type TraceStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::TraceEvent, tonic::Status>,
-            >
-            + std::marker::Send
-            + 'static;
-        /// Reports what this node's BPF programs do with packets, until the caller ends the call.
-        async fn trace(
-            &self,
-            request: tonic::Request<super::TraceRequest>,
-        ) -> std::result::Result<tonic::Response<Self::TraceStream>, tonic::Status>;
-        async fn explain(
-            &self,
-            request: tonic::Request<super::ExplainRequest>,
-        ) -> std::result::Result<tonic::Response<super::ExplainResponse>, tonic::Status>;
-        async fn traffic(
-            &self,
-            request: tonic::Request<super::TrafficRequest>,
-        ) -> std::result::Result<tonic::Response<super::TrafficResponse>, tonic::Status>;
-        /// Finds a running task of this node.
-        async fn find_task(
-            &self,
-            request: tonic::Request<super::FindTaskRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::FindTaskResponse>,
-            tonic::Status,
-        >;
-        async fn list_own_tasks(
-            &self,
-            request: tonic::Request<super::ListOwnTasksRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListOwnTasksResponse>,
-            tonic::Status,
-        >;
-        async fn prepare_container(
-            &self,
-            request: tonic::Request<super::PrepareContainerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PrepareContainerResponse>,
-            tonic::Status,
-        >;
-        async fn connect_container(
-            &self,
-            request: tonic::Request<super::ConnectContainerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ConnectContainerResponse>,
-            tonic::Status,
-        >;
-    }
-    #[derive(Debug)]
-    pub struct LocalServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> LocalServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for LocalServer<T>
-    where
-        T: Local,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/shoal.v1.Local/Init" => {
-                    #[allow(non_camel_case_types)]
-                    struct InitSvc<T: Local>(pub Arc<T>);
-                    impl<T: Local> tonic::server::UnaryService<super::InitRequest>
-                    for InitSvc<T> {
-                        type Response = super::InitResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::InitRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Local>::init(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = InitSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/shoal.v1.Local/Join" => {
-                    #[allow(non_camel_case_types)]
-                    struct JoinSvc<T: Local>(pub Arc<T>);
-                    impl<T: Local> tonic::server::UnaryService<super::JoinClusterRequest>
-                    for JoinSvc<T> {
-                        type Response = super::JoinClusterResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::JoinClusterRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Local>::join(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = JoinSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/shoal.v1.Local/Leave" => {
-                    #[allow(non_camel_case_types)]
-                    struct LeaveSvc<T: Local>(pub Arc<T>);
-                    impl<T: Local> tonic::server::UnaryService<super::LeaveRequest>
-                    for LeaveSvc<T> {
-                        type Response = super::LeaveResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::LeaveRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Local>::leave(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = LeaveSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/shoal.v1.Local/Unlock" => {
-                    #[allow(non_camel_case_types)]
-                    struct UnlockSvc<T: Local>(pub Arc<T>);
-                    impl<T: Local> tonic::server::UnaryService<super::UnlockRequest>
-                    for UnlockSvc<T> {
-                        type Response = super::UnlockResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UnlockRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Local>::unlock(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UnlockSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/shoal.v1.Local/Backup" => {
-                    #[allow(non_camel_case_types)]
-                    struct BackupSvc<T: Local>(pub Arc<T>);
-                    impl<
-                        T: Local,
-                    > tonic::server::ServerStreamingService<super::BackupRequest>
-                    for BackupSvc<T> {
-                        type Response = super::BackupPiece;
-                        type ResponseStream = T::BackupStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::BackupRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Local>::backup(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = BackupSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/shoal.v1.Local/Restore" => {
-                    #[allow(non_camel_case_types)]
-                    struct RestoreSvc<T: Local>(pub Arc<T>);
-                    impl<
-                        T: Local,
-                    > tonic::server::ClientStreamingService<super::RestoreRequest>
-                    for RestoreSvc<T> {
-                        type Response = super::RestoreResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                tonic::Streaming<super::RestoreRequest>,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Local>::restore(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RestoreSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.client_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/shoal.v1.Local/Info" => {
-                    #[allow(non_camel_case_types)]
-                    struct InfoSvc<T: Local>(pub Arc<T>);
-                    impl<T: Local> tonic::server::UnaryService<super::InfoRequest>
-                    for InfoSvc<T> {
-                        type Response = super::InfoResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::InfoRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Local>::info(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = InfoSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/shoal.v1.Local/Trace" => {
-                    #[allow(non_camel_case_types)]
-                    struct TraceSvc<T: Local>(pub Arc<T>);
-                    impl<
-                        T: Local,
-                    > tonic::server::ServerStreamingService<super::TraceRequest>
-                    for TraceSvc<T> {
-                        type Response = super::TraceEvent;
-                        type ResponseStream = T::TraceStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::TraceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Local>::trace(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = TraceSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/shoal.v1.Local/Explain" => {
-                    #[allow(non_camel_case_types)]
-                    struct ExplainSvc<T: Local>(pub Arc<T>);
-                    impl<T: Local> tonic::server::UnaryService<super::ExplainRequest>
-                    for ExplainSvc<T> {
-                        type Response = super::ExplainResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ExplainRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Local>::explain(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ExplainSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/shoal.v1.Local/Traffic" => {
-                    #[allow(non_camel_case_types)]
-                    struct TrafficSvc<T: Local>(pub Arc<T>);
-                    impl<T: Local> tonic::server::UnaryService<super::TrafficRequest>
-                    for TrafficSvc<T> {
-                        type Response = super::TrafficResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::TrafficRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Local>::traffic(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = TrafficSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/shoal.v1.Local/FindTask" => {
-                    #[allow(non_camel_case_types)]
-                    struct FindTaskSvc<T: Local>(pub Arc<T>);
-                    impl<T: Local> tonic::server::UnaryService<super::FindTaskRequest>
-                    for FindTaskSvc<T> {
-                        type Response = super::FindTaskResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::FindTaskRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Local>::find_task(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = FindTaskSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/shoal.v1.Local/ListOwnTasks" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListOwnTasksSvc<T: Local>(pub Arc<T>);
-                    impl<
-                        T: Local,
-                    > tonic::server::UnaryService<super::ListOwnTasksRequest>
-                    for ListOwnTasksSvc<T> {
-                        type Response = super::ListOwnTasksResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListOwnTasksRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Local>::list_own_tasks(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListOwnTasksSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/shoal.v1.Local/PrepareContainer" => {
-                    #[allow(non_camel_case_types)]
-                    struct PrepareContainerSvc<T: Local>(pub Arc<T>);
-                    impl<
-                        T: Local,
-                    > tonic::server::UnaryService<super::PrepareContainerRequest>
-                    for PrepareContainerSvc<T> {
-                        type Response = super::PrepareContainerResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PrepareContainerRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Local>::prepare_container(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PrepareContainerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/shoal.v1.Local/ConnectContainer" => {
-                    #[allow(non_camel_case_types)]
-                    struct ConnectContainerSvc<T: Local>(pub Arc<T>);
-                    impl<
-                        T: Local,
-                    > tonic::server::UnaryService<super::ConnectContainerRequest>
-                    for ConnectContainerSvc<T> {
-                        type Response = super::ConnectContainerResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ConnectContainerRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Local>::connect_container(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ConnectContainerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for LocalServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "shoal.v1.Local";
-    impl<T> tonic::server::NamedService for LocalServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
 /// Selects the tasks that match any of these ids.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LogSelector {
@@ -8713,6 +7149,2063 @@ pub mod log_broker_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "shoal.v1.LogBroker";
     impl<T> tonic::server::NamedService for LogBrokerServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct InitRequest {
+    /// Address or interface, optionally with a port. Empty means the configured address, or the host's
+    /// only one.
+    #[prost(string, tag = "1")]
+    pub advertise_addr: ::prost::alloc::string::String,
+    /// IP:PORT. Empty means the configured one.
+    #[prost(string, tag = "2")]
+    pub listen_addr: ::prost::alloc::string::String,
+    /// Address or interface. Empty means the advertised address.
+    #[prost(string, tag = "3")]
+    pub data_path_addr: ::prost::alloc::string::String,
+    /// 0 means the configured port.
+    #[prost(uint32, tag = "4")]
+    pub data_path_port: u32,
+    #[prost(string, repeated, tag = "5")]
+    pub address_pools: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint32, tag = "6")]
+    pub subnet_size: u32,
+    #[prost(enumeration = "NodeAvailability", tag = "7")]
+    pub availability: i32,
+    #[prost(message, optional, tag = "8")]
+    pub spec: ::core::option::Option<ClusterSpec>,
+    /// Continues from this manager's state, or from a restored backup, without the other managers.
+    #[prost(bool, tag = "9")]
+    pub force_new_cluster: bool,
+    /// The cluster's root. Unset lets the cluster create one.
+    #[prost(message, optional, tag = "10")]
+    pub root: ::core::option::Option<SigningCa>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct InitResponse {
+    #[prost(string, tag = "1")]
+    pub node_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub cluster_id: ::prost::alloc::string::String,
+    /// host:port for `shoal join`.
+    #[prost(string, tag = "3")]
+    pub addr: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub worker_token: ::prost::alloc::string::String,
+    /// Only with autolock.
+    #[prost(string, tag = "5")]
+    pub unlock_key: ::prost::alloc::string::String,
+    /// The host's own address, if the advertised one is taken to be translated to it by NAT.
+    #[prost(string, tag = "6")]
+    pub private_addr: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct JoinClusterRequest {
+    /// HOST:PORT of managers. Names are looked up again for each attempt.
+    #[prost(string, repeated, tag = "1")]
+    pub addrs: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "2")]
+    pub token: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub advertise_addr: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub listen_addr: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub data_path_addr: ::prost::alloc::string::String,
+    #[prost(enumeration = "NodeAvailability", tag = "6")]
+    pub availability: i32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JoinClusterResponse {
+    #[prost(string, tag = "1")]
+    pub node_id: ::prost::alloc::string::String,
+    #[prost(enumeration = "NodeRole", tag = "2")]
+    pub role: i32,
+    /// As in InitResponse.
+    #[prost(string, tag = "3")]
+    pub addr: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub private_addr: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeaveRequest {
+    #[prost(bool, tag = "1")]
+    pub force: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeaveResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct UnlockRequest {
+    #[prost(string, tag = "1")]
+    pub unlock_key: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UnlockResponse {}
+/// Answered by the backup file in pieces. It is encrypted with the key in the first piece.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct BackupRequest {
+    /// `SHBKP-1-…`. Empty lets the daemon create a key.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct BackupPiece {
+    /// Only in the first piece.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    #[prost(bytes = "vec", tag = "2")]
+    pub data: ::prost::alloc::vec::Vec<u8>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct RestoreRequest {
+    /// Only in the first message.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    #[prost(bytes = "vec", tag = "2")]
+    pub data: ::prost::alloc::vec::Vec<u8>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreResponse {
+    #[prost(string, tag = "1")]
+    pub cluster_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub node_id: ::prost::alloc::string::String,
+    /// When the backup was made.
+    #[prost(uint64, tag = "3")]
+    pub created_at_ns: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Way {
+    /// host:port of the other node's data path.
+    #[prost(string, tag = "1")]
+    pub addr: ::prost::alloc::string::String,
+    #[prost(enumeration = "WayState", tag = "2")]
+    pub state: i32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InfoRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct InfoResponse {
+    #[prost(enumeration = "LocalState", tag = "1")]
+    pub state: i32,
+    #[prost(string, tag = "2")]
+    pub node_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub cluster_id: ::prost::alloc::string::String,
+    #[prost(enumeration = "NodeRole", tag = "4")]
+    pub role: i32,
+    #[prost(string, tag = "5")]
+    pub addr: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub version: ::prost::alloc::string::String,
+    /// Choices that the data plane made when it was loaded, each as `key=value`.
+    #[prost(string, repeated, tag = "7")]
+    pub dataplane: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Raft index that this node's kernel holds.
+    #[prost(uint64, tag = "8")]
+    pub held_index: u64,
+    #[prost(message, repeated, tag = "9")]
+    pub counters: ::prost::alloc::vec::Vec<Counter>,
+    #[prost(string, tag = "10")]
+    pub error: ::prost::alloc::string::String,
+    /// host:port of each manager that this node knows.
+    #[prost(string, repeated, tag = "11")]
+    pub managers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// When this node's certificate expires. 0 if it has none.
+    #[prost(uint64, tag = "12")]
+    pub certificate_not_after_ns: u64,
+    #[prost(string, tag = "13")]
+    pub name: ::prost::alloc::string::String,
+    /// As in `NodeDescription`.
+    #[prost(string, tag = "14")]
+    pub runtime: ::prost::alloc::string::String,
+    /// To the other nodes, but for those that are open.
+    #[prost(message, repeated, tag = "15")]
+    pub ways: ::prost::alloc::vec::Vec<Way>,
+    /// Since when the node has had no session with a manager. 0 while it has one.
+    #[prost(uint64, tag = "16")]
+    pub no_manager_since_ns: u64,
+    /// Host names of the nodes that do not respond to this node's probes.
+    #[prost(string, repeated, tag = "17")]
+    pub unreachable_nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The cluster's health port. 0 if it has none.
+    #[prost(uint32, tag = "18")]
+    pub health_port: u32,
+    /// Why this node fails health checks. Empty if it passes them.
+    #[prost(string, tag = "19")]
+    pub unhealthy: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Counter {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub packets: u64,
+    #[prost(uint64, tag = "3")]
+    pub bytes: u64,
+}
+/// A task as this node knows it from its assignments.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TaskPlace {
+    /// `web.2`. Empty if the node does not know the task.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub task_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub node_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub service: ::prost::alloc::string::String,
+}
+/// Which packets to report. Empty and 0 mean all.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TraceRequest {
+    /// Address of one end, or its network in CIDR notation.
+    #[prost(string, tag = "1")]
+    pub client: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub client_port: u32,
+    /// Port of the other end.
+    #[prost(uint32, tag = "3")]
+    pub port: u32,
+    /// Dropped packets only.
+    #[prost(bool, tag = "4")]
+    pub drops: bool,
+    /// Reports one packet in `sample`.
+    #[prost(uint32, tag = "5")]
+    pub sample: u32,
+}
+/// What one BPF program did with one packet.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TraceEvent {
+    /// Number of events that were lost before this one. The other fields may be empty then.
+    #[prost(uint64, tag = "1")]
+    pub lost: u64,
+    #[prost(uint64, tag = "2")]
+    pub time_ns: u64,
+    /// Name of the program.
+    #[prost(string, tag = "3")]
+    pub hook: ::prost::alloc::string::String,
+    /// Interface on which the packet arrived.
+    #[prost(string, tag = "4")]
+    pub interface: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "5")]
+    pub bytes: u32,
+    #[prost(message, optional, tag = "6")]
+    pub came: ::core::option::Option<PacketEnds>,
+    /// The packet as it left, if the program changed its addresses or ports.
+    #[prost(message, optional, tag = "7")]
+    pub left: ::core::option::Option<PacketEnds>,
+    /// Counters that the packet raised. The first one is the reason for the verdict.
+    #[prost(message, repeated, tag = "8")]
+    pub reasons: ::prost::alloc::vec::Vec<ReasonCount>,
+    #[prost(bool, tag = "9")]
+    pub dropped: bool,
+    /// Ids of the nodes from which and to which the packet is tunnelled.
+    #[prost(string, tag = "10")]
+    pub from_node: ::prost::alloc::string::String,
+    #[prost(string, tag = "11")]
+    pub to_node: ::prost::alloc::string::String,
+    /// Interface on which the packet was sent.
+    #[prost(string, tag = "12")]
+    pub to_interface: ::prost::alloc::string::String,
+    /// The task that sent the packet, or gets it.
+    #[prost(message, optional, tag = "13")]
+    pub task: ::core::option::Option<TaskPlace>,
+    /// The client's slot in the service's ring.
+    #[prost(uint32, optional, tag = "14")]
+    pub slot: ::core::option::Option<u32>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PacketEnds {
+    /// `tcp`, `udp`, `icmp`, …
+    #[prost(string, tag = "1")]
+    pub protocol: ::prost::alloc::string::String,
+    /// ADDRESS:PORT, or an address.
+    #[prost(string, tag = "2")]
+    pub source: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub destination: ::prost::alloc::string::String,
+    /// TCP flags as letters; `part` for a fragment, `error` for an ICMP error.
+    #[prost(string, tag = "4")]
+    pub note: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExplainRequest {
+    /// ADDRESS:PORT.
+    #[prost(string, tag = "1")]
+    pub client: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub destination: ::prost::alloc::string::String,
+    #[prost(enumeration = "Protocol", tag = "3")]
+    pub protocol: i32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExplainResponse {
+    /// Why the client would be refused. Empty if it would not.
+    #[prost(string, tag = "1")]
+    pub refusal: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub service: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "3")]
+    pub target_port: u32,
+    #[prost(uint32, tag = "4")]
+    pub hash: u32,
+    /// Unset for ports in host mode, which have no ring.
+    #[prost(uint32, optional, tag = "5")]
+    pub slot: ::core::option::Option<u32>,
+    /// The slot's owner, then its previous owners.
+    #[prost(message, repeated, tag = "6")]
+    pub candidates: ::prost::alloc::vec::Vec<Candidate>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Candidate {
+    #[prost(uint32, tag = "1")]
+    pub backend: u32,
+    #[prost(message, optional, tag = "2")]
+    pub task: ::core::option::Option<TaskPlace>,
+    /// The task runs on this node.
+    #[prost(bool, tag = "3")]
+    pub here: bool,
+    /// The task runs on this node, which has an entry for the flow.
+    #[prost(bool, tag = "4")]
+    pub remembered: bool,
+    /// Route to a task on another node: the node's address, the interface, and the MAC address of the
+    /// next hop. Empty if unknown.
+    #[prost(string, tag = "5")]
+    pub address: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub interface: ::prost::alloc::string::String,
+    #[prost(string, tag = "7")]
+    pub next_hop: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TrafficRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TrafficResponse {
+    /// Traffic from clients through this node, for each service.
+    #[prost(message, repeated, tag = "1")]
+    pub services: ::prost::alloc::vec::Vec<Counter>,
+    #[prost(message, repeated, tag = "2")]
+    pub tasks: ::prost::alloc::vec::Vec<TaskTraffic>,
+    #[prost(message, repeated, tag = "3")]
+    pub reasons: ::prost::alloc::vec::Vec<ReasonCount>,
+}
+/// Traffic of one interface of a task.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TaskTraffic {
+    #[prost(message, optional, tag = "1")]
+    pub task: ::core::option::Option<TaskPlace>,
+    /// Name of the interface inside the task.
+    #[prost(string, tag = "2")]
+    pub interface: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub received_packets: u64,
+    #[prost(uint64, tag = "4")]
+    pub received_bytes: u64,
+    #[prost(uint64, tag = "5")]
+    pub sent_packets: u64,
+    #[prost(uint64, tag = "6")]
+    pub sent_bytes: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReasonCount {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub meaning: ::prost::alloc::string::String,
+    /// Packets are dropped for this reason.
+    #[prost(bool, tag = "3")]
+    pub drops: bool,
+    #[prost(uint64, tag = "4")]
+    pub packets: u64,
+    #[prost(uint64, tag = "5")]
+    pub bytes: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FindTaskRequest {
+    /// `web.1`, `web.1.ID`, or the beginning of an id.
+    #[prost(string, tag = "1")]
+    pub task: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FindTaskResponse {
+    /// Directory of the host in which the executor keeps the task.
+    #[prost(string, tag = "1")]
+    pub dir: ::prost::alloc::string::String,
+    /// If a Docker Engine runs the task: the container, and the engine's socket.
+    #[prost(string, tag = "2")]
+    pub container_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub engine_socket: ::prost::alloc::string::String,
+}
+/// Prepares the networks of a container that the host's Docker Engine is about to make. Fails with
+/// NOT_FOUND if none of them is the cluster's.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PrepareContainerRequest {
+    #[prost(message, repeated, tag = "1")]
+    pub networks: ::prost::alloc::vec::Vec<NetworkAttachmentConfig>,
+    /// Host name that the user gave the container.
+    #[prost(string, tag = "2")]
+    pub hostname: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "3")]
+    pub dns: ::core::option::Option<DnsConfig>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PrepareContainerResponse {
+    /// Label for the container, as `KEY=VALUE`.
+    #[prost(string, tag = "1")]
+    pub label: ::prost::alloc::string::String,
+    /// Program that the container must begin with. Its arguments are the container's own command.
+    #[prost(string, tag = "2")]
+    pub program: ::prost::alloc::string::String,
+    /// Files that the container must see.
+    #[prost(message, repeated, tag = "3")]
+    pub mounts: ::prost::alloc::vec::Vec<Mount>,
+    /// Settings of its network.
+    #[prost(btree_map = "string, string", tag = "4")]
+    pub sysctls: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+}
+/// Changes the networks of a container that was prepared: at once, and for its later starts.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ConnectContainerRequest {
+    /// Value of the label that `PrepareContainerResponse` gave.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub network: ::core::option::Option<NetworkAttachmentConfig>,
+    /// Takes the container from the network.
+    #[prost(bool, tag = "3")]
+    pub disconnect: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConnectContainerResponse {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListOwnTasksRequest {
+    /// Also returns the tasks' details and networks.
+    #[prost(bool, tag = "1")]
+    pub details: bool,
+    /// Also counts `TaskDetails.written_bytes`, which reads all directories that tasks have written.
+    #[prost(bool, tag = "2")]
+    pub sizes: bool,
+}
+/// This node's tasks, as it observed them last, until the managers forget them.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListOwnTasksResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub tasks: ::prost::alloc::vec::Vec<Task>,
+    /// By task id.
+    #[prost(btree_map = "string, message", tag = "2")]
+    pub details: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        TaskDetails,
+    >,
+    /// The overlay networks that these tasks are on, as far as a worker knows them. The ingress network
+    /// is not among them.
+    #[prost(message, repeated, tag = "3")]
+    pub networks: ::prost::alloc::vec::Vec<Network>,
+}
+/// What only a task's node knows of it.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TaskDetails {
+    /// What the task runs: its spec with the placeholders filled in, and with its image's defaults.
+    #[prost(message, optional, tag = "1")]
+    pub container: ::core::option::Option<ContainerSpec>,
+    /// The first process and its start. 0 if the task was running before the daemon's start.
+    #[prost(uint32, tag = "2")]
+    pub pid: u32,
+    #[prost(uint64, tag = "3")]
+    pub started_at_ns: u64,
+    /// The last health checks, the oldest first.
+    #[prost(message, repeated, tag = "4")]
+    pub checks: ::prost::alloc::vec::Vec<HealthCheckResult>,
+    /// Number of checks in a row that have failed and count.
+    #[prost(uint64, tag = "5")]
+    pub failing_streak: u64,
+    /// Size of what the task has written to its root.
+    #[prost(uint64, tag = "6")]
+    pub written_bytes: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HealthCheckResult {
+    #[prost(uint64, tag = "1")]
+    pub start_ns: u64,
+    #[prost(uint64, tag = "2")]
+    pub end_ns: u64,
+    /// -1 if the command did not run to its end.
+    #[prost(sint32, tag = "3")]
+    pub exit_code: i32,
+    #[prost(string, tag = "4")]
+    pub output: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadOwnLogsRequest {
+    #[prost(string, tag = "1")]
+    pub task_id: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub options: ::core::option::Option<LogOptions>,
+}
+/// Ends a task as if it had ended by itself, so its service's restart policy applies.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StopOwnTaskRequest {
+    #[prost(string, tag = "1")]
+    pub task_id: ::prost::alloc::string::String,
+    /// 0 means the task's stop signal.
+    #[prost(uint32, tag = "2")]
+    pub signal: u32,
+    /// Time between that signal and SIGKILL. Unset means the task's grace period.
+    #[prost(uint64, optional, tag = "3")]
+    pub timeout_ns: ::core::option::Option<u64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StopOwnTaskResponse {}
+/// Sends a signal to a task's first process.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SignalOwnTaskRequest {
+    #[prost(string, tag = "1")]
+    pub task_id: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub signal: u32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SignalOwnTaskResponse {}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum LocalState {
+    Inactive = 0,
+    Pending = 1,
+    Active = 2,
+    /// The node is a member of a cluster, but cannot continue. `error` says why.
+    Error = 3,
+    /// The manager waits for the unlock key.
+    Locked = 4,
+}
+impl LocalState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Inactive => "LOCAL_STATE_INACTIVE",
+            Self::Pending => "LOCAL_STATE_PENDING",
+            Self::Active => "LOCAL_STATE_ACTIVE",
+            Self::Error => "LOCAL_STATE_ERROR",
+            Self::Locked => "LOCAL_STATE_LOCKED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "LOCAL_STATE_INACTIVE" => Some(Self::Inactive),
+            "LOCAL_STATE_PENDING" => Some(Self::Pending),
+            "LOCAL_STATE_ACTIVE" => Some(Self::Active),
+            "LOCAL_STATE_ERROR" => Some(Self::Error),
+            "LOCAL_STATE_LOCKED" => Some(Self::Locked),
+            _ => None,
+        }
+    }
+}
+/// What this node knows of the way that its packets take to another node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum WayState {
+    /// Nothing yet.
+    Unknown = 0,
+    Open = 1,
+    /// Long packets get lost.
+    Narrow = 2,
+    Closed = 3,
+}
+impl WayState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unknown => "WAY_STATE_UNKNOWN",
+            Self::Open => "WAY_STATE_OPEN",
+            Self::Narrow => "WAY_STATE_NARROW",
+            Self::Closed => "WAY_STATE_CLOSED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "WAY_STATE_UNKNOWN" => Some(Self::Unknown),
+            "WAY_STATE_OPEN" => Some(Self::Open),
+            "WAY_STATE_NARROW" => Some(Self::Narrow),
+            "WAY_STATE_CLOSED" => Some(Self::Closed),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod local_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    #[derive(Debug, Clone)]
+    pub struct LocalClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl LocalClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> LocalClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> LocalClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            LocalClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        pub async fn init(
+            &mut self,
+            request: impl tonic::IntoRequest<super::InitRequest>,
+        ) -> std::result::Result<tonic::Response<super::InitResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Local/Init");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Local", "Init"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn join(
+            &mut self,
+            request: impl tonic::IntoRequest<super::JoinClusterRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::JoinClusterResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Local/Join");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Local", "Join"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn leave(
+            &mut self,
+            request: impl tonic::IntoRequest<super::LeaveRequest>,
+        ) -> std::result::Result<tonic::Response<super::LeaveResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Local/Leave");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Local", "Leave"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn unlock(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UnlockRequest>,
+        ) -> std::result::Result<tonic::Response<super::UnlockResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Local/Unlock");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Local", "Unlock"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn backup(
+            &mut self,
+            request: impl tonic::IntoRequest<super::BackupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::BackupPiece>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Local/Backup");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Local", "Backup"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+        pub async fn restore(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::RestoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Local/Restore");
+            let mut req = request.into_streaming_request();
+            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Local", "Restore"));
+            self.inner.client_streaming(req, path, codec).await
+        }
+        pub async fn info(
+            &mut self,
+            request: impl tonic::IntoRequest<super::InfoRequest>,
+        ) -> std::result::Result<tonic::Response<super::InfoResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Local/Info");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Local", "Info"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Reports what this node's BPF programs do with packets, until the caller ends the call.
+        pub async fn trace(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TraceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::TraceEvent>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Local/Trace");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Local", "Trace"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+        pub async fn explain(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ExplainRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExplainResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Local/Explain");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Local", "Explain"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn traffic(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TrafficRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TrafficResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Local/Traffic");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Local", "Traffic"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Finds a running task of this node.
+        pub async fn find_task(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FindTaskRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FindTaskResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Local/FindTask");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Local", "FindTask"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn list_own_tasks(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListOwnTasksRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListOwnTasksResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Local/ListOwnTasks",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Local", "ListOwnTasks"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Reads the output of a task of this node, without a manager.
+        pub async fn read_own_logs(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReadOwnLogsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::SubscribeLogsResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Local/ReadOwnLogs",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Local", "ReadOwnLogs"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+        /// Returns when the task has ended.
+        pub async fn stop_own_task(
+            &mut self,
+            request: impl tonic::IntoRequest<super::StopOwnTaskRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::StopOwnTaskResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Local/StopOwnTask",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Local", "StopOwnTask"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn signal_own_task(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SignalOwnTaskRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SignalOwnTaskResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Local/SignalOwnTask",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Local", "SignalOwnTask"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn prepare_container(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PrepareContainerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PrepareContainerResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Local/PrepareContainer",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Local", "PrepareContainer"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn connect_container(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ConnectContainerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ConnectContainerResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Local/ConnectContainer",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Local", "ConnectContainer"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod local_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with LocalServer.
+    #[async_trait]
+    pub trait Local: std::marker::Send + std::marker::Sync + 'static {
+        async fn init(
+            &self,
+            request: tonic::Request<super::InitRequest>,
+        ) -> std::result::Result<tonic::Response<super::InitResponse>, tonic::Status>;
+        async fn join(
+            &self,
+            request: tonic::Request<super::JoinClusterRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::JoinClusterResponse>,
+            tonic::Status,
+        >;
+        async fn leave(
+            &self,
+            request: tonic::Request<super::LeaveRequest>,
+        ) -> std::result::Result<tonic::Response<super::LeaveResponse>, tonic::Status>;
+        async fn unlock(
+            &self,
+            request: tonic::Request<super::UnlockRequest>,
+        ) -> std::result::Result<tonic::Response<super::UnlockResponse>, tonic::Status>;
+        /// Server streaming response type for the Backup method.
+        type BackupStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::BackupPiece, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        async fn backup(
+            &self,
+            request: tonic::Request<super::BackupRequest>,
+        ) -> std::result::Result<tonic::Response<Self::BackupStream>, tonic::Status>;
+        async fn restore(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::RestoreRequest>>,
+        ) -> std::result::Result<tonic::Response<super::RestoreResponse>, tonic::Status>;
+        async fn info(
+            &self,
+            request: tonic::Request<super::InfoRequest>,
+        ) -> std::result::Result<tonic::Response<super::InfoResponse>, tonic::Status>;
+        /// Server streaming response type for the Trace method.
+        type TraceStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::TraceEvent, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Reports what this node's BPF programs do with packets, until the caller ends the call.
+        async fn trace(
+            &self,
+            request: tonic::Request<super::TraceRequest>,
+        ) -> std::result::Result<tonic::Response<Self::TraceStream>, tonic::Status>;
+        async fn explain(
+            &self,
+            request: tonic::Request<super::ExplainRequest>,
+        ) -> std::result::Result<tonic::Response<super::ExplainResponse>, tonic::Status>;
+        async fn traffic(
+            &self,
+            request: tonic::Request<super::TrafficRequest>,
+        ) -> std::result::Result<tonic::Response<super::TrafficResponse>, tonic::Status>;
+        /// Finds a running task of this node.
+        async fn find_task(
+            &self,
+            request: tonic::Request<super::FindTaskRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FindTaskResponse>,
+            tonic::Status,
+        >;
+        async fn list_own_tasks(
+            &self,
+            request: tonic::Request<super::ListOwnTasksRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListOwnTasksResponse>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the ReadOwnLogs method.
+        type ReadOwnLogsStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::SubscribeLogsResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Reads the output of a task of this node, without a manager.
+        async fn read_own_logs(
+            &self,
+            request: tonic::Request<super::ReadOwnLogsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<Self::ReadOwnLogsStream>,
+            tonic::Status,
+        >;
+        /// Returns when the task has ended.
+        async fn stop_own_task(
+            &self,
+            request: tonic::Request<super::StopOwnTaskRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::StopOwnTaskResponse>,
+            tonic::Status,
+        >;
+        async fn signal_own_task(
+            &self,
+            request: tonic::Request<super::SignalOwnTaskRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SignalOwnTaskResponse>,
+            tonic::Status,
+        >;
+        async fn prepare_container(
+            &self,
+            request: tonic::Request<super::PrepareContainerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PrepareContainerResponse>,
+            tonic::Status,
+        >;
+        async fn connect_container(
+            &self,
+            request: tonic::Request<super::ConnectContainerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ConnectContainerResponse>,
+            tonic::Status,
+        >;
+    }
+    #[derive(Debug)]
+    pub struct LocalServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> LocalServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for LocalServer<T>
+    where
+        T: Local,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/shoal.v1.Local/Init" => {
+                    #[allow(non_camel_case_types)]
+                    struct InitSvc<T: Local>(pub Arc<T>);
+                    impl<T: Local> tonic::server::UnaryService<super::InitRequest>
+                    for InitSvc<T> {
+                        type Response = super::InitResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::InitRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Local>::init(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = InitSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Local/Join" => {
+                    #[allow(non_camel_case_types)]
+                    struct JoinSvc<T: Local>(pub Arc<T>);
+                    impl<T: Local> tonic::server::UnaryService<super::JoinClusterRequest>
+                    for JoinSvc<T> {
+                        type Response = super::JoinClusterResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::JoinClusterRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Local>::join(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = JoinSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Local/Leave" => {
+                    #[allow(non_camel_case_types)]
+                    struct LeaveSvc<T: Local>(pub Arc<T>);
+                    impl<T: Local> tonic::server::UnaryService<super::LeaveRequest>
+                    for LeaveSvc<T> {
+                        type Response = super::LeaveResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::LeaveRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Local>::leave(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = LeaveSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Local/Unlock" => {
+                    #[allow(non_camel_case_types)]
+                    struct UnlockSvc<T: Local>(pub Arc<T>);
+                    impl<T: Local> tonic::server::UnaryService<super::UnlockRequest>
+                    for UnlockSvc<T> {
+                        type Response = super::UnlockResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::UnlockRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Local>::unlock(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = UnlockSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Local/Backup" => {
+                    #[allow(non_camel_case_types)]
+                    struct BackupSvc<T: Local>(pub Arc<T>);
+                    impl<
+                        T: Local,
+                    > tonic::server::ServerStreamingService<super::BackupRequest>
+                    for BackupSvc<T> {
+                        type Response = super::BackupPiece;
+                        type ResponseStream = T::BackupStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::BackupRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Local>::backup(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = BackupSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Local/Restore" => {
+                    #[allow(non_camel_case_types)]
+                    struct RestoreSvc<T: Local>(pub Arc<T>);
+                    impl<
+                        T: Local,
+                    > tonic::server::ClientStreamingService<super::RestoreRequest>
+                    for RestoreSvc<T> {
+                        type Response = super::RestoreResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                tonic::Streaming<super::RestoreRequest>,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Local>::restore(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RestoreSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.client_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Local/Info" => {
+                    #[allow(non_camel_case_types)]
+                    struct InfoSvc<T: Local>(pub Arc<T>);
+                    impl<T: Local> tonic::server::UnaryService<super::InfoRequest>
+                    for InfoSvc<T> {
+                        type Response = super::InfoResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::InfoRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Local>::info(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = InfoSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Local/Trace" => {
+                    #[allow(non_camel_case_types)]
+                    struct TraceSvc<T: Local>(pub Arc<T>);
+                    impl<
+                        T: Local,
+                    > tonic::server::ServerStreamingService<super::TraceRequest>
+                    for TraceSvc<T> {
+                        type Response = super::TraceEvent;
+                        type ResponseStream = T::TraceStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::TraceRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Local>::trace(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = TraceSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Local/Explain" => {
+                    #[allow(non_camel_case_types)]
+                    struct ExplainSvc<T: Local>(pub Arc<T>);
+                    impl<T: Local> tonic::server::UnaryService<super::ExplainRequest>
+                    for ExplainSvc<T> {
+                        type Response = super::ExplainResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ExplainRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Local>::explain(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ExplainSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Local/Traffic" => {
+                    #[allow(non_camel_case_types)]
+                    struct TrafficSvc<T: Local>(pub Arc<T>);
+                    impl<T: Local> tonic::server::UnaryService<super::TrafficRequest>
+                    for TrafficSvc<T> {
+                        type Response = super::TrafficResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::TrafficRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Local>::traffic(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = TrafficSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Local/FindTask" => {
+                    #[allow(non_camel_case_types)]
+                    struct FindTaskSvc<T: Local>(pub Arc<T>);
+                    impl<T: Local> tonic::server::UnaryService<super::FindTaskRequest>
+                    for FindTaskSvc<T> {
+                        type Response = super::FindTaskResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::FindTaskRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Local>::find_task(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FindTaskSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Local/ListOwnTasks" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListOwnTasksSvc<T: Local>(pub Arc<T>);
+                    impl<
+                        T: Local,
+                    > tonic::server::UnaryService<super::ListOwnTasksRequest>
+                    for ListOwnTasksSvc<T> {
+                        type Response = super::ListOwnTasksResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListOwnTasksRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Local>::list_own_tasks(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListOwnTasksSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Local/ReadOwnLogs" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReadOwnLogsSvc<T: Local>(pub Arc<T>);
+                    impl<
+                        T: Local,
+                    > tonic::server::ServerStreamingService<super::ReadOwnLogsRequest>
+                    for ReadOwnLogsSvc<T> {
+                        type Response = super::SubscribeLogsResponse;
+                        type ResponseStream = T::ReadOwnLogsStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReadOwnLogsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Local>::read_own_logs(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReadOwnLogsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Local/StopOwnTask" => {
+                    #[allow(non_camel_case_types)]
+                    struct StopOwnTaskSvc<T: Local>(pub Arc<T>);
+                    impl<T: Local> tonic::server::UnaryService<super::StopOwnTaskRequest>
+                    for StopOwnTaskSvc<T> {
+                        type Response = super::StopOwnTaskResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::StopOwnTaskRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Local>::stop_own_task(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = StopOwnTaskSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Local/SignalOwnTask" => {
+                    #[allow(non_camel_case_types)]
+                    struct SignalOwnTaskSvc<T: Local>(pub Arc<T>);
+                    impl<
+                        T: Local,
+                    > tonic::server::UnaryService<super::SignalOwnTaskRequest>
+                    for SignalOwnTaskSvc<T> {
+                        type Response = super::SignalOwnTaskResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SignalOwnTaskRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Local>::signal_own_task(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SignalOwnTaskSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Local/PrepareContainer" => {
+                    #[allow(non_camel_case_types)]
+                    struct PrepareContainerSvc<T: Local>(pub Arc<T>);
+                    impl<
+                        T: Local,
+                    > tonic::server::UnaryService<super::PrepareContainerRequest>
+                    for PrepareContainerSvc<T> {
+                        type Response = super::PrepareContainerResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PrepareContainerRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Local>::prepare_container(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PrepareContainerSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Local/ConnectContainer" => {
+                    #[allow(non_camel_case_types)]
+                    struct ConnectContainerSvc<T: Local>(pub Arc<T>);
+                    impl<
+                        T: Local,
+                    > tonic::server::UnaryService<super::ConnectContainerRequest>
+                    for ConnectContainerSvc<T> {
+                        type Response = super::ConnectContainerResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ConnectContainerRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Local>::connect_container(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ConnectContainerSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for LocalServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "shoal.v1.Local";
+    impl<T> tonic::server::NamedService for LocalServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
@@ -11107,6 +11600,677 @@ pub mod proxy_broker_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "shoal.v1.ProxyBroker";
     impl<T> tonic::server::NamedService for ProxyBrokerServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// A volume of one node.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Volume {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// `local`, or the name of a volume plugin.
+    #[prost(string, tag = "2")]
+    pub driver: ::prost::alloc::string::String,
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    #[prost(btree_map = "string, string", tag = "4")]
+    pub options: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// 0 if unknown.
+    #[prost(uint64, tag = "5")]
+    pub created_at_ns: u64,
+    /// Directory of the host. Empty if a plugin decides.
+    #[prost(string, tag = "6")]
+    pub mountpoint: ::prost::alloc::string::String,
+    /// A task or container has it mounted.
+    #[prost(bool, tag = "7")]
+    pub in_use: bool,
+    /// No user has named it.
+    #[prost(bool, tag = "8")]
+    pub anonymous: bool,
+    /// Disk usage, if requested. Only for local volumes without options that no Docker Engine manages.
+    #[prost(uint64, optional, tag = "9")]
+    pub bytes: ::core::option::Option<u64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListVolumesRequest {
+    #[prost(bool, tag = "1")]
+    pub sizes: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListVolumesResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub volumes: ::prost::alloc::vec::Vec<Volume>,
+}
+/// Creates a volume of the native runtime, or returns the one of that name and driver.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CreateVolumeRequest {
+    /// Empty means a random name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Empty means `local`.
+    #[prost(string, tag = "2")]
+    pub driver: ::prost::alloc::string::String,
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    #[prost(btree_map = "string, string", tag = "4")]
+    pub options: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CreateVolumeResponse {
+    #[prost(message, optional, tag = "1")]
+    pub volume: ::core::option::Option<Volume>,
+}
+/// Fails with FAILED_PRECONDITION while the volume is in use.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveVolumeRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveVolumeResponse {}
+/// Something that a node would not do for a task.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Finding {
+    /// Index of the spec in the request.
+    #[prost(uint32, tag = "1")]
+    pub spec: u32,
+    #[prost(enumeration = "Subject", tag = "2")]
+    pub subject: i32,
+    /// The mount's target, or the device's source.
+    #[prost(string, tag = "3")]
+    pub key: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub message: ::prost::alloc::string::String,
+    /// The node would reject the task. Otherwise it would run it without this part.
+    #[prost(bool, tag = "5")]
+    pub rejects: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CheckTasksRequest {
+    #[prost(message, repeated, tag = "1")]
+    pub specs: ::prost::alloc::vec::Vec<TaskSpec>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CheckTasksResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub findings: ::prost::alloc::vec::Vec<Finding>,
+}
+/// The part of a task's spec that a finding is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Subject {
+    Container = 0,
+    Mount = 1,
+    Device = 2,
+    Logging = 3,
+    Privileges = 4,
+}
+impl Subject {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Container => "SUBJECT_CONTAINER",
+            Self::Mount => "SUBJECT_MOUNT",
+            Self::Device => "SUBJECT_DEVICE",
+            Self::Logging => "SUBJECT_LOGGING",
+            Self::Privileges => "SUBJECT_PRIVILEGES",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SUBJECT_CONTAINER" => Some(Self::Container),
+            "SUBJECT_MOUNT" => Some(Self::Mount),
+            "SUBJECT_DEVICE" => Some(Self::Device),
+            "SUBJECT_LOGGING" => Some(Self::Logging),
+            "SUBJECT_PRIVILEGES" => Some(Self::Privileges),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod runtime_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    #[derive(Debug, Clone)]
+    pub struct RuntimeClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl RuntimeClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> RuntimeClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> RuntimeClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            RuntimeClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        pub async fn list_volumes(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListVolumesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListVolumesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Runtime/ListVolumes",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Runtime", "ListVolumes"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn create_volume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateVolumeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateVolumeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Runtime/CreateVolume",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Runtime", "CreateVolume"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn remove_volume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemoveVolumeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveVolumeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Runtime/RemoveVolume",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Runtime", "RemoveVolume"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Reports what this node would reject of these specs. Changes nothing.
+        pub async fn check_tasks(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CheckTasksRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CheckTasksResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Runtime/CheckTasks",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Runtime", "CheckTasks"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod runtime_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with RuntimeServer.
+    #[async_trait]
+    pub trait Runtime: std::marker::Send + std::marker::Sync + 'static {
+        async fn list_volumes(
+            &self,
+            request: tonic::Request<super::ListVolumesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListVolumesResponse>,
+            tonic::Status,
+        >;
+        async fn create_volume(
+            &self,
+            request: tonic::Request<super::CreateVolumeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateVolumeResponse>,
+            tonic::Status,
+        >;
+        async fn remove_volume(
+            &self,
+            request: tonic::Request<super::RemoveVolumeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveVolumeResponse>,
+            tonic::Status,
+        >;
+        /// Reports what this node would reject of these specs. Changes nothing.
+        async fn check_tasks(
+            &self,
+            request: tonic::Request<super::CheckTasksRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CheckTasksResponse>,
+            tonic::Status,
+        >;
+    }
+    #[derive(Debug)]
+    pub struct RuntimeServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> RuntimeServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for RuntimeServer<T>
+    where
+        T: Runtime,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/shoal.v1.Runtime/ListVolumes" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListVolumesSvc<T: Runtime>(pub Arc<T>);
+                    impl<
+                        T: Runtime,
+                    > tonic::server::UnaryService<super::ListVolumesRequest>
+                    for ListVolumesSvc<T> {
+                        type Response = super::ListVolumesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListVolumesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Runtime>::list_volumes(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListVolumesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Runtime/CreateVolume" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreateVolumeSvc<T: Runtime>(pub Arc<T>);
+                    impl<
+                        T: Runtime,
+                    > tonic::server::UnaryService<super::CreateVolumeRequest>
+                    for CreateVolumeSvc<T> {
+                        type Response = super::CreateVolumeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreateVolumeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Runtime>::create_volume(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreateVolumeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Runtime/RemoveVolume" => {
+                    #[allow(non_camel_case_types)]
+                    struct RemoveVolumeSvc<T: Runtime>(pub Arc<T>);
+                    impl<
+                        T: Runtime,
+                    > tonic::server::UnaryService<super::RemoveVolumeRequest>
+                    for RemoveVolumeSvc<T> {
+                        type Response = super::RemoveVolumeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RemoveVolumeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Runtime>::remove_volume(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RemoveVolumeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Runtime/CheckTasks" => {
+                    #[allow(non_camel_case_types)]
+                    struct CheckTasksSvc<T: Runtime>(pub Arc<T>);
+                    impl<
+                        T: Runtime,
+                    > tonic::server::UnaryService<super::CheckTasksRequest>
+                    for CheckTasksSvc<T> {
+                        type Response = super::CheckTasksResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CheckTasksRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Runtime>::check_tasks(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CheckTasksSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for RuntimeServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "shoal.v1.Runtime";
+    impl<T> tonic::server::NamedService for RuntimeServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

@@ -1,6 +1,7 @@
 //! Whole clusters on hosts of the lab, with real packets and real clients.
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
 
+mod api_socket;
 mod causes;
 mod docker;
 mod egress;
@@ -29,3 +30,4 @@ mod stack;
 mod trace;
 mod underlays;
 mod update;
+mod volumes;

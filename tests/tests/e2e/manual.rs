@@ -155,6 +155,11 @@ fn services_run_as_their_page_says() {
 }
 
 #[test]
+fn volumes_are_as_their_page_says() {
+    follow_and_expect("mv", &["in use", "/volumes/data/_data"], "volumes.md");
+}
+
+#[test]
 fn networks_are_as_their_page_says() {
     follow("mn", "networking.md");
 }

@@ -33,7 +33,9 @@ mod migrate;
 mod network;
 mod node;
 mod node_api;
+mod node_runtime;
 mod parse;
+mod preflight;
 mod publish;
 mod reference;
 mod resolve;
@@ -46,6 +48,7 @@ mod task;
 mod template;
 mod trace;
 mod usage;
+mod volume;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -133,6 +136,9 @@ enum Verb {
     /// Manage networks.
     #[command(subcommand)]
     Network(network::Verb),
+    /// Manage the volumes of all nodes.
+    #[command(subcommand)]
+    Volume(volume::Verb),
     /// Manage this host's images.
     #[command(subcommand)]
     Image(image::Verb),
@@ -217,6 +223,7 @@ fn run(cli: Cli, daemon: fn(Config) -> anyhow::Result<()>) -> anyhow::Result<()>
             Verb::Stack(verb) => stack::run(&client, verb).await,
             Verb::Task(verb) => task::run(&client, verb).await,
             Verb::Network(verb) => network::run(&client, verb).await,
+            Verb::Volume(verb) => volume::run(&client, verb).await,
             Verb::Image(verb) => image::run(&client, verb).await,
             Verb::Secret(verb) => secret::secret(&client, verb).await,
             Verb::Config(verb) => secret::config(&client, verb).await,

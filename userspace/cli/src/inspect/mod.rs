@@ -135,7 +135,8 @@ impl Document for Service {
     fn document(&self) -> Value {
         let shown = self.spec.as_ref().map(spec::service).unwrap_or_default();
         let wished = shown["EndpointSpec"].clone();
-        let mut endpoint = json!({ "Spec": wished, "Ports": spec::ports(&self.ports) });
+        let mut endpoint =
+            json!({ "Spec": wished, "Ports": shoal_docker_model::service_ports(self) });
         if !self.virtual_ips.is_empty() {
             let virtual_ip =
                 |it: &VirtualIp| json!({ "NetworkID": it.network_id, "Addr": it.address });

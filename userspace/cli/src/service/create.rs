@@ -8,7 +8,7 @@ use super::flags::{Flags, Wait, container, lists, place, task};
 use super::rollout::{self, Operation};
 use super::{envfile, files, names, networks, registry, warnings};
 use crate::client::Client;
-use crate::{login, say};
+use crate::{login, preflight, say};
 
 /// Flags and arguments of `shoal service create`.
 #[derive(clap::Args)]
@@ -81,6 +81,9 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     }
     let container = self::container(&mut spec);
     files::identify(client, [&mut container.secrets, &mut container.configs]).await?;
+    for warning in preflight::check(client, &[&spec]).await?.warnings(|_, _| None) {
+        eprintln!("{warning}");
+    }
     let service = create(client, spec, named).await?;
     say(&format!("{}\n", service.id));
     match wait.detach {
@@ -235,7 +238,10 @@ mod tests {
             refused("--mode replicated-job --update-delay 1s"),
             "update and rollback configuration is not supported for jobs"
         );
-        assert_eq!(refused("--log-opt a=b"), "log-opt can only be used with log-driver");
+        assert_eq!(
+            parsed("--log-opt a=b rootfs:/").task.unwrap().log_driver.as_ref().unwrap().name,
+            ""
+        );
         let job = parsed("--mode replicated-job --replicas 5 --max-concurrent 2 rootfs:/");
         assert_eq!((job.replicas, job.tasks_at_once()), (5, 2));
         let global = parsed("--mode global rootfs:/");

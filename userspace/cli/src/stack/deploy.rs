@@ -21,14 +21,15 @@ use super::plan::{FileStep, Plan, ServiceStep};
 use super::present::Present;
 use crate::client::Client;
 use crate::service::{self, Awaited, Change, Wait};
-use crate::{login, parse, say, sentence};
+use crate::{login, parse, preflight, say, sentence};
 
 /// Flags and arguments of `shoal stack deploy`.
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
     files: Files,
-    /// Show the changes without applying them.
+    /// Show the changes, and what the nodes would reject, without applying anything. Fails if no
+    /// node could run a service.
     #[arg(long)]
     dry_run: bool,
     /// Remove services, and the data of secrets and configs, that are no longer in the files.
@@ -74,15 +75,29 @@ pub async fn run(client: &Client, args: Args) -> Result<()> {
     let mut present = Present::read(client).await?;
     present.compare(client, &args.stack, &stack).await?;
     images(client, &mut stack, &present, &args).await?;
+    let positions = stack.positions.clone();
     let plan = Plan::new(&args.stack, stack, &present, args.prune, rand::random)?;
     for line in &plan.stays {
         eprintln!("{line}");
     }
     for step in &plan.services {
-        service::warnings::warn(step.present.as_ref().and_then(|it| it.spec.as_ref()), &step.spec);
+        service::warnings::warn_beside_notes(
+            step.present.as_ref().and_then(|it| it.spec.as_ref()),
+            &step.spec,
+        );
+    }
+    let checked = plan.services.iter().filter(|step| args.dry_run || step.is_due());
+    let report = preflight::check(client, &checked.map(|it| &it.spec).collect::<Vec<_>>()).await?;
+    for warning in report.warnings(|service, path| positions.position(service, path)) {
+        eprintln!("{warning}");
     }
     if args.dry_run {
+        for (node, why) in &report.unchecked {
+            eprintln!("WARNING: node {node} was not checked: {why}");
+        }
         say(&plan.show());
+        let hopeless = report.hopeless().join(", ");
+        ensure!(hopeless.is_empty(), "every node would reject the tasks of {hopeless}");
         return Ok(());
     }
     if !args.wait.quiet {

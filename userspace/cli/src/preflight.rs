@@ -1,0 +1,189 @@
+//! Preflight check: asks the nodes that may get a service's tasks what they would reject.
+//!
+//! Only a node knows its bind sources, devices, drivers and plugins.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use anyhow::{Result, anyhow};
+use shoal_api::constraint::{abridged, matching};
+use shoal_api::{
+    ContainerSpec, Finding, InfoRequest, MountType, Node, NodeAvailability, NodeState, ServiceSpec,
+    Subject, TaskSpec, escape,
+};
+use tokio::time::{Instant, timeout_at};
+
+use crate::client::Client;
+use crate::node_runtime::{NodeRuntime, for_each};
+use crate::sentence;
+
+/// For all nodes together. A deployment must not wait long for advice.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What the nodes have said.
+#[derive(Debug, Default)]
+pub struct Report {
+    /// The nodes that have each finding, by service and finding.
+    findings: BTreeMap<(String, Problem), Vec<String>>,
+    /// For each service: the nodes that were checked, and how many of them reject its tasks.
+    checked: BTreeMap<String, (usize, usize)>,
+    /// Nodes that did not respond, each with the cause.
+    pub unchecked: Vec<(String, String)>,
+}
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Problem {
+    subject: Subject,
+    key: String,
+    message: String,
+    rejects: bool,
+}
+
+/// Asks every available node about the services whose placement it meets.
+///
+/// # Errors
+/// The cluster's nodes cannot be listed.
+pub async fn check(client: &Client, services: &[&ServiceSpec]) -> Result<Report> {
+    let asked = services.iter().filter_map(|spec| Some((*spec, node_dependent(spec)?)));
+    let asked: Vec<_> = asked.collect();
+    let mut report = Report::default();
+    if asked.is_empty() {
+        return Ok(report);
+    }
+    let own_id = client.local().await?.info(InfoRequest {}).await?.into_inner().node_id;
+    let mut nodes = client.nodes().await?;
+    nodes.retain(|it| {
+        it.state() == NodeState::Ready && it.availability() == NodeAvailability::Active
+    });
+    let deadline = Instant::now() + TIMEOUT;
+    let ask = async |node: &Node| {
+        let fits = |spec: &ServiceSpec| spec.placement().is_none_or(|it| matching(it)(node));
+        let own = asked.iter().filter(|(spec, _)| fits(spec));
+        let (names, specs): (Vec<_>, Vec<_>) =
+            own.map(|(spec, task)| (spec.name.clone(), task.clone())).unzip();
+        let runtime = NodeRuntime::of(client, node, &own_id);
+        let findings = match specs.is_empty() {
+            true => Ok(Ok(Vec::new())),
+            false => timeout_at(deadline, runtime.check(specs)).await,
+        };
+        let late = |_| Err(anyhow!("it did not respond within {} s", TIMEOUT.as_secs()));
+        (runtime.name, names, findings.unwrap_or_else(late))
+    };
+    for (node, services, findings) in for_each(&nodes, ask).await {
+        match findings {
+            Ok(findings) => report.add(&node, &services, findings),
+            Err(error) => report.unchecked.push((node, sentence(&error))),
+        }
+    }
+    Ok(report)
+}
+
+/// The part of a task's spec that a node may reject, if there is any. No command, variable or login.
+fn node_dependent(service: &ServiceSpec) -> Option<TaskSpec> {
+    let task = service.task.as_ref()?;
+    let whole = task.container.clone()?;
+    let mut container = ContainerSpec {
+        mounts: whole.mounts,
+        devices: whole.devices,
+        privileges: whole.privileges,
+        init: whole.init.filter(|_| !whole.cap_add.is_empty()),
+        cap_add: whole.cap_add,
+        ..ContainerSpec::default()
+    };
+    container.mounts.retain(|mount| match mount.r#type() {
+        MountType::Bind => true,
+        MountType::Volume => {
+            !mount.driver.is_empty()
+                || !mount.driver_options.is_empty()
+                || !mount.subpath.is_empty()
+        }
+        MountType::Tmpfs => false,
+    });
+    let log_driver = task.log_driver.clone();
+    if container == ContainerSpec::default() && log_driver.is_none() {
+        return None;
+    }
+    (container.image, container.cap_drop) = (whole.image, whole.cap_drop);
+    container.api_read_only = whole.api_read_only;
+    Some(TaskSpec { container: Some(container), log_driver, ..TaskSpec::default() })
+}
+
+impl Report {
+    /// * `services` - those that the node was asked about, in that order.
+    fn add(&mut self, node: &str, services: &[String], findings: Vec<Finding>) {
+        let mut rejected = BTreeSet::new();
+        for finding in findings {
+            let Some(service) = services.get(finding.spec as usize) else { continue };
+            let (subject, Finding { key, message, rejects, .. }) = (finding.subject(), finding);
+            rejected.extend(rejects.then_some(service));
+            let problem = Problem { subject, key, message, rejects };
+            self.findings.entry((service.clone(), problem)).or_default().push(node.to_owned());
+        }
+        for service in services {
+            let (checked, rejecting) = self.checked.entry(service.clone()).or_default();
+            *checked += 1;
+            *rejecting += usize::from(rejected.contains(service));
+        }
+    }
+
+    /// A warning for each finding.
+    ///
+    /// * `position` - `FILE:LINE` of a service's key, by its path in a Compose file.
+    pub fn warnings(&self, position: impl Fn(&str, &[&str]) -> Option<String>) -> Vec<String> {
+        let warning = |((service, problem), nodes): (&(String, Problem), &Vec<String>)| {
+            let path: &[&str] = match problem.subject {
+                Subject::Container => &[],
+                Subject::Mount => &["volumes", &problem.key],
+                Subject::Device => &["devices", &problem.key],
+                Subject::Logging => &["logging"],
+                Subject::Privileges => &["security_opt"],
+            };
+            let place = position(service, path).unwrap_or_else(|| "WARNING".to_owned());
+            let nodes = abridged(nodes.iter().cloned());
+            let effect = match problem.rejects {
+                true => format!("would be rejected on {nodes}"),
+                false => format!("would run without a device on {nodes}"),
+            };
+            format!("{place}: tasks of {service} {effect}: {}", escape::terminal(&problem.message))
+        };
+        self.findings.iter().map(warning).collect()
+    }
+
+    /// The services whose tasks every node would reject. None if a node is unchecked.
+    pub fn hopeless(&self) -> Vec<&str> {
+        let all = self.checked.iter().filter(|_| self.unchecked.is_empty());
+        all.filter(|(_, (checked, rejecting))| checked == rejecting).map(|(it, _)| &**it).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn equal_findings_share_a_line_and_a_service_without_any_node_is_hopeless() {
+        let finding = |spec, subject: Subject, rejects| Finding {
+            spec,
+            subject: subject.into(),
+            key: "/x".into(),
+            message: "missing\u{1b}".into(),
+            rejects,
+        };
+        let (services, mut report) = (["db".to_owned(), "web".to_owned()], Report::default());
+        let (mount, device) =
+            (finding(0, Subject::Mount, true), finding(1, Subject::Device, false));
+        report.add("n1", &services, vec![mount.clone(), device, finding(9, Subject::Mount, true)]);
+        report.add("n2", &services, vec![mount]);
+        let position = |_: &str, path: &[&str]| (path == ["volumes", "/x"]).then(|| "a:7".into());
+        let [db, web] = &report.warnings(position)[..] else { panic!("{report:?}") };
+        assert!(db.starts_with("a:7: tasks of db would be rejected on n1, n2: missing"), "{db}");
+        assert!(
+            web.starts_with("WARNING: tasks of web would run without a device on n1:"),
+            "{web}"
+        );
+        assert!(!db.contains('\u{1b}'));
+        assert_eq!(report.hopeless(), ["db"]);
+        report.unchecked.push(("n3".into(), "late".into()));
+        assert!(report.hopeless().is_empty());
+    }
+}
