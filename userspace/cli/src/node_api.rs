@@ -16,6 +16,7 @@ use hyper::header::{CONTENT_TYPE, HOST, HeaderValue};
 use hyper::upgrade::Upgraded;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use prost::Message;
 use serde_json::Value;
 use shoal_api::escape;
 use shoal_proxy::Connection;
@@ -70,6 +71,24 @@ impl NodeApi {
         parse(&self.call(request.body(body(object.to_string()))?, deadline(TIMEOUT)).await?)
     }
 
+    /// Calls a method of the node's gRPC service `Runtime`.
+    ///
+    /// # Errors
+    /// As [`call`](Self::call).
+    pub async fn runtime<R: Message + Default>(
+        &mut self,
+        method: &str,
+        message: &impl Message,
+    ) -> Result<R> {
+        let request = Request::post(format!("/shoal.v1.Runtime/{method}"));
+        let request = request.body(body(message.encode_to_vec()))?;
+        let response = response::read(self.send(request), deadline(TIMEOUT)).await?;
+        let is_unknown = response.status() == StatusCode::NOT_FOUND && response.body().is_empty();
+        ensure!(!is_unknown, "its daemon is too old for this: upgrade it");
+        ensure!(response.status().is_success(), refusal(&response));
+        R::decode(response.into_body()).context("the node's response cannot be read")
+    }
+
     /// Reads an object.
     ///
     /// # Errors
@@ -106,9 +125,9 @@ impl NodeApi {
     }
 }
 
-/// A text to send.
-pub fn body(text: String) -> Body {
-    Full::new(Bytes::from(text)).map_err(|never| match never {}).boxed()
+/// A text or message to send.
+pub fn body(bytes: impl Into<Bytes>) -> Body {
+    Full::new(bytes.into()).map_err(|never| match never {}).boxed()
 }
 
 /// The object of a body; null for an empty one.

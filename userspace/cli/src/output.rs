@@ -80,6 +80,14 @@ pub fn say(text: &str) {
     }
 }
 
+/// Whether the user says yes. The prompt goes to stderr, so that stdout holds only the result.
+pub fn confirm(warning: &str) -> std::io::Result<bool> {
+    eprint!("{warning}\nAre you sure you want to continue? [y/N] ");
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer)?;
+    Ok(answer.trim().eq_ignore_ascii_case("y"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

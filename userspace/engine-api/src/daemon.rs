@@ -4,6 +4,7 @@ use shoal_api::control_client::ControlClient;
 use shoal_api::images_client::ImagesClient;
 use shoal_api::local_client::LocalClient;
 use shoal_api::logs_client::LogsClient;
+use shoal_api::runtime_client::RuntimeClient;
 use shoal_api::{
     Cluster, FindRequest, GetClusterRequest, InfoRequest, InfoResponse, ListNodesResponse,
     ListRequest, ListServicesResponse, ListTasksRequest, LocalState, Network, NodeRole, Task,
@@ -52,6 +53,11 @@ impl Daemon {
     /// This node's images.
     pub fn images(&self) -> ImagesClient<Routes> {
         ImagesClient::new(self.services.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
+    }
+
+    /// This node's volumes and dry runs.
+    pub fn runtime(&self) -> RuntimeClient<Routes> {
+        RuntimeClient::new(self.services.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
     }
 
     /// What this node is.

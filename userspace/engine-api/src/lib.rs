@@ -5,7 +5,7 @@
 //! becomes calls of the daemon's gRPC services, which are handed in, and their answers
 //! get Docker's names, statuses and words. What belongs to an engine and not to a cluster
 //! (containers, images, volumes) goes to the host's Docker Engine. Without one, `native` shows this
-//! node's tasks and images, and the rest says that it is missing.
+//! node's tasks and images, `volumes` its volumes, and the rest says that it is missing.
 //!
 //! [`server`] reads requests and bounds what a client can hold; `version` finds out what a client
 //! speaks; `routes` has the endpoints; `response` writes the objects that clients read.
@@ -22,6 +22,7 @@ mod filters;
 mod find;
 mod logs;
 mod native;
+mod read_only;
 mod request;
 mod response;
 mod routes;
@@ -32,7 +33,8 @@ mod terminal;
 mod tests;
 mod time;
 mod version;
+mod volumes;
 mod worker;
 
 pub use execs::{Enter, Exec};
-pub use server::{ForOthers, serve};
+pub use server::{Access, ForOthers, serve, serve_tasks};

@@ -36,7 +36,7 @@ const NFT: Tool = ("nft", "nftables");
 /// And its VPN, which needs no kernel module.
 const WIREGUARD: [Tool; 2] = [("wireguard-go", "wireguard-go"), ("wg", "wireguard-tools")];
 /// What tests ask and listen with, beside a lab's tools.
-const TEST: [Tool; 14] = [
+const TEST: [Tool; 16] = [
     NFT,
     WIREGUARD[0],
     WIREGUARD[1],
@@ -51,6 +51,9 @@ const TEST: [Tool; 14] = [
     ("skopeo", "skopeo"),
     ("busybox", "busybox-static"),
     ("strip", "binutils"),
+    // A volume plugin.
+    ("rclone", "rclone"),
+    ("fusermount", "fuse3"),
     // Brings docker-py.
     ("pip3", "python3-pip"),
     // A Docker Engine.

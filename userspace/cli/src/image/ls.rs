@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 use shoal_api::{GetImageRequest, Image, ListImagesRequest, Reference};
 
-use super::{SHORT, size};
+use super::SHORT;
 use crate::client::Client;
 use crate::filter::{Filter, Filters};
+use crate::human::size;
 use crate::human::{ago, now_ns, rfc3339};
 use crate::listing::{Listing, Output};
 use crate::{Usage, instant, say};

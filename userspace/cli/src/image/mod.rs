@@ -112,26 +112,10 @@ pub fn without_digest(image: &str) -> String {
     }
 }
 
-/// `7.67MB`: three digits and a unit of 1000, as Docker shows what lies on disks.
-fn size(bytes: u64) -> String {
-    const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
-    let unit = UNITS.len().min(1 + bytes.max(1).ilog10() as usize / 3) - 1;
-    // Digits of a size to look at, not to count with.
-    #[allow(clippy::cast_precision_loss, reason = "only three digits are shown")]
-    let size = bytes as f64 / 1000f64.powi(i32::try_from(unit).unwrap_or(0));
-    let digits = match size {
-        size if size < 10.0 => 2,
-        size if size < 100.0 => 1,
-        _ => 0,
-    };
-    let text = format!("{size:.digits$}");
-    let text = if text.contains('.') { text.trim_end_matches('0') } else { &text };
-    format!("{}{}", text.trim_end_matches('.'), UNITS[unit])
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::human::size;
 
     #[test]
     fn sizes_are_dockers() {

@@ -2,18 +2,16 @@
 //!
 //! Question and answer are Docker's; the document of `--format json` is that of its API.
 
-use std::io;
-
 use anyhow::ensure;
 use serde_json::{Value, json};
 use shoal_api::{PruneImagesRequest, PruneImagesResponse};
 
-use super::size;
 use crate::client::Client;
 use crate::filter::{Filter, Filters};
-use crate::human::now_ns;
+use crate::human::{now_ns, size};
 use crate::inspect::formatted;
 use crate::listing::Format;
+use crate::output::confirm;
 use crate::{Usage, instant, say};
 
 /// Flags of `shoal image prune`.
@@ -40,7 +38,7 @@ pub struct Args {
 pub async fn run(client: &Client, args: &Args) -> anyhow::Result<()> {
     let created_before_ns = until(&args.filter, now_ns())?;
     if !args.force {
-        ensure!(agreed(question(args.all))?, "image prune has been cancelled");
+        ensure!(confirm(question(args.all))?, "image prune has been cancelled");
     }
     let request = PruneImagesRequest { all: args.all, created_before_ns };
     let pruned = client.images().await?.prune(request).await?.into_inner();
@@ -67,14 +65,6 @@ fn question(all: bool) -> &'static str {
     } else {
         "WARNING! This will remove all dangling images."
     }
-}
-
-/// Whether somebody says yes. Standard output is for the answer alone.
-fn agreed(warning: &str) -> io::Result<bool> {
-    eprint!("{warning}\nAre you sure you want to continue? [y/N] ");
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer)?;
-    Ok(answer.trim().eq_ignore_ascii_case("y"))
 }
 
 fn told(pruned: &PruneImagesResponse) -> String {

@@ -10,8 +10,9 @@ use anyhow::Context as _;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use shoal_api::{LayerProgress, LayerStage, PullImageRequest, PullProgress, Reference, escape};
 
-use super::{SHORT, size};
+use super::SHORT;
 use crate::client::Client;
+use crate::human::size;
 use crate::{Usage, login, say};
 
 /// Flags and argument of `shoal image pull`.

@@ -7,7 +7,7 @@ use tower::Service as _;
 
 use crate::daemon::Daemon;
 use crate::error::Error;
-use crate::native;
+use crate::{native, volumes};
 
 /// First parts of paths that belong to an engine and not to a cluster, with what they are about.
 const ENGINE: [(&str, &str); 15] = [
@@ -20,7 +20,7 @@ const ENGINE: [(&str, &str); 15] = [
     ("grpc", "builds"),
     ("distribution", "pushes to registries"),
     ("auth", "checks of registry logins"),
-    ("volumes", "volumes"),
+    ("volumes", "cluster volumes"),
     ("plugins", "plugins"),
     ("system", "figures of disk usage"),
     ("debug", "figures of the engine"),
@@ -47,7 +47,10 @@ pub async fn absent(State(daemon): State<Daemon>, request: Request) -> Response 
     }
     // What this node has itself, it shows.
     let missing = move || std::future::ready(missing.clone().into_response());
-    let native = native::routes().fallback(missing.clone()).method_not_allowed_fallback(missing);
+    let native = native::routes()
+        .merge(volumes::routes())
+        .fallback(missing.clone())
+        .method_not_allowed_fallback(missing);
     let Ok(response) = native.with_state(daemon).call(request).await;
     response
 }

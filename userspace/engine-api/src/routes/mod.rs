@@ -8,6 +8,7 @@ mod files;
 mod images;
 mod networks;
 mod nodes;
+mod runtime;
 mod services;
 mod swarm;
 mod system;
@@ -38,11 +39,12 @@ pub fn all(daemon: Daemon) -> Router {
 }
 
 /// Those that users on other nodes may ask of this one, through the managers: commands in its
-/// tasks, and images for them.
+/// tasks, images for them, its volumes, and dry runs.
 pub fn for_others(daemon: Daemon) -> Router {
     Router::new()
         .route("/_ping", get(system::ping))
         .route("/images/load", post(images::load))
         .merge(execs::for_others())
+        .merge(runtime::for_others())
         .with_state(daemon)
 }

@@ -23,15 +23,18 @@ mod notify;
 mod packets;
 mod renewal;
 mod runtime;
+mod runtime_service;
 mod sockets;
 mod state;
 
 use std::thread;
 use std::time::Duration;
 
+use shoal_agent::executor::host::Runtimes;
 use shoal_cli::config::{Config, LogFormat};
 use shoal_loops::supervise;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::task::JoinHandle;
 use tracing::{info, warn};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
@@ -80,15 +83,17 @@ async fn run(config: Config) -> anyhow::Result<()> {
     let state = StateDir::open(&config.state_dir)?;
     let socket = sockets::LocalSocket::bind(&config.socket)?;
     let engine_api = engine_api::EngineApi::bind(&config)?;
+    let task_api = engine_api::ForTasks::bind(&config)?;
     let images = images::of(&config);
     let runtime = runtime::choose(&config).await;
     let service_manager = ServiceManager::new(config.notify_socket.clone());
     let tidying = supervise("images", images::tidy(images.clone(), config.image_keep));
     let tidying = tokio::spawn(tidying);
     let answers = engine_api::Answers::new(&config);
+    let runtimes = Runtimes::new(&config.state_dir, runtime.runtime, config.docker_socket.clone());
     let cluster = Cluster::new(config, runtime, state, images.clone(), answers.answer());
     let local = local::Local::new(cluster.clone());
-    let services = sockets::services(local, images::Images(images), cluster.gate());
+    let services = sockets::services(local, images::Images(images), runtimes, cluster.gate());
     answers.begin(services.clone());
     tokio::select! {
         resumed = cluster.resume() => resumed?,
@@ -96,6 +101,7 @@ async fn run(config: Config) -> anyhow::Result<()> {
     }
     shoal_agent::priority::raise();
     let serving = socket.serve(services.clone());
+    let task_api = task_api.serve(&services);
     let engine_api = engine_api.map(|api| api.serve(services));
     info!(socket = %socket.path().display(), version = env!("CARGO_PKG_VERSION"), "daemon serves");
     let moving = tokio::spawn(supervise("address", cluster.clone().follow_address()));
@@ -117,6 +123,7 @@ async fn run(config: Config) -> anyhow::Result<()> {
         warn!("a part of the daemon does not end in order");
     }
     serving.abort();
+    task_api.iter().for_each(JoinHandle::abort);
     drop(engine_api);
     drop(socket);
     match reason {

@@ -10,11 +10,13 @@ use std::path::{Path, PathBuf};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::PeerPidfd;
+use shoal_agent::executor::host::Runtimes;
 use shoal_api::control_server::ControlServer;
 use shoal_api::images_server::ImagesServer;
 use shoal_api::local_server::LocalServer;
 use shoal_api::logs_server::LogsServer;
 use shoal_api::proxy_server::ProxyServer;
+use shoal_api::runtime_server::RuntimeServer;
 use shoal_loops::{End, supervise};
 use shoal_transport::Credentials;
 use tokio::net::{TcpListener, UnixListener, UnixStream};
@@ -28,6 +30,7 @@ use tracing::warn;
 use super::images::Images;
 use super::local::Local;
 use super::manager_gateway::{Before, Gate};
+use super::runtime_service::RuntimeService;
 
 /// Bytes of a caller's stream that are held until they are read.
 const STREAM_WINDOW: u32 = 256 << 10;
@@ -143,9 +146,10 @@ impl LocalSocket {
 }
 
 /// What this host's daemon answers to those who may command it.
-pub fn services(local: Local, images: Images, gate: Gate) -> Routes {
+pub fn services(local: Local, images: Images, runtimes: Runtimes, gate: Gate) -> Routes {
     Routes::new(LocalServer::new(local))
         .add_service(ImagesServer::new(images))
+        .add_service(RuntimeServer::new(RuntimeService(runtimes)))
         .add_service(Before::<ControlServer<()>>::new(gate.clone()))
         .add_service(Before::<LogsServer<()>>::new(gate.clone()))
         .add_service(Before::<ProxyServer<()>>::new(gate))

@@ -94,6 +94,11 @@ impl EngineError {
     pub(super) fn is_missing(&self) -> bool {
         self.is(status::NOT_FOUND)
     }
+
+    /// What was named is in use, or in the wrong state.
+    pub(super) fn is_conflict(&self) -> bool {
+        self.is(status::CONFLICT)
+    }
 }
 
 impl From<EngineError> for ExecutorError {
@@ -141,7 +146,7 @@ impl Engine {
 
     /// The same, by the newest version that both sides know: answers to none at all may change
     /// their meaning with an engine's release.
-    async fn client(&self) -> Result<Client, EngineError> {
+    pub(super) async fn client(&self) -> Result<Client, EngineError> {
         let known = *self.api.lock();
         let api = match known {
             Some(api) => api,
@@ -154,7 +159,7 @@ impl Engine {
         }))
     }
 
-    fn error(&self, error: Error) -> EngineError {
+    pub(super) fn error(&self, error: Error) -> EngineError {
         let (status, message) = match error {
             // It was exchanged for one that speaks others: the next call asks anew.
             Error::DockerResponseServerError { status_code: status::BAD, message }

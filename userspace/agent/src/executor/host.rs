@@ -1,0 +1,98 @@
+//! The runtimes of a host, apart from any task: their volumes, and what they would reject.
+//!
+//! It needs no agent, so it also serves while the node is locked or in no cluster.
+
+use std::path::{Path, PathBuf};
+
+use shoal_api::{CreateVolumeRequest, Finding, TaskSpec, Volume};
+use tokio::task::spawn_blocking;
+
+use super::docker::host::EngineHost;
+use super::findings::Findings;
+use super::mixed::{Runtime, runtime_for};
+use super::native;
+use super::native::volumes::Store;
+pub use super::native::volumes::VolumeError;
+
+/// One host's runtimes.
+#[derive(Clone, Debug)]
+pub struct Runtimes {
+    state_dir: PathBuf,
+    store: Store,
+    /// Only where it runs new tasks: another engine's volumes are not the cluster's business.
+    engine: Option<EngineHost>,
+}
+
+impl Runtimes {
+    /// With the settings of [`Config`](crate::Config). Deletes, in the background, what a crash has
+    /// left of removed volumes.
+    #[must_use]
+    pub fn new(state_dir: &Path, runtime: Runtime, docker_socket: PathBuf) -> Self {
+        let state_dir = state_dir.canonicalize().unwrap_or_else(|_| state_dir.to_owned());
+        let store = Store::new(&state_dir);
+        let emptied = store.clone();
+        spawn_blocking(move || {
+            if let Err(error) = emptied.empty_trash() {
+                tracing::warn!(%error, "files of removed volumes are left");
+            }
+        });
+        let engine = (runtime == Runtime::Docker).then(|| EngineHost::new(docker_socket));
+        Self { state_dir, store, engine }
+    }
+
+    /// The volumes of both runtimes.
+    ///
+    /// # Errors
+    /// The Docker Engine does not respond.
+    pub async fn volumes(&self, sizes: bool) -> Result<Vec<Volume>, VolumeError> {
+        let store = self.store.clone();
+        let listed = spawn_blocking(move || store.list(sizes)).await;
+        let mut volumes = listed.map_err(|error| VolumeError::Failed(error.to_string()))?;
+        if let Some(engine) = &self.engine {
+            volumes.extend(engine.volumes().await?);
+        }
+        Ok(volumes)
+    }
+
+    /// Creates a volume of the native runtime.
+    ///
+    /// # Errors
+    /// Its name, driver or options are wrong, or its plugin refuses.
+    pub async fn create_volume(&self, wish: CreateVolumeRequest) -> Result<Volume, VolumeError> {
+        self.store.create(wish).await
+    }
+
+    /// Removes a volume of the native runtime or, if that has none of this name, of the engine.
+    ///
+    /// # Errors
+    /// There is none, it is in use, or its driver refuses.
+    pub async fn remove_volume(&self, name: &str) -> Result<(), VolumeError> {
+        match (self.store.remove(name).await, &self.engine) {
+            (Err(VolumeError::NotFound(_)), Some(engine)) => engine.remove_volume(name).await,
+            (removed, _) => removed,
+        }
+    }
+
+    /// What the runtime of each spec would reject or leave out.
+    pub async fn check(&self, specs: Vec<TaskSpec>) -> Vec<Finding> {
+        let abilities = match &self.engine {
+            Some(engine) => Some(engine.abilities().await),
+            None => None,
+        };
+        let (state_dir, store) = (self.state_dir.clone(), self.store.clone());
+        let check = move |(index, spec): (u32, TaskSpec)| {
+            let image = spec.container.as_ref().map_or("", |container| &container.image);
+            let mut findings = Findings::default();
+            match (&abilities, runtime_for(image, Runtime::Docker)) {
+                (Some(engine), Runtime::Docker) => {
+                    engine.check(&spec, &state_dir, |it| store.has_plugin(it), &mut findings);
+                }
+                _ => native::check(&spec, &state_dir, &mut findings),
+            }
+            findings.0.into_iter().map(move |finding| Finding { spec: index, ..finding })
+        };
+        // A path may lead to a file server.
+        let checked = spawn_blocking(move || (0..).zip(specs).flat_map(check).collect()).await;
+        checked.unwrap_or_default()
+    }
+}

@@ -1,0 +1,100 @@
+//! The runtimes of the cluster's nodes: this host's by its daemon, the others through the managers.
+
+use anyhow::{Result, bail};
+use futures::{StreamExt as _, stream};
+use shoal_api::runtime_client::RuntimeClient;
+use shoal_api::{
+    CheckTasksRequest, CheckTasksResponse, Finding, ListVolumesRequest, ListVolumesResponse, Node,
+    NodeState, RemoveVolumeRequest, RemoveVolumeResponse, TaskSpec, Volume, escape,
+};
+
+use crate::client::Client;
+use crate::node_api::NodeApi;
+
+/// Nodes that are asked at a time.
+const CONCURRENCY: usize = 32;
+
+/// One node's.
+#[derive(Clone)]
+pub struct NodeRuntime<'a> {
+    client: &'a Client,
+    /// The node's host name, fit for a terminal.
+    pub name: String,
+    route: Route,
+}
+
+#[derive(Clone)]
+enum Route {
+    Local,
+    /// By the node's ID.
+    Proxy(String),
+    Down,
+}
+
+impl<'a> NodeRuntime<'a> {
+    /// This host's.
+    pub fn local(client: &'a Client, name: &str) -> Self {
+        Self { client, name: escape::terminal(name).into_owned(), route: Route::Local }
+    }
+
+    /// That of a node of the cluster.
+    ///
+    /// * `own_id` - this host's node.
+    pub fn of(client: &'a Client, node: &Node, own_id: &str) -> Self {
+        let route = match node.state() {
+            _ if node.id == own_id => Route::Local,
+            NodeState::Ready => Route::Proxy(node.id.clone()),
+            NodeState::Down | NodeState::Unknown => Route::Down,
+        };
+        Self { route, ..Self::local(client, node.hostname()) }
+    }
+
+    /// # Errors
+    /// The node does not respond, here and below.
+    pub async fn volumes(&self, sizes: bool) -> Result<Vec<Volume>> {
+        let request = ListVolumesRequest { sizes };
+        let response: ListVolumesResponse = match self.proxy().await? {
+            Some(mut api) => api.runtime("ListVolumes", &request).await?,
+            None => self.own().await?.list_volumes(request).await?.into_inner(),
+        };
+        Ok(response.volumes)
+    }
+
+    pub async fn remove_volume(&self, name: &str) -> Result<()> {
+        let request = RemoveVolumeRequest { name: name.to_owned() };
+        let RemoveVolumeResponse {} = match self.proxy().await? {
+            Some(mut api) => api.runtime("RemoveVolume", &request).await?,
+            None => self.own().await?.remove_volume(request).await?.into_inner(),
+        };
+        Ok(())
+    }
+
+    pub async fn check(&self, specs: Vec<TaskSpec>) -> Result<Vec<Finding>> {
+        let request = CheckTasksRequest { specs };
+        let response: CheckTasksResponse = match self.proxy().await? {
+            Some(mut api) => api.runtime("CheckTasks", &request).await?,
+            None => self.own().await?.check_tasks(request).await?.into_inner(),
+        };
+        Ok(response.findings)
+    }
+
+    async fn proxy(&self) -> Result<Option<NodeApi>> {
+        match &self.route {
+            Route::Local => Ok(None),
+            Route::Proxy(node_id) => NodeApi::connect(self.client, node_id).await.map(Some),
+            Route::Down => bail!("the node is not ready"),
+        }
+    }
+
+    async fn own(&self) -> Result<RuntimeClient<tonic::transport::Channel>> {
+        Ok(RuntimeClient::new(self.client.channel().await?.clone()))
+    }
+}
+
+/// Does the same for many nodes side by side; the results keep their order.
+pub async fn for_each<T, R>(
+    nodes: impl IntoIterator<Item = T>,
+    ask: impl AsyncFn(T) -> R,
+) -> Vec<R> {
+    stream::iter(nodes).map(|node| ask(node)).buffered(CONCURRENCY).collect().await
+}

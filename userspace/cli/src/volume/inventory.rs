@@ -1,0 +1,80 @@
+//! The volumes of the cluster's nodes; on a worker, or outside a cluster, those of this host.
+
+use anyhow::{Result, ensure};
+use shoal_api::{InfoRequest, LocalState, NodeRole, Volume};
+
+use crate::client::Client;
+use crate::node_runtime::{NodeRuntime, for_each};
+use crate::resolve::resolve;
+use crate::sentence;
+
+/// Which nodes a command is about.
+#[derive(clap::Args)]
+pub struct Scope {
+    /// Only this node, by name or ID. Repeatable [default: all nodes on a manager, else this host].
+    #[arg(long, value_name = "NODE")]
+    pub node: Vec<String>,
+}
+
+/// What the nodes have listed.
+pub struct Inventory<'a> {
+    /// By name, then by node.
+    pub volumes: Vec<(NodeRuntime<'a>, Volume)>,
+    /// Whether the cluster's services can be read here.
+    pub on_manager: bool,
+    /// Nodes that have not responded.
+    silent: Vec<String>,
+}
+
+impl Scope {
+    /// Asks the nodes, and says on stderr which do not respond.
+    pub async fn list<'a>(&self, client: &'a Client, sizes: bool) -> Result<Inventory<'a>> {
+        let info = client.local().await?.info(InfoRequest {}).await?.into_inner();
+        let on_manager = info.state() == LocalState::Active && info.role() == NodeRole::Manager;
+        // Without a quorum, this host can still be asked by its name.
+        let is_own = !self.node.is_empty() && self.node.iter().all(|word| *word == info.name);
+        let runtimes = if is_own || (!on_manager && self.node.is_empty()) {
+            vec![NodeRuntime::local(client, &info.name)]
+        } else {
+            let mut nodes = client.nodes().await?;
+            let ids = self.node.iter().map(|word| Ok(resolve(word, &nodes)?.id.clone()));
+            let ids: Vec<_> = ids.collect::<Result<_>>()?;
+            nodes.retain(|node| ids.is_empty() || ids.contains(&node.id));
+            nodes.iter().map(|node| NodeRuntime::of(client, node, &info.node_id)).collect()
+        };
+        let listed =
+            for_each(&runtimes, async |it: &NodeRuntime<'_>| it.volumes(sizes).await).await;
+        let (mut volumes, mut silent) = (Vec::new(), Vec::new());
+        for (runtime, listed) in runtimes.into_iter().zip(listed) {
+            match listed {
+                Ok(listed) => volumes.extend(listed.into_iter().map(|it| (runtime.clone(), it))),
+                Err(error) => {
+                    eprintln!("WARNING: no volumes of {}: {}", runtime.name, sentence(&error));
+                    silent.push(runtime.name);
+                }
+            }
+        }
+        volumes.sort_by(|a, b| (&a.1.name, &a.0.name).cmp(&(&b.1.name, &b.0.name)));
+        Ok(Inventory { volumes, on_manager, silent })
+    }
+}
+
+impl<'a> Inventory<'a> {
+    /// The volumes of this name, one for each node that has it.
+    ///
+    /// # Errors
+    /// No node has.
+    pub fn named(&self, name: &str) -> Result<Vec<&(NodeRuntime<'a>, Volume)>> {
+        let found: Vec<_> = self.volumes.iter().filter(|(_, it)| it.name == name).collect();
+        ensure!(!found.is_empty(), "get {name}: no such volume");
+        Ok(found)
+    }
+
+    /// # Errors
+    /// A node is missing from the inventory.
+    pub fn complete(&self) -> Result<()> {
+        let silent = self.silent.join(", ");
+        ensure!(silent.is_empty(), "{silent} did not respond: use --node to choose other nodes");
+        Ok(())
+    }
+}

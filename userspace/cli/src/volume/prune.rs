@@ -1,0 +1,117 @@
+//! `shoal volume prune`: removes unused volumes.
+//!
+//! Unlike Docker's, it spares a volume that a service names: a database that is scaled to zero, or
+//! between two restarts, has no task either.
+
+use anyhow::{Result, ensure};
+use serde_json::json;
+use shoal_api::{MountType, Service, escape};
+
+use super::inventory::Scope;
+use crate::client::Client;
+use crate::filter::{Filter, Filters};
+use crate::human::size;
+use crate::inspect::formatted;
+use crate::listing::Format;
+use crate::output::confirm;
+use crate::{say, sentence};
+
+/// Flags of `shoal volume prune`.
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    scope: Scope,
+    /// Remove named volumes too, not only anonymous ones.
+    #[arg(short, long)]
+    all: bool,
+    /// Remove only volumes with a label: label=KEY or label=KEY=VALUE. Repeatable.
+    #[arg(long, value_name = "KEY=VALUE", value_parser = Filter::parse)]
+    filter: Vec<Filter>,
+    /// Do not prompt for confirmation.
+    #[arg(short, long)]
+    force: bool,
+    /// Output format: json, or a Go template such as '{{.SpaceReclaimed}}'.
+    #[arg(long, value_name = "FORMAT")]
+    format: Option<Format>,
+}
+
+/// Shows what would go, asks, and removes it.
+///
+/// # Errors
+/// No for an answer, or a volume that stays.
+pub async fn run(client: &Client, args: &Args) -> Result<()> {
+    let filters = Filters::new(&args.filter, &["label"])?;
+    let mut inventory = args.scope.list(client, true).await?;
+    ensure!(
+        inventory.on_manager || !args.all,
+        "only a manager knows which volumes the services need: run this there, with --node"
+    );
+    let services = if args.all { client.services().await? } else { Vec::new() };
+    inventory.volumes.retain(|(_, volume)| {
+        volume.is_prunable(args.all)
+            && filters.labels("label", &volume.labels)
+            && !services.iter().any(|service| names(service, &volume.name))
+    });
+    let line = |node: &str, name: &str| format!("{} on {node}\n", escape::terminal(name));
+    if !args.force && !inventory.volumes.is_empty() {
+        let lines = inventory.volumes.iter().map(|(node, it)| line(&node.name, &it.name));
+        let lines: String = lines.collect();
+        let warning = format!("WARNING! This will delete these volumes:\n{}", lines.trim_end());
+        ensure!(confirm(&warning)?, "volume prune has been cancelled");
+    }
+    let (mut removed, mut reclaimed, mut lines) = (Vec::new(), 0_u64, String::new());
+    for (node, volume) in &inventory.volumes {
+        match node.remove_volume(&volume.name).await {
+            Ok(()) => {
+                removed.push(json!({ "Name": volume.name, "Node": node.name }));
+                reclaimed = reclaimed.saturating_add(volume.bytes.unwrap_or_default());
+                lines += &line(&node.name, &volume.name);
+            }
+            Err(error) => eprintln!("{}: {}", node.name, sentence(&error)),
+        }
+    }
+    let left = inventory.volumes.len() - removed.len();
+    say(&match &args.format {
+        None | Some(Format::Table) => {
+            let lines =
+                if lines.is_empty() { lines } else { format!("Deleted Volumes:\n{lines}\n") };
+            format!("{lines}Total reclaimed space: {}\n", size(reclaimed))
+        }
+        format => {
+            let document = json!({ "VolumesDeleted": removed, "SpaceReclaimed": reclaimed });
+            formatted(&[document], format.as_ref())?
+        }
+    });
+    ensure!(left == 0, "{left} of the volumes could not be removed");
+    Ok(())
+}
+
+/// Whether the service's spec, or the one that a rollback restores, may mean this volume.
+fn names(service: &Service, volume: &str) -> bool {
+    let specs = service.spec.iter().chain(&service.previous_spec);
+    let containers = specs.filter_map(|spec| spec.task.as_ref()?.container.as_ref());
+    let mut mounts = containers.flat_map(|container| &container.mounts);
+    mounts.any(|mount| mount.r#type() == MountType::Volume && may_expand_to(&mount.source, volume))
+}
+
+/// A placeholder may stand for anything.
+fn may_expand_to(source: &str, volume: &str) -> bool {
+    match (source.split_once("{{"), source.rsplit_once("}}")) {
+        (Some((prefix, _)), Some((_, suffix))) => {
+            volume.starts_with(prefix) && volume.ends_with(suffix)
+        }
+        _ => source == volume,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_source_with_placeholders_spares_every_volume_that_it_could_name() {
+        assert!(may_expand_to("db", "db") && !may_expand_to("db", "db2"));
+        assert!(may_expand_to("db-{{.Task.Slot}}-data", "db-7-data"));
+        assert!(!may_expand_to("db-{{.Task.Slot}}-data", "web-7-data"));
+    }
+}

@@ -1,0 +1,159 @@
+//! `/volumes` where no Docker Engine is: the volumes of this node's native runtime.
+
+use axum::Router;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::Response;
+use axum::routing::{get, post};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use shoal_api::{CreateVolumeRequest, ListVolumesRequest, RemoveVolumeRequest, Volume};
+use shoal_docker_model::Texts;
+use tonic::Code;
+
+use crate::body::{Json, json, ok};
+use crate::daemon::Daemon;
+use crate::error::Error;
+use crate::filters::Filters;
+use crate::request::{Query, Word};
+use crate::time;
+use crate::version::Version;
+
+/// From this version on, a prune leaves named volumes unless it is told otherwise.
+const PRUNE_KEEPS_NAMED: Version = Version(42);
+
+pub fn routes() -> Router<Daemon> {
+    Router::new()
+        .route("/volumes", get(list))
+        .route("/volumes/create", post(create))
+        .route("/volumes/prune", post(prune))
+        .route("/volumes/{name}", get(inspect).delete(remove))
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Creation {
+    name: Option<String>,
+    driver: Option<String>,
+    driver_opts: Option<Texts>,
+    labels: Option<Texts>,
+}
+
+/// The volumes of `docker system df`.
+pub async fn disk_usage(daemon: &Daemon) -> Result<Vec<Value>, Error> {
+    let with_usage = |volume: &Volume| {
+        let mut shown = object(volume);
+        let size = volume.bytes.map_or_else(|| json!(-1), Value::from);
+        shown["UsageData"] = json!({ "Size": size, "RefCount": u8::from(volume.in_use) });
+        shown
+    };
+    Ok(all(daemon, true).await?.iter().map(with_usage).collect())
+}
+
+async fn all(daemon: &Daemon, sizes: bool) -> Result<Vec<Volume>, Error> {
+    Ok(daemon.runtime().list_volumes(ListVolumesRequest { sizes }).await?.into_inner().volumes)
+}
+
+fn object(volume: &Volume) -> Value {
+    // Where an agent finds it that has mounted `/var/lib/docker/volumes`.
+    let mountpoint = match volume.mountpoint.is_empty() {
+        true => String::new(),
+        false => format!("/var/lib/docker/volumes/{}/_data", volume.name),
+    };
+    json!({
+        "Name": volume.name,
+        "Driver": volume.driver,
+        "Mountpoint": mountpoint,
+        "CreatedAt": time::rfc3339(volume.created_at_ns),
+        "Labels": volume.labels,
+        "Options": volume.options,
+        "Scope": "local",
+    })
+}
+
+/// The value of a filter that is true or false.
+fn truth(filters: &Filters, name: &str) -> Result<Option<bool>, Error> {
+    match filters.get(name).next() {
+        None => Ok(None),
+        Some("true" | "1") => Ok(Some(true)),
+        Some("false" | "0") => Ok(Some(false)),
+        Some(other) => Err(Error::bad(format!("invalid filter '{name}={other}'"))),
+    }
+}
+
+async fn list(State(daemon): State<Daemon>, query: Query) -> Result<Response, Error> {
+    let filters = Filters::read(&query, &["dangling", "driver", "label", "name"])?;
+    let dangling = truth(&filters, "dangling")?;
+    let mut volumes = all(&daemon, false).await?;
+    volumes.retain(|volume| {
+        dangling != Some(volume.in_use)
+            && filters.is("driver", &volume.driver)
+            && filters.labels("label", &volume.labels)
+            && filters.fits("name", |part| volume.name.contains(part))
+    });
+    let volumes: Vec<_> = volumes.iter().map(object).collect();
+    Ok(ok(&json!({ "Volumes": volumes, "Warnings": null })))
+}
+
+async fn inspect(State(daemon): State<Daemon>, Word(name): Word) -> Result<Response, Error> {
+    let found = all(&daemon, false).await?.into_iter().find(|volume| volume.name == name);
+    Ok(ok(&object(&found.ok_or_else(|| Error::not_found(format!("get {name}: no such volume")))?)))
+}
+
+async fn create(
+    State(daemon): State<Daemon>,
+    Json(body): Json<Creation>,
+) -> Result<Response, Error> {
+    let request = CreateVolumeRequest {
+        name: body.name.unwrap_or_default(),
+        driver: body.driver.unwrap_or_default(),
+        labels: body.labels.unwrap_or_default(),
+        options: body.driver_opts.unwrap_or_default(),
+    };
+    let volume = daemon.runtime().create_volume(request).await?.into_inner().volume;
+    Ok(json(StatusCode::CREATED, &object(&volume.ok_or_else(|| Error::unexpected("volume"))?)))
+}
+
+async fn remove(
+    State(daemon): State<Daemon>,
+    Word(name): Word,
+    query: Query,
+) -> Result<StatusCode, Error> {
+    match daemon.runtime().remove_volume(RemoveVolumeRequest { name }).await {
+        Ok(_) => Ok(StatusCode::NO_CONTENT),
+        Err(status) => match status.code() {
+            Code::NotFound if query.is_true("force") => Ok(StatusCode::NO_CONTENT),
+            Code::FailedPrecondition => {
+                Err(Error { status: StatusCode::CONFLICT, ..status.into() })
+            }
+            _ => Err(status.into()),
+        },
+    }
+}
+
+async fn prune(
+    State(daemon): State<Daemon>,
+    version: Version,
+    query: Query,
+) -> Result<Response, Error> {
+    let filters = Filters::read(&query, &["all", "label", "label!"])?;
+    let named_too = truth(&filters, "all")?.unwrap_or(version < PRUNE_KEEPS_NAMED);
+    let (mut removed, mut reclaimed) = (Vec::new(), 0);
+    for volume in all(&daemon, true).await? {
+        let is_spared = filters.has("label!") && filters.labels("label!", &volume.labels);
+        let is_chosen = filters.labels("label", &volume.labels) && !is_spared;
+        if volume.is_prunable(named_too) && is_chosen {
+            let request = RemoveVolumeRequest { name: volume.name.clone() };
+            match daemon.runtime().remove_volume(request).await {
+                Ok(_) => {
+                    reclaimed += volume.bytes.unwrap_or_default();
+                    removed.push(volume.name);
+                }
+                // A task has taken it meanwhile, or another client has removed it.
+                Err(it) if matches!(it.code(), Code::FailedPrecondition | Code::NotFound) => {}
+                Err(status) => return Err(status.into()),
+            }
+        }
+    }
+    Ok(ok(&json!({ "VolumesDeleted": removed, "SpaceReclaimed": reclaimed })))
+}
