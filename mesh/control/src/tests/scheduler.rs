@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use shoal_api::{Kind, NodeAvailability, NodeState, Obstacle, TaskState};
+use shoal_api::{Kind, LogDriver, NodeAvailability, NodeState, Obstacle, TaskState};
 
 use super::scheduler_model::{Requirements, Rig, node, service};
 use super::{Bed, session, spec};
@@ -51,6 +51,20 @@ fn a_task_without_a_node_waits_and_says_why() {
     let task = bed.live("web").remove(0);
     assert_eq!((task.state(), task.node_id.as_str()), (TaskState::Assigned, "n1"));
     assert_eq!(task.status.unwrap().err, "");
+}
+
+#[test]
+fn a_log_driver_that_only_an_engine_has_waits_for_a_node_with_one() {
+    let mut bed = Bed::new(1);
+    for name in ["gelf", "syslog"] {
+        let mut logging = spec(name, 1, &[]);
+        let driver = LogDriver { name: name.into(), ..LogDriver::default() };
+        logging.task.as_mut().unwrap().log_driver = Some(driver);
+        bed.create(logging).unwrap();
+    }
+    let err = "no suitable node (missing plugin on 1 node)";
+    assert_eq!(bed.live("gelf")[0].status.as_ref().unwrap().err, err);
+    assert_eq!(bed.live("syslog")[0].node_id, "n1");
 }
 
 /// The node says what keeps it from running new tasks.
