@@ -7,6 +7,7 @@ mod moved;
 mod remote;
 mod schema;
 mod stock;
+mod tools;
 mod tutorial;
 
 use std::io::Write as _;

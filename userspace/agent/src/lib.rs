@@ -26,6 +26,7 @@ mod lookup;
 mod managers;
 mod network;
 mod notifications;
+mod observations;
 mod obstacle;
 mod peers;
 pub mod priority;
@@ -37,6 +38,7 @@ mod reverse_tunnel;
 mod secrets;
 mod session;
 mod task;
+mod task_access;
 mod traces;
 mod volumes;
 mod worker;
@@ -74,6 +76,7 @@ pub use crate::leaving::remove_tasks;
 pub use crate::lookup::{LookupError, RunningTask, own_tasks, running_task};
 use crate::managers::Managers;
 use crate::notifications::Notifications;
+use crate::observations::Observations;
 use crate::obstacle::Obstacles;
 pub use crate::peers::Peers;
 use crate::peers::Wiring;
@@ -86,6 +89,7 @@ pub use crate::reverse_tunnel::TunnelHandler;
 pub use crate::session::hold_session;
 use crate::session::{RestartNotice, Session};
 use crate::task::Sinks;
+pub use crate::task_access::{AccessError, TaskAccess};
 pub use crate::traces::TraceItem;
 use crate::worker::Worker;
 
@@ -116,6 +120,7 @@ pub struct Agent {
     managers: watch::Receiver<Vec<String>>,
     state_dir: PathBuf,
     attached_containers: Option<AttachedContainers>,
+    tasks: TaskAccess,
     ways: PathStatus,
     peers: Peers,
     alone_since: watch::Receiver<Option<SystemTime>>,
@@ -197,8 +202,8 @@ impl Agent {
             lower,
             (&notifications, &conditions),
         );
-        let reporter = Reporter::default();
-        let sinks = Sinks { files, reporter: reporter.clone(), conditions };
+        let (reporter, observations) = (Reporter::default(), Observations::default());
+        let sinks = Sinks { files, reporter: reporter.clone(), conditions, observations };
         let publisher = Publisher {
             executor: Arc::clone(&executor),
             node_id: config.node_id.clone(),
@@ -211,6 +216,13 @@ impl Agent {
             hostname: config.description.hostname.clone(),
             os: config.description.os.clone(),
             arch: config.description.arch.clone(),
+        };
+        let access = TaskAccess {
+            tasks_dir: tasks.clone(),
+            node: node.clone(),
+            executor: Arc::clone(&executor),
+            kernel: kernel.clone(),
+            observations: sinks.observations.clone(),
         };
         let eviction = DiskMonitor::watch(config.state_dir.clone());
         let engine = (config.runtime == Runtime::Docker).then_some(config.docker_socket);
@@ -259,6 +271,7 @@ impl Agent {
             managers: known,
             state_dir: config.state_dir,
             attached_containers: None,
+            tasks: access,
             ways,
             peers,
             alone_since,
@@ -296,6 +309,12 @@ impl Agent {
     #[must_use]
     pub fn attached_containers(&self) -> Option<AttachedContainers> {
         self.attached_containers.clone()
+    }
+
+    /// This node's tasks, for users of this host.
+    #[must_use]
+    pub fn tasks(&self) -> TaskAccess {
+        self.tasks.clone()
     }
 
     /// How this node's packets get to the others, to be kept apart from the agent.

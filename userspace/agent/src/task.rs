@@ -8,7 +8,7 @@
 use std::os::fd::OwnedFd;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use shoal_api::template::TemplateError;
 use shoal_api::{Obstacle, Task, TaskState, TaskStatus};
@@ -26,6 +26,7 @@ use crate::executor::health::{Monitor, Unhealthy};
 use crate::executor::{Controller, Executor, ExecutorError, Exit, RunState};
 use crate::kernel::{Kernel, KernelError};
 use crate::network::{self, NetworkError};
+use crate::observations::{Observations, now_ns};
 use crate::obstacle::Obstacles;
 use crate::readiness;
 use crate::reporter::Reporter;
@@ -44,6 +45,7 @@ pub(crate) struct Sinks {
     pub(crate) files: TaskFiles,
     pub(crate) reporter: Reporter,
     pub(crate) conditions: Conditions,
+    pub(crate) observations: Observations,
 }
 
 /// The loop of one task.
@@ -100,6 +102,7 @@ impl TaskLoop {
             tracing::warn!(task.id = %self.task.id, %error, "a removed task's files are left");
         }
         self.sinks.reporter.forget(&self.task.id);
+        self.sinks.observations.forget(&self.task.id);
         self.sinks.conditions.set(&self.task.id, None);
         tracing::debug!(task.id = %self.task.id, "task removed");
     }
@@ -196,6 +199,7 @@ impl TaskLoop {
 
     /// From the command's start on: the task runs for others once it can serve.
     async fn started(&mut self, pid: u32, adopted: bool) -> End {
+        self.sinks.observations.observer(&self.task.id).started(pid);
         let mut health = self.health(false);
         let mut desired = self.desired.clone();
         let evicted = self.evicted();
@@ -222,7 +226,8 @@ impl TaskLoop {
 
     /// The task's checks, if it has any.
     fn health(&self, adopted: bool) -> Option<Monitor> {
-        Monitor::of(&self.controller.healthcheck()?, self.controller.runner()?, adopted)
+        let observer = self.sinks.observations.observer(&self.task.id);
+        Monitor::of(&self.controller.healthcheck()?, self.controller.runner()?, observer, adopted)
     }
 
     /// From the command's start to its end. An adopted task's networks are looked after meanwhile:
@@ -591,9 +596,4 @@ async fn wait(controller: &mut dyn Controller, task_id: &str) -> Exit {
             }
         }
     }
-}
-
-fn now_ns() -> u64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(now.as_nanos()).unwrap_or(u64::MAX)
 }

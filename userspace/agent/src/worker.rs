@@ -317,7 +317,8 @@ mod tests {
 
     fn worker(dir: &std::path::Path, executor: Undying) -> Worker {
         let files = TaskFiles::open(dir.to_owned()).unwrap();
-        let sinks = Sinks { files, reporter: Reporter::default(), conditions: Default::default() };
+        let (conditions, observations) = Default::default();
+        let sinks = Sinks { files, reporter: Reporter::default(), conditions, observations };
         let kernel = Kernel::start(NoKernel, Setup::new("n", dir));
         let eviction = DiskMonitor::watch(dir.to_owned());
         let obstacles = Arc::new(Obstacles::watch(dir.to_owned(), None));

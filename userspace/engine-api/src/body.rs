@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use axum::body::Body;
+use axum::body::{Body, HttpBody};
 use axum::extract::{FromRequest, Request};
 use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
@@ -15,6 +15,7 @@ use serde::{Deserialize as _, Serialize};
 use serde_json::Value;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout_at};
+use tower::BoxError;
 
 use crate::error::Error;
 
@@ -124,6 +125,18 @@ pub fn json(status: StatusCode, value: &impl Serialize) -> Response {
 /// The usual answer.
 pub fn ok(value: &impl Serialize) -> Response {
     json(StatusCode::OK, value)
+}
+
+/// A body that keeps a value until it has been sent or given up.
+pub fn holding<B>(body: B, value: impl Send + 'static) -> Body
+where
+    B: HttpBody<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+{
+    // Unlike `map_frame`, this keeps the body's length.
+    Body::new(body.map_err(move |error| {
+        let _held = &value;
+        error
+    }))
 }
 
 /// A large answer until its client has it.

@@ -23,7 +23,9 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, copy, split};
 use tokio::net::UnixStream;
 use tracing::debug;
 
+use crate::body::holding;
 use crate::error::Error;
+use crate::execs::Lease;
 use crate::stall::IsStream;
 use crate::version::{NEWEST, Version};
 
@@ -66,6 +68,8 @@ impl Line {
         let path = request.uri().path_and_query().map_or("/", PathAndQuery::as_str);
         *request.uri_mut() = format!("/v{version}{path}").parse().ok()?;
         let client = hyper::upgrade::on(&mut request);
+        // A command is remembered for as long as its streams last.
+        let lease = request.extensions_mut().remove::<Lease>();
         let mut response = match sender.send_request(request).await {
             Ok(response) => response,
             Err(error) => {
@@ -75,7 +79,9 @@ impl Line {
         };
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             let engine = hyper::upgrade::on(&mut response);
+            let lease = lease.clone();
             tokio::spawn(async move {
+                let _lease = lease;
                 let (Ok(client), Ok(engine)) = tokio::join!(client, engine) else { return };
                 join(TokioIo::new(client), TokioIo::new(engine)).await;
             });
@@ -84,7 +90,7 @@ impl Line {
             response.headers_mut().remove(CONNECTION);
             response.headers_mut().remove(TRANSFER_ENCODING);
         }
-        let mut response = response.map(Body::new);
+        let mut response = response.map(|body| holding(body, lease));
         response.extensions_mut().insert(IsStream);
         Some(response)
     }

@@ -48,6 +48,11 @@ impl Error {
         Self { status: StatusCode::NOT_FOUND, message: message.to_string() }
     }
 
+    /// The object's state does not allow it.
+    pub fn conflict(message: impl Display) -> Self {
+        Self { status: StatusCode::CONFLICT, message: message.to_string() }
+    }
+
     /// Docker has it and Shoal has not.
     pub fn missing(message: impl Display) -> Self {
         Self { status: StatusCode::NOT_IMPLEMENTED, message: message.to_string() }

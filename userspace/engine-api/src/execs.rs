@@ -5,10 +5,12 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use crate::error::Error;
 use crate::terminal::Terminal;
 use crate::time;
 
-/// Commands that are remembered: clients ask for the exit code of one that has ended.
+/// Commands that are remembered beside those that run: clients ask for the exit code of one that
+/// has ended.
 const KEPT: usize = 256;
 
 /// A command for a task.
@@ -60,16 +62,58 @@ pub struct Here {
     pub exec: Exec,
     /// Where its client's is shown, while it runs.
     pub terminal: Option<Arc<Terminal>>,
-    /// Once it has ended.
-    pub code: Option<i32>,
+    /// How far it has come.
+    pub stage: Stage,
+}
+
+/// A command runs once.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Stage {
+    /// Nobody has started it yet.
+    #[default]
+    Made,
+    /// It has been started.
+    Running,
+    /// With its exit code.
+    Ended(i32),
+}
+
+struct Entry {
+    id: String,
+    kept: Kept,
+    /// While it has any, it is not forgotten.
+    leases: usize,
+}
+
+/// Keeps a command remembered until all clones are dropped.
+#[derive(Clone)]
+pub struct Lease {
+    _release: Arc<Release>,
+}
+
+struct Release {
+    execs: Execs,
+    id: String,
+}
+
+impl Drop for Release {
+    /// The command becomes the newest, since its client is about to ask for the exit code.
+    fn drop(&mut self) {
+        let mut all = self.execs.kept();
+        let at = all.iter().position(|entry| entry.id == self.id);
+        if let Some(mut entry) = at.and_then(|at| all.remove(at)) {
+            entry.leases = entry.leases.saturating_sub(1);
+            all.push_back(entry);
+        }
+    }
 }
 
 /// All that are remembered by their ids, the oldest first.
 #[derive(Clone, Default)]
-pub struct Execs(Arc<Mutex<VecDeque<(String, Kept)>>>);
+pub struct Execs(Arc<Mutex<VecDeque<Entry>>>);
 
 impl Execs {
-    fn kept(&self) -> std::sync::MutexGuard<'_, VecDeque<(String, Kept)>> {
+    fn kept(&self) -> std::sync::MutexGuard<'_, VecDeque<Entry>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -86,23 +130,70 @@ impl Execs {
     /// Remembers one by the id that this host's engine gave it.
     pub fn keep(&self, id: String, kept: Kept) {
         let mut all = self.kept();
-        all.push_back((id, kept));
-        if all.len() > KEPT {
-            all.pop_front();
-        }
+        all.push_back(Entry { id, kept, leases: 0 });
+        let idle = all.iter().filter(|entry| entry.leases == 0).count();
+        let mut surplus = idle.saturating_sub(KEPT);
+        all.retain(|entry| {
+            let goes = surplus > 0 && entry.leases == 0;
+            surplus -= usize::from(goes);
+            !goes
+        });
     }
 
     /// The one of that id; `None` if it was never there, or long ago.
     pub fn get(&self, id: &str) -> Option<Kept> {
-        self.kept().iter().find(|(known, _)| known == id).map(|(_, kept)| kept.clone())
+        self.kept().iter().find(|entry| entry.id == id).map(|entry| entry.kept.clone())
     }
 
-    /// Notes something of one of this node.
-    pub fn note(&self, id: &str, note: impl FnOnce(&mut Here)) {
-        let mut all = self.kept();
-        let found = all.iter_mut().find(|(known, _)| known == id);
-        if let Some((_, Kept::Here(here))) = found {
-            note(here);
+    /// Keeps one remembered, if it is now.
+    pub fn lease(&self, id: &str) -> Lease {
+        if let Some(entry) = self.kept().iter_mut().find(|entry| entry.id == id) {
+            entry.leases += 1;
         }
+        Lease { _release: Arc::new(Release { execs: self.clone(), id: id.to_owned() }) }
+    }
+
+    /// Notes something of one of this node; `None` if there is no such one.
+    pub fn note<T>(&self, id: &str, note: impl FnOnce(&mut Here) -> T) -> Option<T> {
+        match &mut self.kept().iter_mut().find(|entry| entry.id == id)?.kept {
+            Kept::Here(here) => Some(note(here)),
+            _ => None,
+        }
+    }
+
+    /// Takes the one start that a command of this node has.
+    ///
+    /// # Errors
+    /// It has been started before.
+    pub fn begin(&self, id: &str) -> Result<(), Error> {
+        let begun = self.note(id, |here| match here.stage {
+            Stage::Made => {
+                here.stage = Stage::Running;
+                Ok(())
+            }
+            Stage::Running => Err(Error::conflict(format!("exec command {id} is already running"))),
+            Stage::Ended(_) => Err(Error::conflict(format!("exec command {id} has already run"))),
+        });
+        begun.unwrap_or_else(|| Err(Error::not_found(format!("No such exec instance: {id}"))))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_is_remembered_while_it_runs_and_for_a_while_after() {
+        let execs = Execs::default();
+        let add = |count| (0..count).for_each(|_| drop(execs.add(Kept::Engines)));
+        let [long, idle] = [(); 2].map(|()| execs.add(Kept::Engines));
+        let lease = execs.lease(&long);
+        add(2 * KEPT);
+        assert!(execs.get(&long).is_some() && execs.get(&idle).is_none());
+        drop(lease);
+        add(KEPT - 1);
+        assert!(execs.get(&long).is_some());
+        add(1);
+        assert!(execs.get(&long).is_none());
     }
 }

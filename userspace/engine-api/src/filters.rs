@@ -82,6 +82,54 @@ impl Filters {
             None => labels.contains_key(wanted),
         })
     }
+
+    /// Whether `label` and `label!` let an object with these labels be pruned.
+    pub fn lets_prune(&self, labels: &BTreeMap<String, String>) -> bool {
+        let is_kept = |label: &str| match label.split_once('=') {
+            Some((key, value)) => labels.get(key).is_some_and(|there| there == value),
+            None => labels.contains_key(label),
+        };
+        self.labels("label", labels) && !self.get("label!").any(is_kept)
+    }
+
+    /// The values of a name, each parsed.
+    ///
+    /// # Errors
+    /// One cannot be.
+    pub fn parsed<T>(
+        &self,
+        name: &str,
+        parse: impl Fn(&str) -> Option<T>,
+    ) -> Result<Vec<T>, Error> {
+        let invalid = |word| Error::bad(format!("invalid filter '{name}={word}'"));
+        self.get(name).map(|word| parse(word).ok_or_else(|| invalid(word))).collect()
+    }
+
+    /// The value of a name that says yes or no; `None` if it has none.
+    ///
+    /// # Errors
+    /// It says something else, or both.
+    pub fn boolean(&self, name: &str) -> Result<Option<bool>, Error> {
+        let values = self.parsed(name, |word| match word {
+            "true" | "1" => Some(true),
+            "false" | "0" => Some(false),
+            _ => None,
+        })?;
+        if values.contains(&true) && values.contains(&false) {
+            return Err(Error::bad(format!("invalid filter '{name}': it is both true and false")));
+        }
+        Ok(values.first().copied())
+    }
+
+    /// Takes those with these names out.
+    pub fn split_off(&mut self, names: &[&str]) -> Self {
+        Self(names.iter().filter_map(|name| self.0.remove_entry(*name)).collect())
+    }
+
+    /// As an engine reads them.
+    pub fn to_json(&self) -> String {
+        serde_json::json!(self.0).to_string()
+    }
 }
 
 #[cfg(test)]

@@ -13,8 +13,8 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use shoal_api::{
-    LogMessage, LogOptions, LogSelector, LogStream, Service, SubscribeLogsRequest,
-    SubscribeLogsResponse, Task, TaskSpec, escape,
+    LogMessage, LogOptions, LogSelector, LogStream, ReadOwnLogsRequest, Service,
+    SubscribeLogsRequest, SubscribeLogsResponse, Task, TaskSpec, escape,
 };
 use tonic::{Code, Status, Streaming};
 
@@ -32,8 +32,18 @@ const NAMED: Version = Version(42);
 /// Managers that elect a leader have one again soon: who follows output goes on then.
 const AGAIN: Duration = Duration::from_millis(500);
 const TRIES: usize = 60;
+/// How long a line may take from its task to here.
+const LATE: Duration = Duration::from_millis(500);
 /// Bytes of warnings that are held until the stream ends. Workers write some of them.
 const WARNINGS_MAX: usize = 64 << 10;
+
+/// Who is asked for a task's output.
+pub enum Source {
+    /// This node, which runs it.
+    Node,
+    /// The managers, who ask its node.
+    Managers,
+}
 
 pub async fn of_service(
     State(daemon): State<Daemon>,
@@ -44,7 +54,8 @@ pub async fn of_service(
     let service: Service = daemon.find(&id).await?;
     let task = service.spec.and_then(|spec| spec.task).unwrap_or_default();
     let selector = LogSelector { service_ids: vec![service.id.clone()], ..LogSelector::default() };
-    read(&daemon, version, &query, selector, &task, service.id).await
+    let style = Style::new(&query, &task, service.id);
+    Ok(Reading::subscribe(&daemon, selector, options(&query)?, style).await?.respond(version))
 }
 
 pub async fn of_task(
@@ -54,71 +65,61 @@ pub async fn of_task(
     query: Query,
 ) -> Result<Response, Error> {
     let task: Task = daemon.find(&id).await?;
-    let selector = LogSelector { task_ids: vec![task.id], ..LogSelector::default() };
-    read(&daemon, version, &query, selector, &task.spec.unwrap_or_default(), task.service_id).await
+    Ok(Reading::of(&daemon, &query, options(&query)?, task, Source::Managers)
+        .await?
+        .respond(version))
+}
+
+/// A task's output as that of a container, which may end at a time.
+pub async fn of_container(
+    daemon: &Daemon,
+    version: Version,
+    query: &Query,
+    task: Task,
+    source: Source,
+) -> Result<Response, Error> {
+    let until_ns = time::parse(query.get("until"))?.filter(|ns| *ns != 0);
+    // For a container, what is no number of lines means all: clients send -1.
+    let mut options = options_with(query, query.get("tail").parse().ok())?;
+    options.follow &= until_ns.is_none_or(|until_ns| until_ns > time::now());
+    let reading = Reading::of(daemon, query, options, task, source).await?;
+    Ok(Reading { until_ns, ..reading }.respond(version))
 }
 
 fn options(query: &Query) -> Result<LogOptions, Error> {
+    let wrong = |_| Error::bad("tail value must be a positive integer or \"all\"");
+    match query.get("tail") {
+        "" | "all" => options_with(query, None),
+        number => options_with(query, Some(number.parse().map_err(wrong)?)),
+    }
+}
+
+fn options_with(query: &Query, tail: Option<u64>) -> Result<LogOptions, Error> {
     let wished = [("stdout", LogStream::Stdout), ("stderr", LogStream::Stderr)];
     let streams = wished.into_iter().filter(|(name, _)| query.is_true(name));
     let streams: Vec<i32> = streams.map(|(_, stream)| stream.into()).collect();
     if streams.is_empty() {
         return Err(Error::bad("Bad parameters: you must choose at least one stream"));
     }
-    let tail = match query.get("tail") {
-        "" | "all" => None,
-        number => Some(
-            number
-                .parse()
-                .map_err(|_| Error::bad("tail value must be a positive integer or \"all\""))?,
-        ),
-    };
     let since_ns = time::parse(query.get("since"))?.unwrap_or_default();
     Ok(LogOptions { streams, follow: query.is_true("follow"), tail, since_ns })
 }
 
-async fn read(
-    daemon: &Daemon,
-    version: Version,
-    query: &Query,
-    selector: LogSelector,
-    task: &TaskSpec,
-    service_id: String,
-) -> Result<Response, Error> {
-    let request = SubscribeLogsRequest { selector: Some(selector), options: Some(options(query)?) };
-    let style = Style {
-        timestamps: query.is_true("timestamps"),
-        details: query.is_true("details"),
-        framed: !task.container.as_ref().is_some_and(|container| container.tty),
-        service_id,
-    };
-    let lines = daemon.logs().subscribe(request.clone()).await?.into_inner();
-    let kind = match style.framed && version >= NAMED {
+/// The content type of a stream of output.
+pub fn stream_kind(is_framed: bool, version: Version) -> &'static str {
+    match is_framed && version >= NAMED {
         true => "application/vnd.docker.multiplexed-stream",
         false => "application/vnd.docker.raw-stream",
-    };
-    let reading = Reading {
-        daemon: daemon.clone(),
-        request,
-        lines,
-        newest: BTreeMap::new(),
-        seen: BTreeMap::new(),
-        style,
-        warnings: String::new(),
-    };
-    let pieces = futures::stream::unfold(Some(reading), |reading| async move {
-        let mut reading = reading?;
-        let (piece, goes_on) = reading.next().await;
-        Some((Ok::<_, Infallible>(piece), goes_on.then_some(reading)))
-    });
-    let mut response = ([(CONTENT_TYPE, kind)], Body::from_stream(pieces)).into_response();
-    response.extensions_mut().insert(IsStream);
-    Ok(response)
+    }
 }
 
 struct Reading {
     daemon: Daemon,
-    request: SubscribeLogsRequest,
+    /// `None` for output that comes from this node.
+    selector: Option<LogSelector>,
+    options: LogOptions,
+    /// The stream ends before the first line that is younger.
+    until_ns: Option<u64>,
     lines: Streaming<SubscribeLogsResponse>,
     /// Time of each task's newest line.
     newest: BTreeMap<String, u64>,
@@ -130,18 +131,95 @@ struct Reading {
 }
 
 impl Reading {
+    fn new(
+        daemon: &Daemon,
+        lines: Streaming<SubscribeLogsResponse>,
+        options: LogOptions,
+        style: Style,
+    ) -> Self {
+        Self {
+            daemon: daemon.clone(),
+            selector: None,
+            options,
+            until_ns: None,
+            lines,
+            newest: BTreeMap::new(),
+            seen: BTreeMap::new(),
+            style,
+            warnings: String::new(),
+        }
+    }
+
+    async fn subscribe(
+        daemon: &Daemon,
+        selector: LogSelector,
+        options: LogOptions,
+        style: Style,
+    ) -> Result<Self, Error> {
+        let selector = Some(selector);
+        let request =
+            SubscribeLogsRequest { selector: selector.clone(), options: Some(options.clone()) };
+        let lines = daemon.logs().subscribe(request).await?.into_inner();
+        Ok(Self { selector, ..Self::new(daemon, lines, options, style) })
+    }
+
+    async fn of(
+        daemon: &Daemon,
+        query: &Query,
+        options: LogOptions,
+        task: Task,
+        source: Source,
+    ) -> Result<Self, Error> {
+        let style = Style::new(query, &task.spec.unwrap_or_default(), task.service_id);
+        match source {
+            Source::Node => {
+                let request =
+                    ReadOwnLogsRequest { task_id: task.id, options: Some(options.clone()) };
+                let lines = daemon.local().read_own_logs(request).await?.into_inner();
+                Ok(Self::new(daemon, lines, options, style))
+            }
+            Source::Managers => {
+                let selector = LogSelector { task_ids: vec![task.id], ..LogSelector::default() };
+                Self::subscribe(daemon, selector, options, style).await
+            }
+        }
+    }
+
+    fn respond(self, version: Version) -> Response {
+        let kind = stream_kind(self.style.framed, version);
+        let pieces = futures::stream::unfold(Some(self), |reading| async move {
+            let mut reading = reading?;
+            let (piece, goes_on) = reading.next().await;
+            Some((Ok::<_, Infallible>(piece), goes_on.then_some(reading)))
+        });
+        let mut response = ([(CONTENT_TYPE, kind)], Body::from_stream(pieces)).into_response();
+        response.extensions_mut().insert(IsStream);
+        response
+    }
+
+    /// The next message; none when a task that is followed has been silent beyond the end.
+    async fn message(&mut self) -> Result<Option<SubscribeLogsResponse>, Status> {
+        let Some(until_ns) = self.until_ns.filter(|_| self.options.follow) else {
+            return self.lines.message().await;
+        };
+        let left = Duration::from_nanos(until_ns.saturating_sub(time::now()));
+        tokio::time::timeout(left + LATE, self.lines.message()).await.unwrap_or(Ok(None))
+    }
+
     /// The next piece, and whether there may be more.
     async fn next(&mut self) -> (Bytes, bool) {
         let mut piece = Vec::new();
-        let goes_on = match self.lines.message().await {
+        let goes_on = match self.message().await {
             Ok(Some(answer)) => {
-                for line in answer.messages {
-                    self.take(&line, &mut piece);
+                let until_ns = self.until_ns.unwrap_or(u64::MAX);
+                let is_due = |line: &&LogMessage| line.timestamp_ns <= until_ns;
+                for line in answer.messages.iter().filter(is_due) {
+                    self.take(line, &mut piece);
                 }
                 if !answer.warning.is_empty() {
                     self.warn(&answer.warning);
                 }
-                true
+                answer.messages.last().is_none_or(|line| is_due(&line))
             }
             Ok(None) => false,
             Err(status) if self.passes(&status) && self.again().await => true,
@@ -155,9 +233,7 @@ impl Reading {
         }
         (piece.into(), goes_on)
     }
-}
 
-impl Reading {
     fn take(&mut self, line: &LogMessage, piece: &mut Vec<u8>) {
         let task = line.context.as_ref().map(|of| of.task_id.clone()).unwrap_or_default();
         if self.seen.get(&task).is_none_or(|seen| line.timestamp_ns > *seen) {
@@ -176,20 +252,19 @@ impl Reading {
     /// Whether the output goes on, and only its way here was lost.
     fn passes(&self, status: &Status) -> bool {
         let lost = [Code::Unavailable, Code::Aborted, Code::Cancelled, Code::Unknown];
-        let follows = self.request.options.as_ref().is_some_and(|options| options.follow);
-        follows && lost.contains(&status.code())
+        self.selector.is_some() && self.options.follow && lost.contains(&status.code())
     }
 
     /// Subscribes anew, from the oldest line that may be missing.
     async fn again(&mut self) -> bool {
-        if let (Some(options), Some(oldest)) =
-            (&mut self.request.options, self.newest.values().min())
-        {
-            (options.since_ns, options.tail) = (*oldest, None);
+        if let Some(oldest) = self.newest.values().min() {
+            (self.options.since_ns, self.options.tail) = (*oldest, None);
         }
+        let options = Some(self.options.clone());
+        let request = SubscribeLogsRequest { selector: self.selector.clone(), options };
         for _ in 0..TRIES {
             tokio::time::sleep(AGAIN).await;
-            if let Ok(lines) = self.daemon.logs().subscribe(self.request.clone()).await {
+            if let Ok(lines) = self.daemon.logs().subscribe(request.clone()).await {
                 self.lines = lines.into_inner();
                 self.seen = self.newest.clone();
                 return true;
@@ -209,6 +284,15 @@ struct Style {
 }
 
 impl Style {
+    fn new(query: &Query, task: &TaskSpec, service_id: String) -> Self {
+        Self {
+            timestamps: query.is_true("timestamps"),
+            details: query.is_true("details"),
+            framed: !task.container.as_ref().is_some_and(|container| container.tty),
+            service_id,
+        }
+    }
+
     fn write(&self, line: &LogMessage, out: &mut Vec<u8>) {
         let mut head = String::new();
         if self.timestamps {

@@ -12,10 +12,11 @@ use std::time::Duration;
 use std::{fs, io};
 
 use prost::Message;
-use shoal_api::HealthConfig;
+use shoal_api::{HealthCheckResult, HealthConfig};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::executor::{ExecutorError, Ran, Runner};
+use crate::observations::{Observer, now_ns};
 
 /// Delay before the first check; it doubles up to the start interval.
 const FIRST_CHECK_DELAY: Duration = Duration::from_millis(100);
@@ -120,6 +121,7 @@ pub(crate) struct Monitor {
     command: Vec<String>,
     timeout: Duration,
     runner: Box<dyn Runner>,
+    observer: Observer,
     schedule: Schedule,
     started: Instant,
     /// When the task is checked next, after its start.
@@ -133,6 +135,7 @@ impl Monitor {
     pub(crate) fn of(
         config: &HealthConfig,
         runner: Box<dyn Runner>,
+        observer: Observer,
         adopted: bool,
     ) -> Option<Self> {
         let command = command(config)?;
@@ -144,6 +147,7 @@ impl Monitor {
             command,
             timeout: or(config.timeout_ns, INTERVAL),
             runner,
+            observer,
             next: schedule.first(),
             schedule,
             started: Instant::now(),
@@ -169,20 +173,25 @@ impl Monitor {
     /// made again.
     async fn ask(&mut self) -> Result<bool, Unhealthy> {
         sleep_until(self.started + self.next).await;
-        let result = match timeout(self.timeout, self.runner.run(&self.command)).await {
-            Ok(Ok(Ran { code: 0, .. })) => Ok(()),
-            Ok(Ok(Ran { code, output })) => {
-                let output = end_of(output.trim());
-                Err(format!("health check ended with {code}: {output}"))
-            }
-            Ok(Err(ExecutorError(error))) => Err(format!("health check failed: {error}")),
-            Err(_) => Err(format!("health check exceeded timeout ({:?})", self.timeout)),
+        let start_ns = now_ns();
+        let (code, output) = match timeout(self.timeout, self.runner.run(&self.command)).await {
+            Ok(Ok(Ran { code, output })) => (Some(code), output),
+            Ok(Err(ExecutorError(error))) => (None, format!("health check failed: {error}")),
+            Err(_) => (None, format!("health check exceeded timeout ({:?})", self.timeout)),
         };
-        match self.schedule.note(result.is_ok(), self.started.elapsed()) {
-            Some(next) => self.next = next,
-            None => return Err(Unhealthy(result.err().unwrap_or_default())),
-        }
-        Ok(result.is_ok())
+        let passed = code == Some(0);
+        let next = self.schedule.note(passed, self.started.elapsed());
+        let exit_code = code.unwrap_or(-1);
+        let result =
+            HealthCheckResult { start_ns, end_ns: now_ns(), exit_code, output: output.clone() };
+        self.observer.checked(result, self.schedule.failures);
+        self.next = next.ok_or_else(|| match code {
+            Some(code) => {
+                Unhealthy(format!("health check ended with {code}: {}", end_of(output.trim())))
+            }
+            None => Unhealthy(output),
+        })?;
+        Ok(passed)
     }
 }
 
@@ -198,6 +207,7 @@ mod tests {
     use async_trait::async_trait;
 
     use super::*;
+    use crate::observations::Observations;
 
     fn config(start_period: u64) -> HealthConfig {
         HealthConfig {
@@ -269,14 +279,19 @@ mod tests {
             retries: 1,
             ..config(1)
         };
+        let observed = Observations::default();
         let monitor = |answers: u64| {
             let runner = Box::new(Answers(answers.into()));
-            Monitor::of(&config, runner, false).expect("there is a check")
+            Monitor::of(&config, runner, observed.observer("t"), false).expect("there is a check")
         };
         let mut healthy = monitor(3);
         healthy.healthy().await.expect("its failures did not count yet");
         let text = "unhealthy container: health check exceeded timeout (20ms)";
         assert_eq!(healthy.unhealthy().await.to_string(), text);
+        let details = observed.get("t");
+        let codes: Vec<i32> = details.checks.iter().map(|check| check.exit_code).collect();
+        assert_eq!((codes, details.failing_streak), (vec![7, 7, 0, -1], 1));
+        assert_eq!(details.checks[0].output, "not yet\n");
         let mut adopted = monitor(9);
         adopted.schedule.delay = None;
         let text = "unhealthy container: health check ended with 7: not yet";

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use futures::Stream;
 use shoal_api::events::Message;
-use shoal_api::{Task, TaskState};
+use shoal_api::{Task, TaskDetails, TaskState};
 
-use super::containers::{labels, own};
+use super::inventory::{Container, Depth, containers};
 use crate::daemon::Daemon;
 use crate::time;
 
@@ -31,7 +31,10 @@ pub fn follow(daemon: Daemon, until: Option<u64>) -> impl Stream<Item = Vec<Mess
         looks.reset();
         let now_ns = time::now();
         // A list that cannot be had says nothing of the tasks.
-        let now = own(&daemon).await.map_or_else(|_| before.clone(), started);
+        let now = match containers(&daemon, Depth::Tasks).await {
+            Ok(now) => started(now.into_iter().map(|container| container.task).collect()),
+            Err(_) => before.clone(),
+        };
         let messages = changes(&before, &now, now_ns);
         let goes_on = until.is_none_or(|until| now_ns < until);
         Some((messages, goes_on.then_some((daemon, looks, now))))
@@ -73,8 +76,8 @@ fn message(task: &Task, action: &'static str, time_ns: u64) -> Message {
     let mut attributes = BTreeMap::from([("name", format!("{}.{}", task.name(), task.id))]);
     attributes.extend(container.map(|container| ("image", container.image.clone())));
     attributes.extend(exit_code(task).filter(|_| action == "die").map(|code| ("exitCode", code)));
-    let (id, labels) = (task.id.clone(), labels(task));
-    Message { kind: CONTAINER, action, id, attributes, labels, time_ns }
+    let labels = Container::of(task.clone(), TaskDetails::default(), &[]).labels();
+    Message { kind: CONTAINER, action, id: task.id.clone(), attributes, labels, time_ns }
 }
 
 #[cfg(test)]

@@ -17,22 +17,26 @@ use hyper_util::rt::TokioIo;
 use serde_json::json;
 use shoal_docker_model::object;
 use tokio::io::{
-    AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadHalf, WriteHalf, split,
+    AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream, duplex, split,
 };
 use tokio::process::{Child, Command};
+use tokio_util::io::ReaderStream;
 use tokio_util::sync::CancellationToken;
 
-use crate::body::{Json, json, ok};
+use crate::body::{Json, holding, json, ok};
 use crate::daemon::Daemon;
 use crate::disconnect::Disconnect;
 use crate::error::Error;
-use crate::execs::{Exec, Here, Kept};
-use crate::logs::frame;
+use crate::execs::{Exec, Here, Kept, Lease, Stage};
+use crate::logs::{frame, stream_kind};
 use crate::stall::IsStream;
 use crate::terminal::{Sides, Terminal};
+use crate::version::NEWEST;
 
 /// Exit code of one that was killed.
 const KILLED: i32 = 137;
+/// Exit code of one that could not be started.
+const CANNOT_RUN: i32 = 126;
 /// Bytes that are passed on at a time.
 const PIECE: usize = 32 << 10;
 
@@ -51,6 +55,7 @@ object! {
     /// How a client wants to run it.
     Start {
         detach: bool = "Detach",
+        terminal: Option<bool> = "Tty",
         size: Option<[u16; 2]> = "ConsoleSize",
     }
 }
@@ -83,46 +88,86 @@ pub async fn create(
     Ok(json(StatusCode::CREATED, &json!({ "Id": id })))
 }
 
-/// Runs it.
+/// Runs it, once.
+///
+/// * `lease` - is kept until the command has ended.
 pub async fn start(
     daemon: &Daemon,
     id: String,
     exec: Exec,
+    lease: Lease,
     mut request: Request,
 ) -> Result<Response, Error> {
-    let client = hyper::upgrade::on(&mut request);
-    let gone = request.extensions().get().map(|Disconnect(gone)| gone.clone()).unwrap_or_default();
-    let wants = request.headers().get(UPGRADE).cloned();
+    let upgrade = hyper::upgrade::on(&mut request);
+    let gone = request.extensions().get().map(|Disconnect(gone)| gone.child_token());
+    let gone = gone.unwrap_or_default();
+    let version = request.extensions().get().copied().unwrap_or(NEWEST);
+    let protocol = request.headers().get(UPGRADE).cloned();
     let Json(start) = Json::<Start>::from_request(request, &()).await?;
-    if !start.detach && wants.is_none() {
-        return Err(Error::bad("a command's streams need a connection that can be upgraded"));
-    }
-    let hears = exec.stdin && !start.detach;
-    let refused = |error| Error::bad(format!("cannot run {:?}: {error}", exec.argv[0]));
-    let size = exec.terminal.then(|| start.size.or(exec.size).unwrap_or_default());
-    let (command, terminal) = run((daemon.enter)(&exec), size, hears).map_err(refused)?;
-    daemon.execs.note(&id, |here| here.terminal = terminal);
-    let execs = daemon.execs.clone();
+    daemon.execs.begin(&id)?;
+    let (execs, own_id) = (daemon.execs.clone(), id.clone());
     let ended = move |code| {
-        execs.note(&id, |here| (here.terminal, here.code) = (None, Some(code)));
+        execs.note(&own_id, |here| (here.terminal, here.stage) = (None, Stage::Ended(code)));
+        drop(lease);
     };
-    let Some(wants) = wants.filter(|_| !start.detach) else {
-        tokio::spawn(serve(command, exec.terminal, None, gone, ended));
-        return Ok(StatusCode::OK.into_response());
+    // Without an upgrade, nothing more comes from the client.
+    let hears = exec.stdin && !start.detach && protocol.is_some();
+    let size = exec.terminal.then(|| start.size.or(exec.size).unwrap_or_default());
+    let (command, terminal) = match run((daemon.enter)(&exec), size, hears) {
+        Ok(started) => started,
+        Err(error) => {
+            ended(CANNOT_RUN);
+            return Err(Error::bad(format!("cannot run {:?}: {error}", exec.argv[0])));
+        }
     };
-    tokio::spawn(serve(command, exec.terminal, Some(client), gone, ended));
-    let mut response = Response::new(Body::empty());
-    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-    let kind = HeaderValue::from_static("application/vnd.docker.raw-stream");
-    response.headers_mut().insert(CONTENT_TYPE, kind);
-    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("Upgrade"));
-    response.headers_mut().insert(UPGRADE, wants);
+    daemon.execs.note(&id, |here| here.terminal = terminal);
+    let is_raw = start.terminal.unwrap_or(exec.terminal);
+    let (client, mut response) = match protocol {
+        _ if start.detach => (None, StatusCode::OK.into_response()),
+        Some(protocol) => {
+            let kind = HeaderValue::from_static(stream_kind(!is_raw, version));
+            let connection = HeaderValue::from_static("Upgrade");
+            let headers = [(CONTENT_TYPE, kind), (CONNECTION, connection), (UPGRADE, protocol)];
+            let response = (StatusCode::SWITCHING_PROTOCOLS, headers, Body::empty());
+            (Some(Client::Upgraded(upgrade)), response.into_response())
+        }
+        None => {
+            let (says, hears) = duplex(PIECE);
+            let body = Body::from_stream(ReaderStream::new(hears));
+            let body = holding(body, gone.clone().drop_guard());
+            // Docker calls it so in this case, with frames too.
+            let kind = [(CONTENT_TYPE, stream_kind(false, version))];
+            (Some(Client::Body(says)), (kind, body).into_response())
+        }
+    };
+    tokio::spawn(serve(command, is_raw, client, gone, ended));
     response.extensions_mut().insert(IsStream);
     Ok(response)
 }
 
 type Reads = Box<dyn AsyncRead + Send + Unpin>;
 type Writes = Box<dyn AsyncWrite + Send + Unpin>;
+
+/// How a command's streams reach its client.
+enum Client {
+    /// Over the connection, in both directions.
+    Upgraded(OnUpgrade),
+    /// As the body of the response.
+    Body(DuplexStream),
+}
+
+impl Client {
+    /// `None` if the client has gone away.
+    async fn streams(self) -> Option<(Reads, Writes)> {
+        match self {
+            Self::Upgraded(upgrade) => {
+                let (hears, says) = split(TokioIo::new(upgrade.await.ok()?));
+                Some((Box::new(hears), Box::new(says)))
+            }
+            Self::Body(says) => Some((Box::new(tokio::io::empty()), Box::new(says))),
+        }
+    }
+}
 
 /// A command that runs, and the ends of its streams.
 struct Running {
@@ -161,24 +206,25 @@ fn run(
 
 /// Passes on what a command says and hears until it has ended.
 ///
+/// * `is_raw` - its output has no frames.
 /// * `gone` - is cancelled when the client has gone away.
 /// * `ended` - is told the exit code before the client sees the end, and asks for it.
 async fn serve(
     command: Running,
-    is_terminal: bool,
-    client: Option<OnUpgrade>,
+    is_raw: bool,
+    client: Option<Client>,
     gone: CancellationToken,
     ended: impl FnOnce(i32),
 ) {
     let is_detached = client.is_none();
     let client = match client {
-        Some(client) => client.await.ok().map(|client| split(TokioIo::new(client))),
+        Some(client) => client.streams().await,
         None => None,
     };
-    let (mut hears, mut says): (Option<ReadHalf<_>>, Option<WriteHalf<_>>) = client.unzip();
+    let (mut hears, mut says) = client.unzip();
     let Running { mut child, stdin, stdout, stderr } = command;
     let broke_off = tokio::select! {
-        () = speak(stdout, stderr, is_terminal, &mut says) => says.is_none(),
+        () = speak(stdout, stderr, is_raw, &mut says) => says.is_none(),
         () = hear(&mut hears, stdin) => true,
         () = gone.cancelled(), if !is_detached => true,
     };
@@ -215,7 +261,7 @@ async fn hear(client: &mut Option<impl AsyncRead + Unpin>, mut command: Option<W
 async fn speak(
     mut stdout: Option<impl AsyncRead + Unpin>,
     mut stderr: Option<impl AsyncRead + Unpin>,
-    is_terminal: bool,
+    is_raw: bool,
     client: &mut Option<impl AsyncWrite + Unpin>,
 ) {
     let (mut out, mut err) = (vec![0; PIECE], vec![0; PIECE]);
@@ -225,7 +271,7 @@ async fn speak(
             read = heard(&mut stderr, &mut err) => (2, &err[..read]),
         };
         let mut message = Vec::with_capacity(piece.len() + 8);
-        match is_terminal {
+        match is_raw {
             true => message.extend_from_slice(piece),
             false => frame(stream, &[piece], &mut message),
         }
@@ -251,12 +297,13 @@ async fn heard(stream: &mut Option<impl AsyncRead + Unpin>, piece: &mut [u8]) ->
 
 /// What became of it.
 pub fn inspect(id: &str, here: &Here) -> Response {
-    let Here { container, exec, code, .. } = here;
+    let Here { container, exec, stage, .. } = here;
+    let code = if let Stage::Ended(code) = stage { Some(code) } else { None };
     let (entrypoint, arguments) =
         exec.argv.split_first().map_or(("", &[][..]), |(first, rest)| (first, rest));
     ok(&json!({
         "ID": id,
-        "Running": code.is_none(),
+        "Running": *stage == Stage::Running,
         "ExitCode": code,
         "ProcessConfig": {
             "tty": exec.terminal, "entrypoint": entrypoint, "arguments": arguments, "user": exec.user,

@@ -11,8 +11,9 @@ use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 use shoal_api::{
     GetImageRequest, Image, LayerStage, ListImagesRequest, LoadImagesPiece, LoadedImage,
-    PullImageRequest, PullProgress, Reference, RemoveImageRequest,
+    PullImageRequest, PullProgress, Reference, RemoveImageRequest, RemoveImageResponse,
 };
+use shoal_docker_model::Texts;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -32,6 +33,36 @@ fn familiar(name: &str) -> String {
     Reference::parse(name).map_or_else(|_| name.to_owned(), |name| name.familiar())
 }
 
+/// All of this node.
+pub async fn all(daemon: &Daemon) -> Result<Vec<Image>, Error> {
+    Ok(daemon.images().list(ListImagesRequest {}).await?.into_inner().images)
+}
+
+/// An image's configuration; null if it cannot be read.
+pub fn config(image: &Image) -> Value {
+    serde_json::from_slice(&image.config).unwrap_or_default()
+}
+
+pub fn labels(image: &Image) -> Texts {
+    serde_json::from_value(config(image)["config"]["Labels"].take()).unwrap_or_default()
+}
+
+/// Whether a reference names an image: by its digest if it has one, and else by its tag.
+pub fn is_named(image: &Image, reference: &str) -> bool {
+    if let Some((_, digest)) = reference.split_once('@') {
+        return image.digests.iter().any(|name| name.split('@').nth(1) == Some(digest));
+    }
+    let wanted = familiar(reference);
+    let mut names = image.names.iter().map(|name| familiar(name));
+    names.any(|name| name == wanted || name.strip_suffix(":latest") == Some(&wanted))
+}
+
+/// Whether a user's word means an image: a reference, or the beginning of its id.
+pub fn is_meant(image: &Image, word: &str) -> bool {
+    let [id, prefix] = [&image.id, word].map(|it| it.trim_start_matches("sha256:"));
+    is_named(image, word) || (!prefix.is_empty() && id.starts_with(prefix))
+}
+
 /// What lists and inspections have in common.
 fn shown(image: &Image) -> Value {
     let tags = image.names.iter().filter(|name| !name.contains('@')).map(|name| familiar(name));
@@ -47,9 +78,17 @@ fn shown(image: &Image) -> Value {
     })
 }
 
+/// An image as lists have it.
+pub fn row(image: &Image) -> Value {
+    let mut shown = shown(image);
+    shown["Created"] = (image.created_at_ns / 1_000_000_000).into();
+    shown["Labels"] = json!(labels(image));
+    shown
+}
+
 pub async fn list(State(daemon): State<Daemon>, query: Query) -> Result<Response, Error> {
-    let filters = Filters::read(&query, &["reference"])?;
-    let listed = daemon.images().list(ListImagesRequest {}).await?.into_inner().images;
+    let filters = Filters::read(&query, &["dangling", "label", "reference"])?;
+    let (dangling, listed) = (filters.boolean("dangling")?, all(&daemon).await?);
     let is_wanted = |image: &&Image| {
         let is_it = |wanted: &str| {
             let mut names = image.names.iter().map(|name| familiar(name));
@@ -59,11 +98,8 @@ pub async fn list(State(daemon): State<Daemon>, query: Query) -> Result<Response
             })
         };
         filters.fits("reference", is_it)
-    };
-    let row = |image: &Image| {
-        let mut shown = shown(image);
-        shown["Created"] = (image.created_at_ns / 1_000_000_000).into();
-        shown
+            && dangling.is_none_or(|dangling| dangling == image.names.is_empty())
+            && filters.labels("label", &labels(image))
     };
     Ok(ok(&listed.iter().filter(is_wanted).map(row).collect::<Vec<_>>()))
 }
@@ -72,7 +108,7 @@ pub async fn inspect(State(daemon): State<Daemon>, Word(path): Word) -> Result<R
     let image = path.strip_suffix("/json").ok_or_else(|| Error::missing(MISSING))?.to_owned();
     let answer = daemon.images().get(GetImageRequest { image }).await?.into_inner();
     let image = answer.image.ok_or_else(|| Error::unexpected("image"))?;
-    let config: Value = serde_json::from_slice(&image.config).unwrap_or_default();
+    let config = config(&image);
     let mut shown = shown(&image);
     shown["Created"] = time::rfc3339(image.created_at_ns).into();
     shown["Architecture"] = config["architecture"].clone();
@@ -84,7 +120,7 @@ pub async fn inspect(State(daemon): State<Daemon>, Word(path): Word) -> Result<R
 
 /// What else clients ask of an image.
 const MISSING: &str = "no Docker Engine answers on this host: without one, images can be listed, \
-                       inspected, pulled, loaded and removed";
+                       inspected, pulled, loaded, removed and pruned";
 
 pub async fn remove(
     State(daemon): State<Daemon>,
@@ -92,13 +128,17 @@ pub async fn remove(
     query: Query,
 ) -> Result<Response, Error> {
     let request = RemoveImageRequest { image, force: query.is_true("force") };
-    let removed = daemon.images().remove(request).await?.into_inner();
+    Ok(ok(&removal(daemon.images().remove(request).await?.get_ref())))
+}
+
+/// What a removal did, a step each.
+pub fn removal(removed: &RemoveImageResponse) -> Vec<Value> {
     let mut shown: Vec<Value> =
         removed.untagged.iter().map(|name| json!({ "Untagged": name })).collect();
     if !removed.deleted.is_empty() {
         shown.push(json!({ "Deleted": removed.deleted }));
     }
-    Ok(ok(&shown))
+    shown
 }
 
 pub async fn pull(

@@ -10,9 +10,8 @@ use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse as _, Response};
 use serde_json::{Map, Value, json};
-use shoal_api::Task;
 
-use super::containers::one;
+use super::inventory::{Container, Depth, one};
 use crate::body::ok;
 use crate::daemon::Daemon;
 use crate::error::Error;
@@ -28,7 +27,7 @@ pub async fn stats(
     Word(id): Word,
     query: Query,
 ) -> Result<Response, Error> {
-    let task = one(&daemon, &id).await?;
+    let task = one(&daemon, &id, Depth::Details).await?;
     let first = read(&task);
     if !query.get("stream").is_empty() && !query.is_true("stream") {
         if query.is_true("one-shot") {
@@ -41,7 +40,7 @@ pub async fn stats(
     let readings = futures::stream::unfold((task, first), |(task, before)| async move {
         tokio::time::sleep(PERIOD).await;
         let now = read(&task);
-        fs::metadata(format!("/proc/{}", pid(&task))).ok()?;
+        fs::metadata(format!("/proc/{}", task.pid())).ok()?;
         let line = format!("{}\n", with(now.clone(), &before));
         Some((Ok::<_, Infallible>(line), (task, now)))
     });
@@ -51,10 +50,6 @@ pub async fn stats(
     Ok(response)
 }
 
-fn pid(task: &Task) -> u64 {
-    task.status.as_ref().map_or(0, |status| status.pid.into())
-}
-
 /// Adds the reading before.
 fn with(mut now: Value, before: &Value) -> Value {
     now["preread"] = before["read"].clone();
@@ -62,8 +57,8 @@ fn with(mut now: Value, before: &Value) -> Value {
     now
 }
 
-fn read(task: &Task) -> Value {
-    let pid = pid(task);
+fn read(container: &Container) -> Value {
+    let (task, pid) = (&container.task, u64::from(container.pid()));
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
     let cgroup = cgroup(pid).unwrap_or_default();
     let file = |name: &str| fs::read_to_string(cgroup.join(name)).ok();
@@ -84,7 +79,7 @@ fn read(task: &Task) -> Value {
     let total = fs::read_to_string("/proc/meminfo").ok().and_then(|it| field(&it, "MemTotal:"));
     json!({
         "read": time::rfc3339(time::now()),
-        "name": format!("/{}.{}", task.name(), task.id),
+        "name": format!("/{}", container.name()),
         "id": task.id,
         "num_procs": 0,
         "pids_stats": { "current": number("pids.current").unwrap_or_else(count) },

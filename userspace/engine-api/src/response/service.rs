@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use shoal_api::{Service, ServiceStatus, UpdateStatus, VirtualIp};
-use shoal_docker_model::{ServiceSpec, ports};
+use shoal_docker_model::{ServiceSpec, service_ports};
 
 use super::object;
 use crate::time;
@@ -17,7 +17,7 @@ pub fn service(service: &Service, defaults: bool) -> Value {
     let is_reached = !service.ports.is_empty() || !service.virtual_ips.is_empty();
     let mut endpoint = json!({ "Spec": if is_reached { json!(spec.endpoint) } else { json!({}) } });
     if !service.ports.is_empty() {
-        endpoint["Ports"] = json!(ports(&service.ports));
+        endpoint["Ports"] = json!(service_ports(service));
     }
     if !service.virtual_ips.is_empty() {
         let shown = |it: &VirtualIp| json!({ "NetworkID": it.network_id, "Addr": it.address });

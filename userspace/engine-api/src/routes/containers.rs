@@ -4,6 +4,8 @@
 //! The engine has no such networks, so it is told of none. The container begins with a program that
 //! waits until the daemon has attached it; all else is as its user wants it.
 
+mod reads;
+
 use std::time::Duration;
 
 use axum::Router;
@@ -12,7 +14,7 @@ use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_LENGTH;
 use axum::response::{IntoResponse as _, Response};
-use axum::routing::post;
+use axum::routing::{get, post};
 use serde_json::{Map, Value, json};
 use shoal_api::{
     ConnectContainerRequest, DnsConfig, Mount, Network, NetworkAttachmentConfig,
@@ -32,6 +34,8 @@ use crate::version::Version;
 
 pub fn routes() -> Router<Daemon> {
     Router::new()
+        .route("/containers/json", get(reads::list))
+        .route("/containers/{id}/json", get(reads::inspect))
         .route("/containers/create", post(create))
         .route("/networks/{id}/connect", post(connect))
         .route("/networks/{id}/disconnect", post(disconnect))
@@ -138,7 +142,7 @@ fn networks(asked: &Map<String, Value>) -> Vec<NetworkAttachmentConfig> {
     let mut networks: Vec<NetworkAttachmentConfig> =
         endpoints(asked).map(|(name, endpoint)| attachment(name, endpoint)).collect();
     if let Some(mode) = mode.filter(|mode| networks.iter().all(|it| it.target != *mode)) {
-        networks.insert(0, NetworkAttachmentConfig { target: mode.to_owned(), aliases: vec![] });
+        networks.insert(0, attachment(mode, &Value::Null));
     }
     let is_own = |name: &str| OWN.contains(&name) || name.starts_with("container:");
     if networks.iter().all(|network| is_own(&network.target)) {
@@ -151,7 +155,7 @@ fn networks(asked: &Map<String, Value>) -> Vec<NetworkAttachmentConfig> {
 fn attachment(network: &str, endpoint: &Value) -> NetworkAttachmentConfig {
     let aliases = endpoint["Aliases"].as_array().into_iter().flatten();
     let aliases = aliases.filter_map(Value::as_str).map(str::to_owned).collect();
-    NetworkAttachmentConfig { target: network.to_owned(), aliases }
+    NetworkAttachmentConfig { target: network.to_owned(), aliases, ..Default::default() }
 }
 
 /// Clients that want no certain address may send an empty one.

@@ -16,22 +16,17 @@ use serde_json::{Value, json};
 use shoal_api::{FindTaskRequest, FindTaskResponse, Task};
 use shoal_proxy::target::{is_engine_id, task_in_container, task_named};
 
-use super::absent::absent;
 use crate::body::{json, ok, whole};
 use crate::daemon::{Daemon, is_manager};
 use crate::engine::Engine;
 use crate::error::Error;
 use crate::execs::Kept;
-use crate::native::{containers, exec};
+use crate::native::exec;
 use crate::request::{Query, Word};
-use crate::version::Version;
 use crate::worker::Worker;
 
 pub fn routes() -> Router<Daemon> {
-    Router::new()
-        .route("/containers/{id}/json", get(container))
-        .route("/containers/{id}/exec", post(create))
-        .merge(made())
+    Router::new().route("/containers/{id}/exec", post(create)).merge(made())
 }
 
 /// The same for users on other nodes: they reach tasks, and no other container of this host.
@@ -45,35 +40,6 @@ fn made() -> Router<Daemon> {
         .route("/exec/{id}/start", post(start))
         .route("/exec/{id}/json", get(inspect))
         .route("/exec/{id}/resize", post(resize))
-}
-
-/// A container, which clients look at before they run a command in it.
-async fn container(
-    State(daemon): State<Daemon>,
-    Word(id): Word,
-    version: Version,
-    request: Request,
-) -> Result<Response, Error> {
-    // Without what the path said, which is read again.
-    let mut own = Request::new(Body::empty());
-    *own.uri_mut() = request.uri().clone();
-    *own.headers_mut() = request.headers().clone();
-    own.extensions_mut().insert(version);
-    let answer = absent(State(daemon.clone()), own).await;
-    if !matches!(answer.status(), StatusCode::NOT_FOUND | StatusCode::NOT_IMPLEMENTED) {
-        return Ok(answer);
-    }
-    let word = id.trim_start_matches('/');
-    if let Ok(Some(task)) = running(&daemon, word).await {
-        return Ok(containers::shown(&task));
-    }
-    // A worker knows of its own tasks only that they run.
-    match find(&daemon, word).await {
-        Ok(task) if task.dir.ends_with(&format!("/{word}")) || word.contains('.') => {
-            Ok(ok(&json!({ "Id": word, "State": { "Status": "running", "Running": true } })))
-        }
-        _ => Ok(answer),
-    }
 }
 
 /// The running task of this node that a word means.
@@ -159,7 +125,7 @@ async fn create_here(daemon: &Daemon, create: &CreateRequest) -> Result<Response
 
 /// The running task of the cluster with this name, id or container; `None` where this node cannot
 /// know. Beginnings of ids do not count: they may be those of images and the like.
-async fn running(daemon: &Daemon, word: &str) -> Result<Option<Task>, Error> {
+pub(super) async fn running(daemon: &Daemon, word: &str) -> Result<Option<Task>, Error> {
     if word.is_empty() || !is_manager(&daemon.info().await?) {
         return Ok(None);
     }
@@ -217,10 +183,12 @@ async fn hand_on(
 async fn start(
     State(daemon): State<Daemon>,
     Word(id): Word,
-    request: Request,
+    mut request: Request,
 ) -> Result<Response, Error> {
+    let lease = daemon.execs.lease(&id);
+    request.extensions_mut().insert(lease.clone());
     match daemon.execs.get(&id) {
-        Some(Kept::Here(here)) => exec::start(&daemon, id, here.exec, request).await,
+        Some(Kept::Here(here)) => exec::start(&daemon, id, here.exec, lease, request).await,
         Some(Kept::There { node_id, exec_id }) => {
             let worker = Worker { daemon: &daemon, node_id: &node_id };
             worker.stream(about(&exec_id, "start", request)?).await

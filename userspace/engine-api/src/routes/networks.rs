@@ -1,4 +1,6 @@
 //! Networks: those of the cluster, and beside them those of the host's engine.
+//!
+//! As in Docker, a worker shows the networks that its tasks are on.
 
 use std::time::Duration;
 
@@ -7,17 +9,22 @@ use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
-use serde_json::{Value, json};
-use shoal_api::{CreateNetworkRequest, Everybody, Network, Predefined, RemoveNetworkRequest};
+use serde_json::{Map, Value, json};
+use shoal_api::validate::network_warnings;
+use shoal_api::{
+    BRIDGE, CreateNetworkRequest, Everybody, Network, Predefined, RemoveNetworkRequest,
+};
 use shoal_docker_model::NetworkRequest;
 use tokio::time::Instant;
 use tracing::debug;
 
 use crate::body::{Json, json, ok};
-use crate::daemon::Daemon;
+use crate::daemon::{Daemon, is_manager};
 use crate::engine::object;
 use crate::error::Error;
 use crate::filters::Filters;
+use crate::find::find;
+use crate::native::inventory::{self, Container, Depth};
 use crate::request::{Query, Word};
 use crate::version::Version;
 use crate::{response, time};
@@ -57,6 +64,13 @@ fn is_wanted(network: &Network, filters: &Filters) -> bool {
         && filters.labels("label", labels)
 }
 
+/// What a node knows without the managers: its tasks' networks, and those that every node has.
+async fn own(daemon: &Daemon) -> Result<Vec<Network>, Error> {
+    let mut networks = inventory::networks(daemon).await?;
+    networks.extend(Predefined::ALL.map(Predefined::network));
+    Ok(networks)
+}
+
 async fn list(
     State(daemon): State<Daemon>,
     version: Version,
@@ -69,15 +83,15 @@ async fn list(
         Some(engine) => engine.read(&path, version).await,
         None => None,
     };
-    let mut networks = match daemon.networks().await {
-        // A host that manages nothing has its engine's all the same.
-        Err(_) if others.is_some() => Vec::new(),
-        networks => networks?,
+    let (mut networks, is_all) = match daemon.networks().await {
+        Ok(networks) => (networks, true),
+        Err(error) if others.is_none() && is_manager(&daemon.info().await?) => return Err(error),
+        Err(_) => (own(&daemon).await?, false),
     };
-    if !networks.is_empty() && filters.get("dangling").next().is_some() {
-        let services = daemon.services().await?.services;
+    if filters.has("dangling") {
+        let services = if is_all { Some(daemon.services().await?.services) } else { None };
         networks.retain(|network| {
-            let is_dangling = network.is_dangling(&services);
+            let is_dangling = services.as_ref().is_some_and(|it| network.is_dangling(it));
             filters.fits("dangling", |word| matches!(word, "true" | "1") == is_dangling)
         });
     }
@@ -103,10 +117,25 @@ async fn create(
     {
         return Ok(response);
     }
-    let request = CreateNetworkRequest { spec: Some(request.into_cluster()?) };
+    let spec = request.into_cluster()?;
+    let warnings: Vec<String> = network_warnings(&spec).into_iter().map(|it| it.text).collect();
+    let request = CreateNetworkRequest { spec: Some(spec) };
     let answer = daemon.control().create_network(request).await?.into_inner();
     let network = answer.network.ok_or_else(|| Error::unexpected("network"))?;
-    Ok(json(StatusCode::CREATED, &json!({ "Id": network.id, "Warning": "" })))
+    Ok(json(StatusCode::CREATED, &json!({ "Id": network.id, "Warning": warnings.join("; ") })))
+}
+
+/// The network that a word means, as the managers know it, or else this node.
+async fn find_known(daemon: &Daemon, word: &str) -> Result<Network, Error> {
+    let refusal = match daemon.find(word).await {
+        Err(refusal) if refusal.status == StatusCode::SERVICE_UNAVAILABLE => refusal,
+        found => return found,
+    };
+    match find(word, own(daemon).await?) {
+        // It has no leader, and the network may well exist.
+        Err(_) if is_manager(&daemon.info().await?) => Err(refusal),
+        found => found,
+    }
 }
 
 /// The cluster's network that a word means, or what the engine answers.
@@ -123,13 +152,20 @@ async fn find_or_pass(
         "local" => Predefined::of(word)
             .map(Predefined::network)
             .ok_or_else(|| Error::not_found(format!("network {word} not found"))),
-        _ => daemon.find::<Network>(word).await,
+        _ => find_known(daemon, word).await,
+    };
+    let found = match found {
+        // Docker's client looks it up before it creates a service on it.
+        Err(error) if word == BRIDGE && error.status == StatusCode::NOT_FOUND => {
+            Ok(Network::bridge())
+        }
+        found => found,
     };
     let Some(engine) = &daemon.engine else { return found.map(Ok) };
     let is_engines = match &found {
         Err(error) if error.status != StatusCode::BAD_REQUEST => true,
         _ if scope == "swarm" => false,
-        Ok(it) if it.predefined().is_none() && (it.name() == word || it.id == word) => false,
+        Ok(it) if it.scope() == "swarm" && (it.name() == word || it.id == word) => false,
         // A name counts for more than the beginning of an id, and `host` is the engine's, too.
         _ => engine.has_network(word, version).await,
     };
@@ -151,7 +187,11 @@ async fn inspect(
         Err(response) => return Ok(response),
     };
     let mut shown = json!(response::Network::of(&network, version));
-    if query.is_true("verbose") {
+    let members = members(&network, &inventory::containers(&daemon, Depth::Details).await?);
+    if !members.is_empty() {
+        shown["Containers"] = members.into();
+    }
+    if query.is_true("verbose") && is_manager(&daemon.info().await?) {
         let tasks = daemon.tasks(Vec::new(), Vec::new()).await?;
         let (services, nodes) = (daemon.services().await?.services, daemon.nodes().await?.nodes);
         let everybody = Everybody::new(services, tasks, nodes);
@@ -159,6 +199,22 @@ async fn inspect(
         shown["Peers"] = everybody.peers_of(&network);
     }
     Ok(ok(&shown))
+}
+
+/// This node's containers on a network, by id.
+fn members(network: &Network, containers: &[Container]) -> Map<String, Value> {
+    let member = |container: &Container| {
+        let (_, endpoint) = container.endpoints.iter().find(|(it, _)| it.id == network.id)?;
+        let shown = json!({
+            "Name": container.name(),
+            "EndpointID": endpoint.backend.to_string(),
+            "MacAddress": endpoint.mac,
+            "IPv4Address": endpoint.address,
+            "IPv6Address": endpoint.address6,
+        });
+        Some((container.runtime_id().to_owned(), shown))
+    };
+    containers.iter().filter_map(member).collect()
 }
 
 /// Removes the networks that nothing is on: the cluster's, and those of the host's engine.
@@ -179,8 +235,8 @@ async fn prune(
         None => None,
     };
     let networks = match daemon.networks().await {
-        // A host that manages nothing has its engine's all the same.
-        Err(_) if removed.is_some() => Vec::new(),
+        // A host that manages nothing can prune only its engine's.
+        Err(_) if removed.is_some() || !is_manager(&daemon.info().await?) => Vec::new(),
         networks => networks?,
     };
     let mut names = Vec::new();
@@ -203,15 +259,10 @@ fn is_prunable(network: &Network, filters: &Filters, until: Option<u64>) -> bool
     let none = Default::default();
     let labels = network.spec.as_ref().map_or(&none, |spec| &spec.labels);
     let created = network.meta.map_or(0, |meta| meta.created_at_ns);
-    let is_kept = |label: &str| match label.split_once('=') {
-        Some((key, value)) => labels.get(key).is_some_and(|there| there == value),
-        None => labels.contains_key(label),
-    };
     network.predefined().is_none()
         && !network.is_ingress()
         && until.is_none_or(|until| created <= until)
-        && filters.labels("label", labels)
-        && !filters.get("label!").any(is_kept)
+        && filters.lets_prune(labels)
 }
 
 /// How long a network's last tasks may take to end, and how often they are looked at.

@@ -6,9 +6,10 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use axum::routing::{get, post};
 use serde_json::json;
+use shoal_api::validate::service_warnings;
 use shoal_api::{
-    CreateServiceRequest, Network, NetworkAttachmentConfig, Platform, PullOptions, Reference,
-    RemoveServiceRequest, Service, ServiceSpec, UpdateServiceRequest,
+    BRIDGE, CreateServiceRequest, Network, NetworkAttachmentConfig, Platform, PullOptions,
+    Reference, RemoveServiceRequest, Service, ServiceSpec, UpdateServiceRequest,
 };
 use shoal_docker_model as docker;
 
@@ -38,8 +39,6 @@ const FILTERS: [&str; 5] = ["id", "name", "label", "mode", "runtime"];
 const STATUS: Version = Version(41);
 /// First version whose clients ask a registry for an image's digest by themselves.
 const PINS: Version = Version(30);
-/// Many Compose files ask for it without need.
-const NO_STDIN: &str = "ContainerSpec.OpenStdin is not supported by Shoal: tasks find an end there";
 
 fn is_wanted(service: &Service, filters: &Filters) -> bool {
     let none = Default::default();
@@ -94,13 +93,12 @@ async fn identify(
     let targets = attachments.iter().map(|attachment| attachment.target.clone());
     let networks: Vec<Network> = daemon.meant(targets.collect()).await?;
     for attachment in attachments {
+        if attachment.is_bridge() && networks.iter().all(|network| network.name() != BRIDGE) {
+            continue;
+        }
         let target = &attachment.target;
         attachment.target = match place(target, &networks) {
             Ok(place) => networks[place].id.clone(),
-            Err(_) if target == "bridge" => {
-                let message = "the network \"bridge\" is not supported for Shoal's services";
-                return Err(Error::missing(message));
-            }
             // Docker's engines answer 500 for a network that is not there.
             Err(error) if error.status == StatusCode::NOT_FOUND => {
                 return Err(Error { status: StatusCode::INTERNAL_SERVER_ERROR, ..error });
@@ -121,12 +119,9 @@ async fn complete(
     sent: docker::ServiceSpec,
     stored: Option<&ServiceSpec>,
 ) -> Result<(ServiceSpec, Vec<String>), Error> {
-    let mut warnings = Vec::new();
-    if sent.task.container.as_ref().is_some_and(|container| container.open_stdin) {
-        warnings.push(NO_STDIN.to_owned());
-    }
     let mut spec = sent.into_cluster(stored)?;
     docker::keep_newer_fields(&mut spec, stored, version.0);
+    let mut warnings: Vec<String> = service_warnings(&spec).into_iter().map(|it| it.text).collect();
     let Some(task) = spec.task.as_deref_mut() else { return Ok((spec, warnings)) };
     identify(daemon, &mut task.networks).await?;
     let Some(container) = &mut task.container else { return Ok((spec, warnings)) };

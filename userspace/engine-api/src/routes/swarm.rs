@@ -139,13 +139,16 @@ async fn update(
     let mut spec = spec.into_cluster(stored.raft.unwrap_or_default())?;
     // Docker's clients do not know it, so they do not send it back.
     spec.health_port = stored.health_port;
+    let rotate_unlock_key = query.flag("rotateManagerUnlockKey")?;
+    // Who wants a new key wants a lock, also if docker-py sends no spec with that.
+    spec.autolock |= rotate_unlock_key && stored.autolock;
     let request = UpdateClusterRequest {
         version,
         root,
         spec: Some(spec),
         rotate_worker_token: query.flag("rotateWorkerToken")?,
         rotate_manager_token: query.flag("rotateManagerToken")?,
-        rotate_unlock_key: query.flag("rotateManagerUnlockKey")?,
+        rotate_unlock_key,
     };
     daemon.control().update_cluster(request).await?;
     Ok(StatusCode::OK)

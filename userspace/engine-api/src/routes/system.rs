@@ -1,24 +1,27 @@
-//! System endpoints: ping, version and info.
+//! System endpoints: ping, version, info and disk usage.
 
 use axum::Router;
-use axum::extract::State;
+use axum::extract::{Request, State};
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, PRAGMA};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use serde_json::{Value, json};
-use shoal_api::{InfoResponse, ListImagesRequest, LocalState, Node, TaskState};
+use shoal_api::{InfoResponse, ListImagesRequest, LocalState, Node};
 
 use crate::body::ok;
 use crate::daemon::{Daemon, is_manager};
 use crate::error::{Error, in_dockers_words};
+use crate::native::inventory::{self, Depth};
+use crate::native::usage;
 use crate::version::{NEWEST, OLDEST, Version};
-use crate::{response, time};
+use crate::{response, time, volumes};
 
 pub fn routes() -> Router<Daemon> {
     Router::new()
         .route("/_ping", get(ping))
         .route("/version", get(version))
         .route("/info", get(info))
+        .route("/system/df", get(disk_usage))
 }
 
 pub async fn ping(State(daemon): State<Daemon>) -> Response {
@@ -88,7 +91,7 @@ fn arch() -> &'static str {
 
 async fn info(State(daemon): State<Daemon>, version: Version) -> Result<Response, Error> {
     let info = daemon.info().await?;
-    let (swarm, tasks) = swarm(&daemon, &info).await;
+    let swarm = swarm(&daemon, &info).await;
     let warnings = match swarm["Managers"].as_u64() {
         Some(2) => vec![TWO_MANAGERS],
         _ => Vec::new(),
@@ -104,8 +107,8 @@ async fn info(State(daemon): State<Daemon>, version: Version) -> Result<Response
     }
     let images = daemon.images().list(ListImagesRequest {}).await;
     let images = images.map_or(0, |images| images.into_inner().images.len());
-    let count = |state: fn(TaskState) -> bool| tasks.iter().filter(|it| state(**it)).count();
-    let running = count(|state| state == TaskState::Running);
+    let tasks = inventory::containers(&daemon, Depth::Tasks).await.unwrap_or_default();
+    let running = tasks.iter().filter(|container| container.is_running()).count();
     let host = Host::read();
     let mut shown = json!({
         "ID": info.node_id,
@@ -123,9 +126,9 @@ async fn info(State(daemon): State<Daemon>, version: Version) -> Result<Response
         "CgroupVersion": "2",
         "Plugins": {
             "Volume": ["local"],
-            "Network": ["overlay"],
+            "Network": ["host", "null", "overlay"],
             "Authorization": null,
-            "Log": ["json-file", "local", "none"],
+            "Log": ["journald", "json-file", "local", "none", "syslog"],
         },
         "Swarm": swarm,
         "KernelVersion": host.kernel,
@@ -147,10 +150,26 @@ async fn info(State(daemon): State<Daemon>, version: Version) -> Result<Response
         "Labels": [],
         "Warnings": warnings,
     });
+    // Where tasks that mount it find volumes and logs.
+    shown["DockerRootDir"] = "/var/lib/docker".into();
     for ability in ABILITIES {
         shown[ability] = true.into();
     }
     Ok(ok(&shown))
+}
+
+async fn disk_usage(
+    State(daemon): State<Daemon>,
+    version: Version,
+    request: Request,
+) -> Result<Response, Error> {
+    if let Some(engine) = &daemon.engine
+        && let Some(answer) = engine.pass(request).await
+    {
+        return Ok(answer);
+    }
+    let volumes = volumes::disk_usage(&daemon).await?;
+    Ok(ok(&usage::disk_usage(&daemon, version, volumes).await?))
 }
 
 /// What tasks can be limited in, and what clients warn of where it is not said.
@@ -174,8 +193,8 @@ WARNING: Running Swarm in a two-manager configuration. This configuration provid
          Refer to https://docs.docker.com/engine/swarm/admin_guide/ to configure the
          Swarm for fault-tolerance.";
 
-/// What this node is in its cluster, and the states of its tasks, which managers know.
-async fn swarm(daemon: &Daemon, info: &InfoResponse) -> (Value, Vec<TaskState>) {
+/// What this node is in its cluster.
+async fn swarm(daemon: &Daemon, info: &InfoResponse) -> Value {
     let addr = info.addr.parse::<std::net::SocketAddr>();
     let mut swarm = json!({
         "NodeID": info.node_id,
@@ -190,16 +209,14 @@ async fn swarm(daemon: &Daemon, info: &InfoResponse) -> (Value, Vec<TaskState>) 
         swarm["RemoteManagers"] = known.collect();
     }
     if !is_manager(info) {
-        return (swarm, Vec::new());
+        return swarm;
     }
-    let own = vec![info.node_id.clone()];
     // At once: without a leader each of them waits as long as it may.
-    let asked = tokio::try_join!(daemon.cluster(), daemon.nodes(), daemon.tasks(Vec::new(), own));
-    let (cluster, listed, tasks) = match asked {
+    let (cluster, listed) = match tokio::try_join!(daemon.cluster(), daemon.nodes()) {
         Ok(answers) => answers,
         Err(error) => {
             swarm["Error"] = error.message.into();
-            return (swarm, Vec::new());
+            return swarm;
         }
     };
     let manager =
@@ -209,9 +226,7 @@ async fn swarm(daemon: &Daemon, info: &InfoResponse) -> (Value, Vec<TaskState>) 
     swarm["Managers"] = managers.len().into();
     swarm["RemoteManagers"] = managers.into();
     swarm["Cluster"] = response::cluster(&cluster, &listed.nodes);
-    // What is about to start or has ended is no container.
-    let began = |state: &TaskState| *state >= TaskState::Running;
-    (swarm, tasks.iter().map(shoal_api::Task::state).filter(began).collect())
+    swarm
 }
 
 fn state(info: &InfoResponse) -> &'static str {

@@ -181,7 +181,10 @@ pub fn manager() -> Fake {
         )
         .answers("Control/Find", FindResponse { objects })
         .answers("Control/ListTasks", ListTasksResponse { tasks: vec![task()] })
-        .answers("Local/ListOwnTasks", ListOwnTasksResponse { tasks: vec![task()] })
+        .answers(
+            "Local/ListOwnTasks",
+            ListOwnTasksResponse { tasks: vec![task()], ..Default::default() },
+        )
         .answers("Control/ListNetworks", ListNetworksResponse { networks: vec![network()] })
         .answers("Control/ListSecrets", ListSecretsResponse { secrets: vec![secret] })
         .answers("Control/ListConfigs", ListConfigsResponse { configs: vec![config(b"")] })

@@ -21,6 +21,7 @@ use tonic::Status;
 use tower::Service as _;
 
 use super::cluster::{manager, network};
+use super::containers::{filtered, own_tasks};
 use super::fake::{Fake, enter};
 use crate::body::ok;
 
@@ -41,7 +42,7 @@ fn engine() -> Router {
         .route("/_ping", get(|| async { ([("api-version", "1.41")], "OK") }))
         .route("/v1.41/containers/json", read(json!([{ "Id": "c1" }])))
         .route("/v1.41/networks", read(json!([{ "Id": "b1", "Name": "bridge" }])))
-        .route("/v1.41/networks/bridge", read(json!({ "Id": "b1" })))
+        .route("/v1.41/networks/bridge", read(json!({ "Id": "b1", "Name": "bridge" })))
         .route("/v1.41/networks/create", repeat())
         .route("/v1.41/networks/{name}", get(network).delete(|| async { "the engine's" }))
         .route("/v1.41/networks/{name}/connect", repeat())
@@ -123,10 +124,32 @@ async fn containers_are_the_engines_and_services_are_the_clusters() {
     );
     let networks = ask(&path, "GET /networks").await;
     assert!(networks.contains("bridge") && networks.contains("back"), "{networks}");
-    assert!(ask(&path, "GET /networks/bridge").await.contains(r#"{"Id":"b1"}"#));
+    assert!(ask(&path, "GET /networks/bridge").await.contains(r#""Id":"b1""#));
     assert!(ask(&path, "GET /events").await.contains(r#""Type":"container""#));
     let body = r#"{"Name":"x","Driver":"bridge","Other":1}"#;
     assert!(tell(&path, "/networks/create", body).await.ends_with(body));
+}
+
+#[tokio::test]
+async fn an_engines_container_of_a_task_has_the_clusters_networks_and_the_agents_health() {
+    let daemon = manager();
+    daemon.answers("Local/ListOwnTasks", own_tasks());
+    let (_dir, path) = start(&daemon).await;
+    for line in ["GET /containers/json", "GET /containers/c1/json"] {
+        let answer = ask(&path, line).await;
+        let parts = [r#""back":{"#, r#""IPAddress":"10.0.1.3""#, r#""Status":"healthy""#];
+        assert!(parts.iter().all(|part| answer.contains(part)), "{line}: {answer}");
+    }
+    for (name, value, is_listed) in [
+        ("network", "back", true),
+        ("network", "other", false),
+        ("health", "healthy", true),
+        ("health", "none", false),
+    ] {
+        let answer =
+            ask(&path, &filtered("GET /containers/json?", &json!({ name: [value] }))).await;
+        assert_eq!(answer.contains(r#""Id":"c1""#), is_listed, "{name}={value}: {answer}");
+    }
 }
 
 #[tokio::test]
@@ -170,6 +193,7 @@ async fn a_network_of_the_engine_is_reached_by_its_name_whatever_the_cluster_has
         ("GET /networks/back", r#""Id":"net1""#),
         ("GET /networks/ne", r#""Id":"net1""#),
         ("GET /networks/none?scope=swarm", r#""Id":"none""#),
+        ("GET /networks/bridge?scope=swarm", r#""Id":"bridge""#),
     ] {
         let answer = ask(&path, line).await;
         assert!(answer.contains(expected), "{line}: {answer}");

@@ -2,6 +2,7 @@
 
 mod bollard;
 mod cluster;
+mod containers;
 mod engine;
 mod fake;
 mod native;

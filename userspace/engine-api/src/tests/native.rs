@@ -152,11 +152,42 @@ async fn a_command_in_a_task_hears_and_speaks_and_its_code_is_kept() {
     let id = client.make(&wish).await;
     assert_eq!(fake.asked::<FindTaskRequest>("Local/FindTask").task, "web.1");
     let said = client.talk(post(&format!("/exec/{id}/start"), "{}", UPGRADE), "hello").await;
-    assert!(said.starts_with("HTTP/1.1 101 "), "{said}");
+    assert!(said.starts_with("HTTP/1.1 101 ") && said.contains("multiplexed-stream"), "{said}");
     assert!(said.contains("\u{1}\0\0\0\0\0\0\u{5}hello"), "{said:?}");
     // Either stream may come first.
     assert!(said.contains("\u{2}\0\0\0\0\0\0\u{3}no\n"), "{said:?}");
     let asked = format!("GET /exec/{id}/json HTTP/1.1\r\nHost: d\r\n{CLOSE}\r\n");
     let shown = client.talk(asked, "").await;
     assert!(shown.contains("\"ExitCode\":7"), "{shown}");
+}
+
+#[tokio::test]
+async fn a_command_runs_once_and_needs_no_upgrade() {
+    let (_fake, dir, client) = with_a_task().await;
+    // It says that it runs, and ends when this file is there.
+    let end = dir.path().join("end");
+    let script = format!("echo runs; until [ -e {} ]; do sleep 0.01; done; exit 3", end.display());
+    let id = client.make(&json!({ "Cmd": ["sh", "-c", script] })).await;
+    let (start, inspect) = (format!("/exec/{id}/start"), format!("/exec/{id}/json"));
+    let check = async |running: bool, refusal: &str| {
+        let asked = format!("GET {inspect} HTTP/1.1\r\nHost: d\r\n{CLOSE}\r\n");
+        let shown = client.talk(asked, "").await;
+        assert!(shown.contains(&format!("\"Running\":{running}")), "{shown}");
+        if !refusal.is_empty() {
+            let again = client.talk(post(&start, "{}", CLOSE), "").await;
+            assert!(again.starts_with("HTTP/1.1 409 ") && again.contains(refusal), "{again}");
+        }
+    };
+    check(false, "").await;
+    let mut stream = UnixStream::connect(&client.0).await.unwrap();
+    stream.write_all(post(&start, "{}", CLOSE).as_bytes()).await.unwrap();
+    let mut said = Vec::new();
+    while !said.ends_with(b"\x01\0\0\0\0\0\0\x05runs\n") {
+        said.push(stream.read_u8().await.unwrap());
+    }
+    assert!(said.starts_with(b"HTTP/1.1 200 "), "{}", String::from_utf8_lossy(&said));
+    check(true, "is already running").await;
+    std::fs::write(end, "").unwrap();
+    stream.read_to_end(&mut said).await.unwrap();
+    check(false, "has already run").await;
 }

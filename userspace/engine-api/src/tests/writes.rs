@@ -187,8 +187,6 @@ async fn a_refused_service_says_why() {
     };
     let networks = "/TaskTemplate/Networks";
     check(networks, json!([{ "Target": "none1" }]), 500, "network none1 not found").await;
-    let bridge = "the network \"bridge\" is not supported for Shoal's services";
-    check(networks, json!([{ "Target": "bridge" }]), 501, bridge).await;
     let wrong = "invalid JSON: TaskTemplate: ContainerSpec: Image: invalid type: integer `1`, \
                  expected a string";
     check("/TaskTemplate/ContainerSpec/Image", json!(1), 400, wrong).await;

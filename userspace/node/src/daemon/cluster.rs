@@ -14,6 +14,7 @@ mod joining;
 mod leaving;
 mod member;
 mod roles;
+mod settling;
 mod unlocking;
 
 use std::path::PathBuf;
@@ -22,9 +23,11 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::Context as _;
 use shoal_agent::{
-    Agent, AttachedContainers, Kernel, LookupError, PathStatus, Peers, TunnelHandler,
+    Agent, AttachedContainers, Kernel, LookupError, PathStatus, Peers, TaskAccess, TunnelHandler,
 };
-use shoal_api::{FindTaskResponse, NodeDescription, NodeRole, Task};
+use shoal_api::{
+    FindTaskResponse, ListOwnTasksRequest, ListOwnTasksResponse, NodeDescription, NodeRole, Task,
+};
 use shoal_cli::config::Config;
 use shoal_cli::sentence::sentence;
 use shoal_images::Images;
@@ -83,6 +86,8 @@ pub struct MembershipView {
     pub credentials: Option<Credentials>,
     /// Gives networks to containers of users.
     pub attached_containers: Option<AttachedContainers>,
+    /// Details, output and signals of this node's tasks.
+    pub tasks: Option<TaskAccess>,
     /// How this node's packets get to the others.
     pub ways: Option<PathStatus>,
     /// What this node's probes find.
@@ -250,7 +255,7 @@ impl Cluster {
         {
             let mut seen = self.seen();
             (seen.kernel, seen.attached_containers, seen.ways) = (None, None, None);
-            (seen.peers, seen.alone_since) = (None, None);
+            (seen.peers, seen.alone_since, seen.tasks) = (None, None, None);
         }
         if let Some(agent) = agent {
             agent.shutdown().await;
@@ -278,9 +283,15 @@ impl Cluster {
         }
     }
 
-    /// The tasks of this node.
-    pub fn own_tasks(&self) -> Vec<Task> {
-        shoal_agent::own_tasks(self.0.state.path())
+    /// The tasks of this node. Their details are known only while the agent runs.
+    pub fn own_tasks(&self, request: ListOwnTasksRequest) -> ListOwnTasksResponse {
+        let tasks = shoal_agent::own_tasks(self.0.state.path());
+        let Some(access) = self.look().tasks.filter(|_| request.details) else {
+            return ListOwnTasksResponse { tasks, ..ListOwnTasksResponse::default() };
+        };
+        let details = |task: &Task| (task.id.clone(), access.details(task, request.sizes));
+        let (details, networks) = (tasks.iter().map(details).collect(), access.networks(&tasks));
+        ListOwnTasksResponse { tasks, details, networks }
     }
 
     /// Where a running task of this node is.

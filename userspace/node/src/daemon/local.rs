@@ -1,21 +1,23 @@
 //! The service `Local`: what only this host's daemon can do.
 
 use std::pin::Pin;
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
-use shoal_agent::{AttachedContainers, PrepareError};
+use shoal_agent::{AccessError, AttachedContainers, PrepareError, TaskAccess};
 use shoal_api::local_server::Local as Service;
 use shoal_api::{
     BackupPiece, BackupRequest, ConnectContainerRequest, ConnectContainerResponse, Counter,
     ExplainRequest, ExplainResponse, FindTaskRequest, FindTaskResponse, InfoRequest, InfoResponse,
     InitRequest, InitResponse, JoinClusterRequest, JoinClusterResponse, LeaveRequest,
     LeaveResponse, ListOwnTasksRequest, ListOwnTasksResponse, LocalState, PrepareContainerRequest,
-    PrepareContainerResponse, RestoreRequest, RestoreResponse, TraceEvent, TraceRequest,
-    TrafficRequest, TrafficResponse, UnlockRequest, UnlockResponse,
+    PrepareContainerResponse, ReadOwnLogsRequest, RestoreRequest, RestoreResponse,
+    SignalOwnTaskRequest, SignalOwnTaskResponse, StopOwnTaskRequest, StopOwnTaskResponse,
+    SubscribeLogsResponse, TraceEvent, TraceRequest, TrafficRequest, TrafficResponse,
+    UnlockRequest, UnlockResponse,
 };
 use shoal_cli::sentence::sentence;
-use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status, Streaming};
 use tracing::warn;
 
@@ -40,6 +42,23 @@ impl Local {
         containers.ok_or_else(|| {
             Status::not_found("this node is in no cluster, and has none of its networks")
         })
+    }
+
+    fn tasks(&self) -> Result<TaskAccess, Status> {
+        self.cluster.look().tasks.ok_or_else(|| {
+            Status::unavailable("this node's agent does not run: `shoal info` says why")
+        })
+    }
+}
+
+/// Why a task cannot be reached.
+fn of_task(error: &AccessError) -> Status {
+    let text = error.to_string();
+    match error {
+        AccessError::Unknown(_) => Status::not_found(text),
+        AccessError::NotRunning(_) => Status::failed_precondition(text),
+        AccessError::Signal(_) => Status::invalid_argument(text),
+        AccessError::Executor(_) => Status::internal(text),
     }
 }
 
@@ -181,12 +200,46 @@ impl Service for Local {
 
     async fn list_own_tasks(
         &self,
-        _: Request<ListOwnTasksRequest>,
+        request: Request<ListOwnTasksRequest>,
     ) -> Result<Response<ListOwnTasksResponse>, Status> {
-        let cluster = self.cluster.clone();
-        let tasks = tokio::task::spawn_blocking(move || cluster.own_tasks()).await;
-        let tasks = tasks.map_err(|error| Status::internal(error.to_string()))?;
-        Ok(Response::new(ListOwnTasksResponse { tasks }))
+        let (cluster, request) = (self.cluster.clone(), request.into_inner());
+        let tasks = tokio::task::spawn_blocking(move || cluster.own_tasks(request)).await;
+        tasks.map(Response::new).map_err(|error| Status::internal(error.to_string()))
+    }
+
+    type ReadOwnLogsStream =
+        Pin<Box<dyn Stream<Item = Result<SubscribeLogsResponse, Status>> + Send>>;
+
+    async fn read_own_logs(
+        &self,
+        request: Request<ReadOwnLogsRequest>,
+    ) -> Result<Response<Self::ReadOwnLogsStream>, Status> {
+        let ReadOwnLogsRequest { task_id, options } = request.into_inner();
+        let pieces = self.tasks()?.logs(&task_id, &options.unwrap_or_default());
+        Ok(Response::new(Box::pin(pieces.map_err(|error| of_task(&error))?.map(Ok))))
+    }
+
+    async fn stop_own_task(
+        &self,
+        request: Request<StopOwnTaskRequest>,
+    ) -> Result<Response<StopOwnTaskResponse>, Status> {
+        let StopOwnTaskRequest { task_id, signal, timeout_ns } = request.into_inner();
+        let (signal, grace) =
+            ((signal != 0).then_some(signal), timeout_ns.map(Duration::from_nanos));
+        let tasks = self.tasks()?;
+        // The task is killed after its grace period, also if the caller does not wait that long.
+        let stopped = to_its_end(async move { Ok(tasks.stop(&task_id, signal, grace).await) });
+        stopped.await?.map_err(|error| of_task(&error))?;
+        Ok(Response::new(StopOwnTaskResponse {}))
+    }
+
+    async fn signal_own_task(
+        &self,
+        request: Request<SignalOwnTaskRequest>,
+    ) -> Result<Response<SignalOwnTaskResponse>, Status> {
+        let SignalOwnTaskRequest { task_id, signal } = request.into_inner();
+        self.tasks()?.signal(&task_id, signal).await.map_err(|error| of_task(&error))?;
+        Ok(Response::new(SignalOwnTaskResponse {}))
     }
 
     async fn prepare_container(

@@ -28,6 +28,13 @@ impl Cluster {
     /// This node is in a cluster, or in none where it should be; the machine lacks what a member
     /// needs; the cluster is not one that can be. Nothing is left of a new one then.
     pub async fn init(&self, request: InitRequest) -> anyhow::Result<InitResponse> {
+        let answer = self.found_or_force(request).await?;
+        // After the change: the agent may need a new certificate first, which is another one.
+        self.settle(&answer.node_id).await;
+        Ok(answer)
+    }
+
+    async fn found_or_force(&self, request: InitRequest) -> anyhow::Result<InitResponse> {
         let _changing = self.change().await?;
         let wishes = AddressRequest {
             availability: availability(request.availability)?,
@@ -45,7 +52,9 @@ impl Cluster {
             ),
             None => self.found(request, wishes).await,
             Some(_) if there.locked && request.force_new_cluster => anyhow::bail!(LOCKED),
-            Some(record) if request.force_new_cluster => self.force(record, wishes).await,
+            Some(record) if request.force_new_cluster => {
+                self.force(record, wishes, request.spec.is_some_and(|spec| spec.autolock)).await
+            }
             Some(record) if record.phase == Phase::Restored => anyhow::bail!(
                 "This node has a restored state: go on from it by \"shoal init \
                  --force-new-cluster\", or drop it by \"shoal leave\"."
@@ -130,7 +139,14 @@ impl Cluster {
     }
 
     /// Makes this manager the only one. Tasks and packets go on meanwhile.
-    async fn force(&self, record: Record, wishes: AddressRequest) -> anyhow::Result<InitResponse> {
+    ///
+    /// * `autolock` - turns it on; a cluster that has it keeps it in any case.
+    async fn force(
+        &self,
+        record: Record,
+        wishes: AddressRequest,
+        autolock: bool,
+    ) -> anyhow::Result<InitResponse> {
         if record.role != Role::Manager || record.phase == Phase::Joining {
             return Err(anyhow::anyhow!(Behind::Worker.refusal().message().to_owned()));
         }
@@ -139,7 +155,15 @@ impl Cluster {
             Phase::Restored => self.force_restored(record).await?,
             _ => self.force_running(record).await?,
         };
-        self.answer(&record).await
+        let manager = self.manager().await.context("the manager of this node does not run")?;
+        manager.joined(super::member::LET_IN).await?;
+        self.0.gate.set(Behind::Manager(manager.local_services()));
+        if autolock {
+            let remedy = "the new cluster runs, but may not be locked: use \"shoal update \
+                          --autolock=true\", then \"shoal unlock-key\"";
+            self.turn_autolock_on(&manager).await.context(remedy)?;
+        }
+        Self::answer(&manager, &record).await
     }
 
     /// A membership that goes on, with what the operator says about its addresses now.
@@ -249,10 +273,7 @@ impl Cluster {
     }
 
     /// What the command line tells: where others join now.
-    async fn answer(&self, record: &Record) -> anyhow::Result<InitResponse> {
-        let manager = self.manager().await.context("the manager of this node does not run")?;
-        manager.joined(super::member::LET_IN).await?;
-        self.0.gate.set(Behind::Manager(manager.local_services()));
+    async fn answer(manager: &Manager, record: &Record) -> anyhow::Result<InitResponse> {
         let mut control = ControlClient::new(manager.local_services());
         let cluster = control.get_cluster(GetClusterRequest {}).await?.into_inner().cluster;
         let cluster = cluster.context("the manager does not know its cluster")?;

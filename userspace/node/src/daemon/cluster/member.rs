@@ -241,6 +241,7 @@ impl Cluster {
             let mut seen = self.seen();
             seen.kernel = Some(agent.kernel());
             seen.attached_containers = agent.attached_containers();
+            seen.tasks = Some(agent.tasks());
             seen.ways = Some(agent.ways());
             seen.peers = Some(agent.peers());
             seen.alone_since = Some(agent.alone_since());
