@@ -2,8 +2,9 @@
 //!
 //! A constraint is a key, `==` or `!=`, and a value. The whole value is compared, without regard to
 //! case, and all constraints of a list must hold. If the node lacks what the key names, the value
-//! is empty: `==` fails and `!=` holds. No node meets an unknown key: whoever writes one is told
-//! ([`known`]), and a spec that has one from before stays readable.
+//! is empty: `==` fails and `!=` holds. `node.labels.jobs==` asks for a label without a value. No
+//! node meets an unknown key: whoever writes one is told ([`known`]), and a spec that has one from
+//! before stays readable.
 //!
 //! This file also reads the other two things of a node that placement needs: its platform, and the
 //! value that tasks are spread over.
@@ -39,7 +40,7 @@ pub enum InvalidConstraint {
         /// As given, without the blanks around it.
         key: String,
     },
-    /// The value is empty, or has a character that is reserved for future operators.
+    /// The value is empty, and not a label's, or has a character that future operators may need.
     #[error("value '{value}' is invalid")]
     Value {
         /// As given, without the blanks around it.
@@ -100,6 +101,11 @@ pub fn known(texts: &[String]) -> Result<(), InvalidConstraint> {
     Ok(())
 }
 
+/// Whether a constraint asks for a label without a value.
+pub(crate) fn has_empty_value(text: &str) -> bool {
+    Constraint::parse(text).is_ok_and(|constraint| constraint.value.is_empty())
+}
+
 /// Whether the node meets all constraints.
 #[must_use]
 pub fn matches(constraints: &[Constraint], node: &Node) -> bool {
@@ -136,10 +142,10 @@ impl Constraint {
         if !is_key(key) {
             return Err(InvalidConstraint::Key { key: key.to_owned() });
         }
-        if value.is_empty() || !value.chars().all(is_of_value) {
+        let mut key = Key::parse(key);
+        if (value.is_empty() && !key.is_label()) || !value.chars().all(is_of_value) {
             return Err(InvalidConstraint::Value { value: value.to_owned() });
         }
-        let mut key = Key::parse(key);
         if let Key::Ip(range) = &mut key {
             *range = Range::parse(value);
         }
@@ -153,7 +159,7 @@ impl Constraint {
             Key::Ip(None) | Key::Unknown => return false,
             Key::Ip(Some(range)) => own.parse().is_ok_and(|addr| range.contains(addr)),
             Key::Arch => same || common_arch(&self.value.to_ascii_lowercase()) == common_arch(own),
-            _ => same,
+            _ => same && self.key.find(node).is_some(),
         };
         met == self.equal
     }
@@ -162,19 +168,23 @@ impl Constraint {
 impl Key {
     /// The node's value for this key; empty if it has none.
     fn value<'n>(&self, node: &'n Node) -> &'n str {
+        self.find(node).unwrap_or_default()
+    }
+
+    fn find<'n>(&self, node: &'n Node) -> Option<&'n str> {
         let description = node.description.as_ref();
         let value = match self {
             Self::Id => Some(&node.id),
             Self::Hostname => description.map(|it| &it.hostname),
             Self::Ip(_) => node.status.as_ref().map(|status| &status.addr),
-            Self::Role => return if node.is_manager() { "manager" } else { "worker" },
+            Self::Role => return Some(if node.is_manager() { "manager" } else { "worker" }),
             Self::Os => description.map(|it| &it.os),
             Self::Arch => description.map(|it| &it.arch),
             Self::NodeLabel(name) => node.spec.as_ref().and_then(|spec| spec.labels.get(name)),
             Self::EngineLabel(name) => description.and_then(|it| it.labels.get(name)),
             Self::Unknown => None,
         };
-        value.map_or("", String::as_str)
+        value.map(String::as_str)
     }
 
     fn is_label(&self) -> bool {

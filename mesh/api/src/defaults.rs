@@ -54,7 +54,7 @@ impl RestartPolicy {
     /// The time within which restarts are counted; `None` if all count.
     #[must_use]
     pub fn window(&self) -> Option<Duration> {
-        (self.window_ns != 0).then(|| Duration::from_nanos(self.window_ns))
+        self.window_ns.filter(|window_ns| *window_ns != 0).map(Duration::from_nanos)
     }
 
     /// How often a task may be restarted within the window; `None` if there is no limit.
@@ -95,6 +95,27 @@ impl ServiceMode {
 }
 
 impl TaskSpec {
+    /// The spec without what clients send though it says nothing, for comparing.
+    #[must_use]
+    pub fn normalized(mut self) -> Self {
+        if let Some(container) = &mut self.container {
+            drop_default(&mut container.dns);
+            drop_default(&mut container.healthcheck);
+            container.privileges.take_if(|privileges| privileges.is_default());
+            container.mounts.iter_mut().for_each(|mount| drop_default(&mut mount.propagation));
+        }
+        if let Some(resources) = &mut self.resources {
+            drop_default(&mut resources.limits);
+            drop_default(&mut resources.reservations);
+        }
+        if let Some(restart) = &mut self.restart {
+            drop_default(&mut restart.window_ns);
+        }
+        drop_default(&mut self.resources);
+        drop_default(&mut self.log_driver);
+        self
+    }
+
     /// The restart policy: whether and when an ended task is replaced.
     #[must_use]
     pub fn restart_policy(&self) -> RestartPolicy {
@@ -161,7 +182,9 @@ impl ServiceSpec {
                 container.stop_grace_period_ns.get_or_insert_with(|| nanos(STOP_GRACE_PERIOD));
                 container.dns.get_or_insert_default();
             }
-            task.resources.get_or_insert_default();
+            let resources = task.resources.get_or_insert_default();
+            resources.limits.get_or_insert_default();
+            resources.reservations.get_or_insert_default();
             task.placement.get_or_insert_default();
             task.restart
                 .get_or_insert_default()
@@ -210,6 +233,10 @@ impl Service {
     pub fn job_iteration(&self) -> u64 {
         self.job_status.map_or(0, |job| job.iteration)
     }
+}
+
+fn drop_default<T: Default + PartialEq>(field: &mut Option<T>) {
+    field.take_if(|value| *value == T::default());
 }
 
 /// For defaults only, all of which fit in 584 years.

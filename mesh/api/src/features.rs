@@ -3,7 +3,7 @@
 //! An older manager drops fields that it does not know, and an older agent ignores them. So the
 //! managers refuse an option until every node has its level.
 
-use crate::{ClusterSpec, Node, ServiceSpec};
+use crate::{ClusterSpec, NetworkAttachmentConfig, Node, ServiceSpec, constraint};
 
 /// The level of this release.
 pub const LEVEL: u32 = 1;
@@ -24,6 +24,12 @@ impl Feature {
     /// `service rebalance`.
     pub const REBALANCE: Self = Self { name: "service rebalance", level: 1 };
     const RESCHEDULE_AFTER: Self = Self { name: "--reschedule-after", level: 1 };
+    /// Devices of a task.
+    pub const DEVICES: Self = Self { name: "--device", level: 1 };
+    const PRIVILEGES: Self = Self { name: "--security-opt", level: 1 };
+    const API_READ_ONLY: Self = Self { name: "the label shoal.api=read-only", level: 1 };
+    const BRIDGE: Self = Self { name: "the network bridge", level: 1 };
+    const EMPTY_LABEL: Self = Self { name: "a constraint on an empty label", level: 1 };
     const RAFT_TIMING: Self = Self { name: "setting Raft's timing", level: 1 };
     const HEALTH_PORT: Self = Self { name: "--health-port", level: 1 };
 
@@ -31,8 +37,27 @@ impl Feature {
     #[must_use]
     pub fn of_service(old: Option<&ServiceSpec>, new: &ServiceSpec) -> Option<Self> {
         let after = new.reschedule_after_ns();
+        let had: Vec<Self> = old.into_iter().flat_map(Self::used_by).collect();
         (after.is_some() && after != old.and_then(ServiceSpec::reschedule_after_ns))
             .then_some(Self::RESCHEDULE_AFTER)
+            .or_else(|| Self::used_by(new).find(|feature| !had.contains(feature)))
+    }
+
+    /// The features that a spec either uses or does not.
+    fn used_by(spec: &ServiceSpec) -> impl Iterator<Item = Self> {
+        let container = spec.task.as_ref().and_then(|task| task.container.as_ref());
+        let privileges = container.and_then(|container| container.privileges.as_ref());
+        let features = [
+            (Self::DEVICES, container.is_some_and(|it| !it.devices.is_empty())),
+            (Self::PRIVILEGES, privileges.is_some_and(|it| !it.is_default())),
+            (Self::API_READ_ONLY, container.is_some_and(|it| it.api_read_only)),
+            (Self::BRIDGE, spec.networks().iter().any(NetworkAttachmentConfig::is_bridge)),
+            (
+                Self::EMPTY_LABEL,
+                spec.constraints().iter().any(|it| constraint::has_empty_value(it)),
+            ),
+        ];
+        features.into_iter().filter(|(_, is_used)| *is_used).map(|(feature, _)| feature)
     }
 
     /// The same for the cluster's spec.

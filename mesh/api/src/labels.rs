@@ -3,6 +3,7 @@
 //!
 //! The option is a field of the spec, and only the field counts. A label is read when it is added
 //! or changed, so one that an older release stored changes nothing. Removing it resets the option.
+//! Only [`API`] is read on every write, so that no client's update can widen a task's rights.
 
 use crate::duration::nanos_or_never;
 use crate::validate::client_network;
@@ -10,6 +11,9 @@ use crate::{Affinity, ServiceSpec, Words as _, escape};
 
 /// Names the stack of a service, container, network, secret, config or volume.
 pub const STACK: &str = "com.docker.stack.namespace";
+
+/// Limits the Engine API of a task that mounts Docker's socket. It may be a container's label, too.
+pub const API: &str = "shoal.api";
 
 /// Why a label is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -64,7 +68,33 @@ pub const NAMES: [&str; 3] = [AFFINITY.name, ALLOW_FROM.name, RESCHEDULE_AFTER.n
 pub fn apply(spec: &mut ServiceSpec, stored: Option<&ServiceSpec>) -> Result<(), InvalidLabel> {
     AFFINITY.apply(spec, stored)?;
     ALLOW_FROM.apply(spec, stored)?;
-    RESCHEDULE_AFTER.apply(spec, stored)
+    RESCHEDULE_AFTER.apply(spec, stored)?;
+    api(spec)
+}
+
+/// Either label suffices to make the API read-only.
+fn api(spec: &mut ServiceSpec) -> Result<(), InvalidLabel> {
+    let Some(container) = spec.task.as_deref().and_then(|task| task.container.as_ref()) else {
+        return Ok(());
+    };
+    let mut read_only = false;
+    for value in [&spec.labels, &container.labels].into_iter().filter_map(|it| it.get(API)) {
+        match value.trim() {
+            "read-only" => read_only = true,
+            "full" => {}
+            _ => {
+                return Err(InvalidLabel::Value {
+                    name: "api",
+                    why: "use read-only or full".into(),
+                });
+            }
+        }
+    }
+    if container.api_read_only != read_only {
+        let task = spec.task.get_or_insert_default();
+        task.container.get_or_insert_default().api_read_only = read_only;
+    }
+    Ok(())
 }
 
 /// Reads `client-ip` or `none`.
@@ -156,6 +186,23 @@ mod tests {
             let stored = labelled(ServiceSpec::default(), "affinity", value);
             assert_eq!(applied(stored.clone(), Some(&stored)).unwrap(), stored);
         }
+    }
+
+    #[test]
+    fn the_api_is_read_only_while_either_label_says_so() {
+        let read_only = |of_service: &str, of_container: &str, was: bool| {
+            let mut spec = labelled(ServiceSpec::default(), "api", of_service);
+            let container = spec.task.get_or_insert_default().container.get_or_insert_default();
+            container.labels.insert(API.into(), of_container.into());
+            container.api_read_only = was;
+            let task = applied(spec.clone(), Some(&spec))?.task.unwrap().into_inner();
+            Ok::<_, String>(task.container.unwrap().api_read_only)
+        };
+        assert_eq!(read_only("read-only", "full", false), Ok(true));
+        assert_eq!(read_only("full", "read-only", false), Ok(true));
+        assert_eq!(read_only("full", "full", true), Ok(false));
+        let text = "invalid label shoal.api: use read-only or full";
+        assert_eq!(read_only("readonly", "full", false).unwrap_err(), text);
     }
 
     #[test]

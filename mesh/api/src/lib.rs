@@ -7,6 +7,7 @@
 mod cluster;
 pub mod constraint;
 pub mod defaults;
+mod devices;
 pub mod duration;
 pub mod escape;
 pub mod events;
@@ -16,11 +17,13 @@ pub mod id;
 pub mod labels;
 pub mod limits;
 pub mod linux;
+pub mod names;
 mod network;
 mod network_members;
 mod objects;
 pub mod pieces;
 mod ports;
+mod privileges;
 mod reference;
 mod secrets;
 mod shared;
@@ -31,6 +34,7 @@ pub mod time;
 pub mod token;
 mod unschedulable;
 pub mod validate;
+mod volume;
 mod words;
 
 /// The messages and services of `proto/shoal/v1`, as `cargo xtask build-protos` writes them.
@@ -49,7 +53,7 @@ pub mod v1 {
 pub use cluster::{ADDRESS_POOL, REMOVED_NODE, SUBNET_SIZE, TASK_HISTORY};
 pub use files::FileKind;
 pub use network::{
-    HOST_GATEWAY, MTU_OPTION, OTHER_FAMILY, Predefined, VNI_MAX, VNI_MIN, ipv4_of, ipv6_of,
+    BRIDGE, HOST_GATEWAY, MTU_OPTION, OTHER_FAMILY, Predefined, VNI_MAX, VNI_MIN, ipv4_of, ipv6_of,
 };
 pub use network_members::Everybody;
 pub use objects::DATA_PATH_PORT;

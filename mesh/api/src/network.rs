@@ -15,6 +15,10 @@ use crate::{
 /// Stands for an address of the task's own host in its lines of /etc/hosts.
 pub const HOST_GATEWAY: &str = "host-gateway";
 
+/// Docker's default network of a node. A task on it reaches the outside and no task by name, like
+/// one on no network. Unlike the [`Predefined`] ones, it goes with other networks and with ports.
+pub const BRIDGE: &str = "bridge";
+
 /// How managers begin to refuse a node whose data-path address is of the other IP family.
 pub const OTHER_FAMILY: &str = "all nodes need data path addresses of one IP family";
 
@@ -64,6 +68,13 @@ impl Predefined {
 }
 
 impl Network {
+    /// What the name [`BRIDGE`] stands for, unless an overlay network has it. No list shows it.
+    #[must_use]
+    pub fn bridge() -> Self {
+        let spec = NetworkSpec { name: BRIDGE.into(), ..NetworkSpec::default() };
+        Self { id: BRIDGE.into(), spec: Some(spec), ..Self::default() }
+    }
+
     /// Which predefined network it is, if it is one.
     #[must_use]
     pub fn predefined(&self) -> Option<Predefined> {
@@ -76,6 +87,7 @@ impl Network {
         match self.predefined() {
             Some(Predefined::Host) => "host",
             Some(Predefined::None) => "null",
+            None if self.id == BRIDGE => BRIDGE,
             None => "overlay",
         }
     }
@@ -83,7 +95,7 @@ impl Network {
     /// `swarm`, or `local` if each node has its own.
     #[must_use]
     pub fn scope(&self) -> &'static str {
-        if self.predefined().is_some() { "local" } else { "swarm" }
+        if self.predefined().is_some() || self.id == BRIDGE { "local" } else { "swarm" }
     }
 
     /// The spec's name; empty while there is no spec.
@@ -153,6 +165,14 @@ impl NetworkSpec {
     #[must_use]
     pub fn mtu(&self) -> Option<u32> {
         self.options.get(MTU_OPTION)?.parse().ok()
+    }
+}
+
+impl NetworkAttachmentConfig {
+    /// Whether it names [`BRIDGE`], on which a task needs no address.
+    #[must_use]
+    pub fn is_bridge(&self) -> bool {
+        self.target == BRIDGE
     }
 }
 

@@ -3,7 +3,7 @@
 //! A telephone server publishes ten thousand ports. With an entry for each, its spec would be too
 //! large, and every task has a copy of the ports.
 
-use crate::{PortConfig, ServiceSpec};
+use crate::{EndpointSpec, PortConfig, ServiceSpec};
 
 /// So many ports in a row become one entry. Fewer stay apart, because clients and nodes of releases
 /// before 0.2 read only the first port of a range.
@@ -63,6 +63,27 @@ impl PortConfig {
             && other.published_port != 0
             && self.nth(self.ports()) == other.nth(0)
     }
+}
+
+impl EndpointSpec {
+    /// The name that the user gave a single port, whose published port the cluster may have chosen.
+    #[must_use]
+    pub fn port_name(&self, port: PortConfig) -> &str {
+        let mut asked = [port, PortConfig { published_port: 0, ..port }].into_iter();
+        asked.find_map(|port| self.port_names.get(&name_key(port))).map_or("", String::as_str)
+    }
+
+    /// Adds a single port with its name, which may be empty.
+    pub fn push_port(&mut self, port: PortConfig, name: &str) {
+        if !name.is_empty() {
+            self.port_names.insert(name_key(port), name.to_owned());
+        }
+        self.ports.push(port);
+    }
+}
+
+fn name_key(port: PortConfig) -> String {
+    format!("{}:{}/{}", port.published_port, port.target_port, port.protocol().word())
 }
 
 impl ServiceSpec {

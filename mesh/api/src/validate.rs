@@ -9,23 +9,29 @@ use prost::Message;
 
 pub use self::cluster::{CLUSTER_NAME, address_pools, cluster_spec, node_description, node_spec};
 pub use self::container::InvalidContainer;
+pub use self::devices::{InvalidDevice, InvalidPrivileges, device};
 pub use self::endpoint::{ALLOW_FROM_MAX, InvalidEndpoint, client_network};
 pub use self::files::{InvalidFile, file_spec};
 pub use self::mounts::InvalidMount;
 pub(crate) use self::mounts::plain as plain_path;
 pub use self::network::{InvalidNetwork, network_spec};
 pub use self::task::InvalidTask;
+pub use self::warnings::{Warning, network_warnings, service_warnings};
 use crate::limits::{MOST_BACKENDS, MOST_NODES};
 use crate::template::{self, TemplateError};
-use crate::{ServiceMode, ServiceSpec, TaskSpec, escape};
+use crate::{
+    BRIDGE, NetworkAttachmentConfig, Predefined, ServiceMode, ServiceSpec, TaskSpec, escape,
+};
 
 mod cluster;
 mod container;
+mod devices;
 mod endpoint;
 mod files;
 mod mounts;
 mod network;
 mod task;
+mod warnings;
 
 /// Why a spec is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -73,12 +79,6 @@ pub enum Invalid {
     /// Jobs are not updated: each change starts a new run.
     #[error("Jobs may not have an update config")]
     JobUpdate,
-    /// As [`Invalid::JobUpdate`].
-    #[error("Jobs may not have a rollback config")]
-    JobRollback,
-    /// In global modes every node has one task.
-    #[error("replicas-max-per-node can only be used with replicated or replicated-job mode")]
-    MaxReplicas,
     /// Only replicated jobs can limit how many tasks run at a time.
     #[error("max-concurrent can only be used with replicated-job mode")]
     MaxConcurrent,
@@ -241,8 +241,9 @@ pub fn attached_container(name: &str, spec: &TaskSpec) -> Result<(), Invalid> {
     if spec.networks.is_empty() {
         return Err(InvalidNetwork::NoTarget.into());
     }
-    if let Some(network) = spec.predefined_network() {
-        return Err(InvalidNetwork::Predefined { name: network.name() }.into());
+    let bridge = spec.networks.iter().any(NetworkAttachmentConfig::is_bridge).then_some(BRIDGE);
+    if let Some(name) = spec.predefined_network().map(Predefined::name).or(bridge) {
+        return Err(InvalidNetwork::Predefined { name }.into());
     }
     Ok(network::attachments(&spec.networks)?)
 }
@@ -264,15 +265,11 @@ fn mode(spec: &ServiceSpec) -> Result<(), Invalid> {
     if mode.is_job() && spec.update.is_some() {
         return Err(Invalid::JobUpdate);
     }
-    if mode.is_job() && spec.rollback.is_some() {
-        return Err(Invalid::JobRollback);
-    }
     if mode != ServiceMode::ReplicatedJob && spec.max_concurrent.is_some() {
         return Err(Invalid::MaxConcurrent);
     }
     if mode.is_global() {
-        let limited = spec.placement().is_some_and(|placement| placement.max_replicas != 0);
-        return if limited { Err(Invalid::MaxReplicas) } else { Ok(()) };
+        return Ok(());
     }
     let max = if spec.is_reachable() { MAX_BACKENDS } else { MAX_REPLICAS };
     if spec.replicas > max {

@@ -1,8 +1,9 @@
 //! Docker's names for the values of enums: one table for flags, Compose files and JSON.
 
 use crate::{
-    Affinity, BindPropagation, EndpointMode, FailureAction, MountType, NodeAvailability, NodeRole,
-    NodeState, Protocol, PublishMode, RestartCondition, ServiceMode, UpdateOrder, UpdateState,
+    Affinity, AppArmorMode, BindPropagation, EndpointMode, FailureAction, MountType,
+    NodeAvailability, NodeRole, NodeState, Protocol, PublishMode, RestartCondition, SeccompMode,
+    ServiceMode, UpdateOrder, UpdateState,
 };
 
 /// An enum whose values have names.
@@ -41,6 +42,7 @@ macro_rules! words {
 
 words! {
     Affinity "affinity" { None = "none", ClientIp = "client-ip" }
+    AppArmorMode "AppArmor mode" { Default = "default", Disabled = "disabled" }
     BindPropagation "bind propagation" {
         Rprivate = "rprivate", Private = "private",
         Rshared = "rshared", Shared = "shared",
@@ -55,6 +57,7 @@ words! {
     Protocol "protocol" { Tcp = "tcp", Udp = "udp" }
     PublishMode "publish mode" { Ingress = "ingress", Host = "host" }
     RestartCondition "RestartCondition" { Any = "any", OnFailure = "on-failure", None = "none" }
+    SeccompMode "seccomp mode" { Default = "default", Unconfined = "unconfined", Custom = "custom" }
     ServiceMode "mode" {
         Replicated = "replicated", Global = "global",
         ReplicatedJob = "replicated-job", GlobalJob = "global-job",

@@ -302,7 +302,8 @@ fn networks_of(store: &Store, task: &Task) -> Vec<Id> {
     };
     let ingress = (!task.ports.is_empty()).then(|| id(store.ingress_network()));
     let others = task.spec.as_ref().map_or(&[][..], |spec| &spec.networks);
-    ingress.into_iter().chain(others.iter().map(|it| id(store.network_named(&it.target)))).collect()
+    let others = others.iter().filter(|it| !it.is_bridge());
+    ingress.into_iter().chain(others.map(|it| id(store.network_named(&it.target)))).collect()
 }
 
 /// Whether a task is that of a container which has got its first networks, and has not ended.

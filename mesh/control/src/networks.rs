@@ -144,8 +144,12 @@ fn check_unused(store: &Store, network: &Network) -> Result<(), Refusal> {
 }
 
 fn is_on(store: &Store, spec: &ServiceSpec, network: &Network) -> bool {
-    let mut targets = spec.networks().iter().filter_map(|it| store.network_named(&it.target));
-    targets.any(|target| target.id == network.id)
+    overlays(spec).filter_map(|target| store.network_named(target)).any(|it| it.id == network.id)
+}
+
+/// The ids or names of a service's networks that the store must have.
+fn overlays(spec: &ServiceSpec) -> impl Iterator<Item = &String> {
+    spec.networks().iter().filter(|it| !it.is_bridge()).map(|it| &it.target)
 }
 
 fn find<'s>(store: &'s Store, target: &str) -> Result<&'s Arc<Network>, Refusal> {
@@ -260,7 +264,7 @@ fn choose(
     if spec.predefined_network().is_some() {
         return Ok(chosen);
     }
-    for target in spec.networks().iter().map(|it| &it.target) {
+    for target in overlays(spec) {
         let network = find(store, target)?;
         if network.is_ingress() {
             return Err(Refusal::IngressNetworkNamed { name: network.name().to_owned() });

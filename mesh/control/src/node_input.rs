@@ -10,8 +10,8 @@ use shoal_api::escape::{terminal, terminal_lines, truncated};
 use shoal_api::generic_resource::Value;
 use shoal_api::validate::{self, Invalid, NAME_BYTES};
 use shoal_api::{
-    ContainerSpec, DnsConfig, GenericResource, JoinRequest, NodeDescription, NodeSpec,
-    SessionRequest, TaskSpec, TaskStatus,
+    ContainerSpec, DnsConfig, GenericResource, JoinRequest, NetworkAttachmentConfig,
+    NodeDescription, NodeSpec, SessionRequest, TaskSpec, TaskStatus,
 };
 
 /// Longest text in a task's status, in bytes. A batch must have room for some hundred reports.
@@ -95,9 +95,14 @@ pub(crate) fn attached_spec(stated: &TaskSpec) -> TaskSpec {
         }),
         ..ContainerSpec::default()
     });
+    let network = |stated: &NetworkAttachmentConfig| NetworkAttachmentConfig {
+        target: stated.target.clone(),
+        aliases: stated.aliases.clone(),
+        ..NetworkAttachmentConfig::default()
+    };
     TaskSpec {
         attached_container: stated.attached_container.clone(),
-        networks: stated.networks.clone(),
+        networks: stated.networks.iter().map(network).collect(),
         container,
         ..TaskSpec::default()
     }

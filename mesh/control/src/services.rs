@@ -10,7 +10,7 @@ use shoal_api::id::IdSource;
 use shoal_api::validate::Invalid;
 use shoal_api::{
     ContainerSpec, CreateServiceRequest, JobStatus, Reference, RemoveServiceRequest, Service,
-    ServiceSpec, UpdateServiceRequest, UpdateState, UpdateStatus, labels, validate,
+    ServiceSpec, UpdateServiceRequest, UpdateState, UpdateStatus, labels, names, validate,
 };
 
 use crate::answer::WriteAnswer;
@@ -26,6 +26,9 @@ pub(crate) fn create(
     request: CreateServiceRequest,
 ) -> Result<WriteAnswer, Refusal> {
     let mut spec = request.spec.ok_or(Refusal::Empty)?;
+    if spec.name.is_empty() {
+        spec.name = free_name(draft, ids);
+    }
     spec.join_ports();
     labels::apply(&mut spec, None).map_err(Invalid::from)?;
     validate::service_spec(&spec)?;
@@ -52,6 +55,14 @@ pub(crate) fn create(
         ..Service::default()
     });
     Ok(WriteAnswer::Service(id))
+}
+
+/// A random name that no service has.
+fn free_name(store: &Store, ids: &mut IdSource) -> String {
+    let name = names::of(ids.next_u64());
+    let numbered = (2_u64..).map(|number| format!("{name}{number}"));
+    let mut candidates = std::iter::once(name.clone()).chain(numbered);
+    candidates.find(|name| store.service_by_name(name).is_none()).expect("numbers do not end")
 }
 
 /// Gives a service another spec. A rollback exchanges the present spec and the previous one.

@@ -3,8 +3,10 @@
 use shoal_api::FileReference;
 
 use crate::convert::{List, NeverNull, Optional, mirror, unless};
+use crate::device::{Device, Devices};
 use crate::error::{Error, refuse};
 use crate::mount::Mount;
+use crate::privileges::Privileges;
 use crate::{Rest, Texts, object};
 
 /// The default permissions of a secret or config, which clients send explicitly.
@@ -22,9 +24,11 @@ mirror! {
         dir: String = "Dir", compose "working_dir";
         user: String = "User", compose "user";
         groups: Vec<String> = "Groups", compose "group_add";
+        privileges: Option<Privileges> = "Privileges", via Optional;
         init: Option<bool> = "Init", compose "init";
         stop_signal: String = "StopSignal", compose "stop_signal";
         tty: bool = "TTY", compose "tty";
+        open_stdin: bool = "OpenStdin", compose "stdin_open";
         read_only: bool = "ReadOnly", compose "read_only";
         mounts: Vec<Mount> = "Mounts", via List;
         stop_grace_period_ns: Option<u64> = "StopGracePeriod";
@@ -38,13 +42,11 @@ mirror! {
         cap_drop: Vec<String> = "CapabilityDrop", since 41, compose "cap_drop";
         ulimits: Vec<Ulimit> = "Ulimits", via List, since 41;
         oom_score_adj: i32 = "OomScoreAdj", since 46, compose "oom_score_adj";
+        devices: Option<Vec<Device>> = "Devices", via Devices;
     }
-    docker_only {
-        open_stdin: bool = "OpenStdin" => false;
-        isolation: String = "Isolation" => "default".into();
-    }
-    // The registry login comes in a header, and is never shown.
-    stored_only { pull_options }
+    docker_only { isolation: String = "Isolation" => "default".into(); }
+    // The registry login comes in a header, and is never shown. A label sets the other.
+    stored_only { pull_options, api_read_only }
     check check_container;
 
     /// A health check.
@@ -122,7 +124,6 @@ file_reference!(SecretReference, "secret", "SecretID", "SecretName");
 file_reference!(ConfigReference, "config", "ConfigID", "ConfigName");
 
 fn check_container(spec: &ContainerSpec) -> Result<(), Error> {
-    refuse(&spec.rest, "ContainerSpec", &["Privileges", "CredentialSpec"])?;
     match spec.isolation.as_str() {
         "" | "default" => Ok(()),
         _ => Err(Error::Unsupported("ContainerSpec.Isolation is for Windows nodes".into())),

@@ -52,7 +52,7 @@ pub(crate) trait Adapter<S, J> {
 
 /// Adapter for a list of objects.
 pub(crate) struct List;
-/// Adapter for an object that may be missing.
+/// Adapter for an object that may be missing. An empty one is kept, since clients compare.
 pub(crate) struct Optional;
 /// Like [`Optional`], but a missing object is shown as an empty one: users' templates look into it.
 pub(crate) struct NeverNull;
@@ -67,16 +67,13 @@ impl<S: TryFrom<J, Error = Error>, J: From<S>> Adapter<Vec<S>, Vec<J>> for List 
     }
 }
 
-impl<S, J: From<S>> Adapter<Option<S>, Option<J>> for Optional
-where
-    S: TryFrom<J, Error = Error> + Default + PartialEq,
-{
+impl<S: TryFrom<J, Error = Error>, J: From<S>> Adapter<Option<S>, Option<J>> for Optional {
     fn to_json(stored: Option<S>) -> Option<J> {
         stored.map(J::from)
     }
 
     fn to_stored(json: Option<J>) -> Result<Option<S>, Error> {
-        Ok(json.map(S::try_from).transpose()?.and_then(non_default))
+        json.map(S::try_from).transpose()
     }
 }
 
@@ -89,7 +86,7 @@ where
     }
 
     fn to_stored(json: Option<J>) -> Result<Option<S>, Error> {
-        Optional::to_stored(json)
+        Ok(json.map(S::try_from).transpose()?.and_then(non_default))
     }
 }
 

@@ -3,8 +3,8 @@
 use shoal_api as cluster;
 use shoal_api::{Affinity, EndpointMode, PortConfig, Protocol, PublishMode};
 
-use crate::convert::{Adapter as _, List, mirror, non_default};
-use crate::{Error, Rest, object};
+use crate::convert::{Adapter as _, mirror, non_default};
+use crate::{Error, Rest, Texts, object};
 
 object! {
     /// How clients reach a service. `Affinity` and `AllowFrom` are Shoal's own.
@@ -24,6 +24,7 @@ mirror! {
         published_port: u32 = "PublishedPort", compose "published";
         publish_mode: String = "PublishMode", via PublishMode, compose "mode";
     }
+    // The endpoint holds it.
     docker_only { name: String = "Name" => String::new(); }
     // `ports` lists each port of a range.
     stored_only { count }
@@ -33,10 +34,11 @@ mirror! {
 impl EndpointSpec {
     pub(crate) fn of(spec: cluster::EndpointSpec) -> Self {
         let affinity = non_default(spec.affinity()).map(|it| it.word().to_owned());
-        let cluster::EndpointSpec { ports, mode, affinity: _, allow_from } = spec;
+        let ports = named(&spec.ports, &spec);
+        let cluster::EndpointSpec { mode, allow_from, affinity: _, ports: _, port_names: _ } = spec;
         Self {
             mode: EndpointMode::to_json(mode),
-            ports: self::ports(&ports),
+            ports,
             affinity,
             allow_from: non_default(allow_from),
             rest: Rest::new(),
@@ -50,12 +52,18 @@ impl EndpointSpec {
     ) -> Result<cluster::EndpointSpec, Error> {
         let Self { mode, ports, affinity, allow_from, rest: _ } = self;
         let stored = stored.cloned().unwrap_or_default();
-        Ok(cluster::EndpointSpec {
+        let mut spec = cluster::EndpointSpec {
             affinity: affinity.map_or(Ok(stored.affinity), Affinity::to_stored)?,
-            ports: List::to_stored(ports)?,
             mode: EndpointMode::to_stored(mode)?,
             allow_from: allow_from.unwrap_or(stored.allow_from),
-        })
+            ports: Vec::new(),
+            port_names: Texts::new(),
+        };
+        for mut port in ports {
+            let name = std::mem::take(&mut port.name);
+            spec.push_port(port.try_into()?, &name);
+        }
+        Ok(spec)
     }
 }
 
@@ -63,6 +71,18 @@ impl EndpointSpec {
 #[must_use]
 pub fn ports(ports: &[PortConfig]) -> Vec<Port> {
     cluster::single_ports(ports).map(Port::from).collect()
+}
+
+/// The same for the ports that a service has got, with the names that its spec gives them.
+#[must_use]
+pub fn service_ports(service: &cluster::Service) -> Vec<Port> {
+    let spec = service.spec.as_ref().and_then(|spec| spec.endpoint.as_ref());
+    spec.map_or_else(|| ports(&service.ports), |spec| named(&service.ports, spec))
+}
+
+fn named(ports: &[PortConfig], spec: &cluster::EndpointSpec) -> Vec<Port> {
+    let named = |port| Port { name: spec.port_name(port).to_owned(), ..Port::from(port) };
+    cluster::single_ports(ports).map(named).collect()
 }
 
 fn check_port(port: &Port) -> Result<(), Error> {

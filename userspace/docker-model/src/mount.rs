@@ -3,7 +3,7 @@
 use shoal_api as cluster;
 use shoal_api::{BindPropagation, MountType};
 
-use crate::convert::{Adapter as _, non_default, word};
+use crate::convert::{Adapter as _, non_default};
 use crate::error::{Error, refuse};
 use crate::{Rest, Texts, object};
 
@@ -63,8 +63,7 @@ impl From<cluster::Mount> for Mount {
             tmpfs_size_bytes: size,
             tmpfs_mode,
         } = mount;
-        let propagation =
-            non_default(propagation).map(BindPropagation::to_json).unwrap_or_default();
+        let propagation = propagation.map(BindPropagation::to_json).unwrap_or_default();
         let driver = non_default(Driver { name, options, rest: Rest::new() });
         let mode = tmpfs_mode.unwrap_or_default();
         Self {
@@ -97,15 +96,16 @@ impl TryFrom<Mount> for cluster::Mount {
         }
         let (bind, volume) = (bind.unwrap_or_default(), volume.unwrap_or_default());
         let (tmpfs, driver) = (tmpfs.unwrap_or_default(), volume.driver.unwrap_or_default());
-        let unsupported = ["CreateMountpoint", "ReadOnlyNonRecursive", "ReadOnlyForceRecursive"];
-        refuse(&bind.rest, "BindOptions", &unsupported)?;
+        // Swarm drops the other options of a bind mount, such as `CreateMountpoint`, too.
         refuse(&tmpfs.rest, "TmpfsOptions", &["Options"])?;
         Ok(Self {
-            r#type: word::<MountType>(&kind)?.into(),
+            r#type: MountType::to_stored(kind)?,
             source,
             target,
             read_only,
-            propagation: BindPropagation::to_stored(bind.propagation)?,
+            propagation: non_default(bind.propagation)
+                .map(BindPropagation::to_stored)
+                .transpose()?,
             non_recursive: bind.non_recursive,
             no_copy: volume.no_copy,
             driver: driver.name,

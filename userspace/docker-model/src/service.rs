@@ -94,6 +94,7 @@ impl From<cluster::ServiceSpec> for ServiceSpec {
             mode: _,
             replicas: _,
             max_concurrent: _,
+            schedule: _,
         } = spec;
         Self {
             name,
@@ -121,7 +122,12 @@ impl ServiceSpec {
         stored: Option<&cluster::ServiceSpec>,
     ) -> Result<cluster::ServiceSpec, Error> {
         let Self { name, labels, task, mode, update, rollback, networks, endpoint, rest: _ } = self;
+        let has_devices = task.container.as_ref().is_some_and(|it| it.devices.is_some());
         let mut task = cluster::TaskSpec::try_from(task)?;
+        let old = stored.and_then(|stored| stored.task.as_ref()?.container.as_ref());
+        if let Some((new, old)) = task.container.as_mut().zip(old).filter(|_| !has_devices) {
+            new.devices.clone_from(&old.devices);
+        }
         if task.networks.is_empty() {
             task.networks = List::to_stored(networks)?;
         }
@@ -140,6 +146,7 @@ impl ServiceSpec {
             max_concurrent,
             update,
             rollback,
+            schedule: None,
         };
         spec.set_reschedule_after_ns(stored.and_then(cluster::ServiceSpec::reschedule_after_ns));
         Ok(spec)

@@ -1,7 +1,7 @@
 //! The task template of a service: `TaskTemplate`.
 
 use shoal_api::generic_resource::Value;
-use shoal_api::{GenericResource, PlacementPreference, RestartCondition};
+use shoal_api::{GenericResource, PlacementPreference, ResourceRequirements, RestartCondition};
 
 use crate::container::ContainerSpec;
 use crate::convert::{Adapter, List, NeverNull, Optional, mirror};
@@ -13,7 +13,7 @@ mirror! {
     struct TaskSpec for TaskSpec {
         container: Option<ContainerSpec> = "ContainerSpec", via Required;
         restart: Option<RestartPolicy> = "RestartPolicy", via Optional;
-        resources: Option<Resources> = "Resources", via NeverNull;
+        resources: Option<Resources> = "Resources", via ShownResources;
         placement: Option<Placement> = "Placement", via NeverNull;
         networks: Vec<Attachment> = "Networks", via List;
         log_driver: Option<LogDriver> = "LogDriver", via Optional;
@@ -25,8 +25,8 @@ mirror! {
 
     /// Resource limits and reservations.
     struct Resources for ResourceRequirements {
-        limits: Option<Limits> = "Limits", via NeverNull;
-        reservations: Option<Reservations> = "Reservations", via NeverNull;
+        limits: Option<Limits> = "Limits", via Optional;
+        reservations: Option<Reservations> = "Reservations", via Optional;
         swap_bytes: Option<i64> = "SwapBytes", since 52;
         memory_swappiness: Option<i64> = "MemorySwappiness", since 52;
     }
@@ -50,7 +50,7 @@ mirror! {
         condition: String = "Condition", via RestartCondition, compose "condition";
         delay_ns: Option<u64> = "Delay";
         max_attempts: u64 = "MaxAttempts" always, compose "max_attempts";
-        window_ns: u64 = "Window";
+        window_ns: Option<u64> = "Window";
     }
 
     /// The nodes that a task may run on.
@@ -73,8 +73,8 @@ mirror! {
     struct Attachment for NetworkAttachmentConfig {
         target: String = "Target";
         aliases: Vec<String> = "Aliases";
+        driver_options: Texts = "DriverOpts";
     }
-    check check_attachment;
 
     /// The log driver and its options.
     struct LogDriver for LogDriver {
@@ -111,6 +111,9 @@ object! {
 
 /// Adapter for the container, which is stored even if it is empty.
 struct Required;
+/// Adapter for resources. Missing ones are shown with empty limits and reservations: users'
+/// templates look into them.
+struct ShownResources;
 /// Adapter for placement preferences. Kinds other than `Spread` are ignored.
 struct Spreads;
 
@@ -122,6 +125,24 @@ impl Adapter<Option<shoal_api::ContainerSpec>, Option<ContainerSpec>> for Requir
     fn to_stored(json: Option<ContainerSpec>) -> Result<Option<shoal_api::ContainerSpec>, Error> {
         let missing = || Error::Invalid("mismatched Runtime and *Spec fields".into());
         json.ok_or_else(missing)?.try_into().map(Some)
+    }
+}
+
+impl ShownResources {
+    fn missing() -> ResourceRequirements {
+        let (limits, reservations) = (Some(<_>::default()), Some(<_>::default()));
+        ResourceRequirements { limits, reservations, ..ResourceRequirements::default() }
+    }
+}
+
+impl Adapter<Option<ResourceRequirements>, Option<Resources>> for ShownResources {
+    fn to_json(stored: Option<ResourceRequirements>) -> Option<Resources> {
+        Some(stored.unwrap_or_else(Self::missing).into())
+    }
+
+    fn to_stored(json: Option<Resources>) -> Result<Option<ResourceRequirements>, Error> {
+        let stored = json.map(ResourceRequirements::try_from).transpose()?;
+        Ok(stored.filter(|stored| *stored != Self::missing()))
     }
 }
 
@@ -180,8 +201,4 @@ fn check_task(spec: &TaskSpec) -> Result<(), Error> {
         "" | "container" => Ok(()),
         other => Err(Error::Unsupported(format!("Shoal runs containers only, not {other:?}"))),
     }
-}
-
-fn check_attachment(attachment: &Attachment) -> Result<(), Error> {
-    refuse(&attachment.rest, "Networks", &["DriverOpts"])
 }

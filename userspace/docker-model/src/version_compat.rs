@@ -21,25 +21,38 @@ pub fn keep_newer_fields(spec: &mut ServiceSpec, stored: Option<&ServiceSpec>, v
         if let Some(health) = &mut new.healthcheck {
             HealthConfig::keep_newer(health, &old.healthcheck.unwrap_or_default(), version);
         }
+        if version < 44 {
+            let old = old.privileges.unwrap_or_default();
+            keep(&mut new.privileges, |new| {
+                *new = shoal_api::Privileges { selinux: new.selinux.take(), ..old };
+            });
+        }
         for mount in new.mounts.iter_mut().filter(|_| version < 45) {
             let old = old.mounts.iter().find(|old| old.target == mount.target);
             mount.subpath = old.map(|old| old.subpath.clone()).unwrap_or_default();
         }
     }
     let old = stored.resources.unwrap_or_default();
-    keep::<Limits>(&mut task.resources.get_or_insert_default().limits, old.limits, version);
-    keep::<Resources>(&mut task.resources, Some(old), version);
-    keep::<Placement>(&mut task.placement, stored.placement, version);
+    keep(&mut task.resources, |new| {
+        keep(&mut new.limits, |new| {
+            Limits::keep_newer(new, &old.limits.unwrap_or_default(), version);
+        });
+        Resources::keep_newer(new, &old, version);
+    });
+    let old = stored.placement.unwrap_or_default();
+    keep(&mut task.placement, |new| Placement::keep_newer(new, &old, version));
 }
 
-/// For a message that is stored as `None` if it is empty.
-fn keep<M: Mirror>(new: &mut Option<M::Stored>, old: Option<M::Stored>, version: u32)
-where
-    M::Stored: Default + PartialEq,
-{
-    let mut message = new.take().unwrap_or_default();
-    M::keep_newer(&mut message, &old.unwrap_or_default(), version);
-    *new = non_default(message);
+/// Edits a message that may be missing. It stays so unless the edit sets something.
+fn keep<M: Default + PartialEq>(field: &mut Option<M>, edit: impl FnOnce(&mut M)) {
+    match field {
+        Some(message) => edit(message),
+        None => {
+            let mut message = M::default();
+            edit(&mut message);
+            *field = non_default(message);
+        }
+    }
 }
 
 #[cfg(test)]
@@ -52,6 +65,7 @@ mod tests {
         let container = ContainerSpec {
             oom_score_adj: 5,
             cap_add: vec!["ALL".into()],
+            privileges: Some(shoal_api::Privileges { no_new_privileges: true, ..<_>::default() }),
             ..ContainerSpec::default()
         };
         let resources = ResourceRequirements {
@@ -80,8 +94,9 @@ mod tests {
         assert_eq!(of_41.container.unwrap().cap_add, ["ALL"]);
         let resources = of_41.resources.unwrap();
         assert_eq!((resources.limits.unwrap().pids, resources.swap_bytes), (9, None));
+        let placement = Some(Placement::default());
         let nothing = TaskSpec { container: Some(ContainerSpec::default()), ..Default::default() };
-        assert_eq!(kept(spec(), None, 24), nothing);
+        assert_eq!(kept(spec(), None, 24).normalized(), TaskSpec { placement, ..nothing });
     }
 
     #[test]

@@ -3,26 +3,32 @@
 //! Source: compose-spec, deploy.md.
 
 use shoal_api::{
-    EndpointMode, EndpointSpec, FailureAction, GenericResource, Placement, PlacementPreference,
-    ResourceLimits, ResourceRequirements, ResourceReservations, RestartCondition, RestartPolicy,
-    ServiceMode, ServiceSpec, TaskSpec, UpdateConfig, UpdateOrder, Words as _, generic_resource,
+    Device, EndpointMode, EndpointSpec, FailureAction, GenericResource, Placement,
+    PlacementPreference, ResourceLimits, ResourceRequirements, ResourceReservations,
+    RestartCondition, RestartPolicy, ServiceMode, ServiceSpec, TaskSpec, UpdateConfig, UpdateOrder,
+    Words as _, generic_resource,
 };
 
 use crate::at::Error;
 use crate::fields::Fields;
 use crate::node::Node;
-use crate::units;
+use crate::{devices, units};
 
 /// Reads `deploy`, and `restart` where that says nothing of it.
 pub(crate) fn read(
-    deploy: Option<Fields<'_>>,
+    mut deploy: Option<Fields<'_>>,
     restart: Option<(&str, &Node)>,
     spec: &mut ServiceSpec,
     task: &mut TaskSpec,
     endpoint: &mut EndpointSpec,
 ) -> Result<(), Error> {
     spec.replicas = 1;
-    task.restart = restart.map(|(what, node)| legacy(what, node)).transpose()?.flatten();
+    let policy = deploy.as_mut().map(|deploy| deploy.part("restart_policy")).transpose()?.flatten();
+    task.restart = match (policy, restart) {
+        (Some(policy), _) => Some(restarts(policy)?),
+        (None, Some((what, node))) => legacy(what, node)?,
+        (None, None) => None,
+    };
     let Some(mut deploy) = deploy else { return Ok(()) };
     let mode = deploy.word("mode", ServiceMode::WORDS)?.unwrap_or_default();
     spec.mode = mode.into();
@@ -37,11 +43,9 @@ pub(crate) fn read(
     spec.update = deploy.part("update_config")?.map(update).transpose()?;
     spec.rollback = deploy.part("rollback_config")?.map(update).transpose()?;
     endpoint.mode = deploy.word("endpoint_mode", EndpointMode::WORDS)?.unwrap_or_default().into();
-    if let Some(policy) = deploy.part("restart_policy")? {
-        task.restart = Some(restarts(policy)?);
-    }
     task.placement = deploy.part("placement")?.map(placement).transpose()?;
-    task.resources = deploy.part("resources")?.map(resources).transpose()?;
+    let devices = &mut task.container.get_or_insert_default().devices;
+    task.resources = deploy.part("resources")?.map(|it| resources(it, devices)).transpose()?;
     deploy.end()
 }
 
@@ -73,7 +77,7 @@ fn restarts(mut fields: Fields<'_>) -> Result<RestartPolicy, Error> {
         condition: fields.word("condition", RestartCondition::WORDS)?.unwrap_or_default().into(),
         delay_ns: fields.nanos("delay")?,
         max_attempts: fields.number("max_attempts")?.unwrap_or_default(),
-        window_ns: fields.nanos("window")?.unwrap_or_default(),
+        window_ns: fields.nanos("window")?,
     };
     fields.end()?;
     Ok(policy)
@@ -116,20 +120,24 @@ fn placement(mut fields: Fields<'_>) -> Result<Placement, Error> {
     })
 }
 
-fn resources(mut fields: Fields<'_>) -> Result<ResourceRequirements, Error> {
+/// * `devices` - gets those that are reserved.
+fn resources(
+    mut fields: Fields<'_>,
+    devices: &mut Vec<Device>,
+) -> Result<ResourceRequirements, Error> {
     let mut resources = ResourceRequirements::default();
     if let Some(mut limits) = fields.part("limits")? {
         resources.limits = Some(ResourceLimits {
-            nano_cpus: limits.read("cpus", units::cpus)?.unwrap_or_default(),
+            nano_cpus: limits.read_unless_empty("cpus", units::cpus)?.unwrap_or_default(),
             memory_bytes: limits.bytes("memory")?.unwrap_or_default(),
             pids: limits.number("pids")?.unwrap_or_default(),
         });
         limits.end()?;
     }
     if let Some(mut reserved) = fields.part("reservations")? {
-        reserved.refuse(&[("devices", "use generic_resources for what nodes offer")])?;
+        devices.extend(devices::requested(&mut reserved, "devices")?);
         resources.reservations = Some(ResourceReservations {
-            nano_cpus: reserved.read("cpus", units::cpus)?.unwrap_or_default(),
+            nano_cpus: reserved.read_unless_empty("cpus", units::cpus)?.unwrap_or_default(),
             memory_bytes: reserved.bytes("memory")?.unwrap_or_default(),
             generic: reserved
                 .list("generic_resources")?

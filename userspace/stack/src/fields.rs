@@ -75,6 +75,16 @@ impl<'n> Fields<'n> {
         read(text).map(Some).map_err(|why| self.fault(key, &self.map[key], why))
     }
 
+    /// The same where Docker takes an empty text for no text.
+    pub(crate) fn read_unless_empty<T>(
+        &mut self,
+        key: &'static str,
+        read: impl FnOnce(&str) -> Result<T, String>,
+    ) -> Result<Option<T>, Error> {
+        let read = |text: &str| (!text.is_empty()).then(|| read(text)).transpose();
+        Ok(self.read(key, read)?.flatten())
+    }
+
     pub(crate) fn truth(&mut self, key: &'static str) -> Result<Option<bool>, Error> {
         self.read(key, units::truth)
     }
@@ -88,18 +98,16 @@ impl<'n> Fields<'n> {
     }
 
     pub(crate) fn number<T: FromStr>(&mut self, key: &'static str) -> Result<Option<T>, Error> {
-        self.read(key, |text| {
-            text.parse().map_err(|_| format!("'{text}' is no number that can stand here"))
-        })
+        self.read(key, units::number)
     }
 
-    /// One of several words.
+    /// One of several words. An empty text is none, as a variable that is not set leaves it.
     pub(crate) fn word<T: Copy>(
         &mut self,
         key: &'static str,
         words: &[(&str, T)],
     ) -> Result<Option<T>, Error> {
-        self.read(key, |text| {
+        self.read_unless_empty(key, |text| {
             let lower = text.to_ascii_lowercase();
             let found = words.iter().find(|(word, _)| *word == lower);
             found.map(|(_, value)| *value).ok_or_else(|| {
@@ -123,6 +131,28 @@ impl<'n> Fields<'n> {
             node.as_text().map(str::to_owned).ok_or_else(|| self.expect(key, node, "a text"))
         };
         items.map(text).collect()
+    }
+
+    /// The items of a list that `read` can use. Each of the others is ignored, with a note.
+    pub(crate) fn each_usable<T>(
+        &mut self,
+        key: &'static str,
+        notes: &mut Vec<Note>,
+        mut read: impl FnMut(&Node) -> Result<T, String>,
+    ) -> Vec<T> {
+        let items = match self.take(key) {
+            None => &[][..],
+            Some(Node { value: Value::List(items), .. }) => items,
+            Some(node) => std::slice::from_ref(node),
+        };
+        let mut usable = Vec::new();
+        for node in items {
+            match read(node) {
+                Ok(item) => usable.push(item),
+                Err(why) => notes.push(ignored(&format!("{}: {key}", self.what), node, why)),
+            }
+        }
+        usable
     }
 
     /// Names and texts; nothing is an empty text.
@@ -161,6 +191,11 @@ impl<'n> Fields<'n> {
         })
     }
 
+    /// Like [`Self::end`], for the parts in which Docker allows any key.
+    pub(crate) fn end_with_note(self, notes: &mut Vec<Note>) {
+        notes.extend(self.end().err().map(|error| error.at.note(error.what)));
+    }
+
     /// # Errors
     /// There are keys that nobody asked for.
     pub(crate) fn end(self) -> Result<(), Error> {
@@ -176,6 +211,12 @@ impl<'n> Fields<'n> {
         };
         Err(node.at.error(format!("{}: '{key}' is no key that can stand here: {help}", self.what)))
     }
+}
+
+/// The note for an item of a list that has no effect.
+pub(crate) fn ignored(what: &str, item: &Node, why: impl Display) -> Note {
+    let shown = item.as_text().map_or_else(|| "an entry".to_owned(), |text| format!("{text:?}"));
+    item.at.note(format!("{what}: {shown} is ignored: {why}"))
 }
 
 /// Letters to change, add or take away until one word is the other.

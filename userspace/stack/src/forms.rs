@@ -14,7 +14,7 @@ use std::sync::Arc;
 use crate::at::{self, At, Error, Note};
 use crate::budget::Budget;
 use crate::dotenv;
-use crate::fields::Fields;
+use crate::fields::{Fields, ignored};
 use crate::host_context::HostContext;
 use crate::interpolate::Variables;
 use crate::node::{Map, NODE_BYTES, Node, Value};
@@ -23,18 +23,25 @@ use crate::{ports, units, volumes};
 /// Bytes of a file of variables: one more than a process could ever have.
 const ENV_FILE_MAX: u64 = (1 << 20) + 1;
 
+/// Words that only a shell would act on.
+const OPERATORS: [&str; 8] = ["&&", "||", "|", "&", ";", "<", ">", ">>"];
+
 /// Where a description comes from.
 pub(crate) struct Origin<'a> {
     /// Its relative paths begin there.
     pub directory: &'a Path,
     pub variables: &'a Variables<'a>,
     pub outside: &'a HostContext<'a>,
-    /// What is worth a word in files of variables; once, however many services name them.
+    /// What is worth a word; once, however many services share the line.
     pub notes: &'a RefCell<BTreeSet<Note>>,
     pub budget: &'a Budget,
 }
 
 impl Origin<'_> {
+    fn note(&self, note: Note) {
+        self.notes.borrow_mut().insert(note);
+    }
+
     /// A path from the root of the files.
     fn path(&self, path: &str, at: &At) -> Result<String, Error> {
         let path = volumes::source(path, self.directory, self.variables.get("HOME"));
@@ -93,15 +100,15 @@ pub(crate) fn service(name: &str, node: &mut Node, origin: &Origin<'_>) -> Resul
     let Value::Map(map) = &mut node.value else { return Ok(()) };
     for (key, form) in &SERVICE {
         if let Some(node) = map.get_mut(*key) {
-            apply(form, node, &format!("{what}: {key}"), origin.budget)?;
+            apply(form, node, &format!("{what}: {key}"), origin)?;
         }
     }
     environment(map, &what, origin)?;
-    hosts(map, &what, origin.budget)?;
+    hosts(map, &what, origin)?;
     if let Some(Node { value: Value::Map(deploy), .. }) = map.get_mut("deploy")
         && let Some(labels) = deploy.get_mut("labels")
     {
-        apply(&Form::Pairs, labels, &format!("{what}: deploy: labels"), origin.budget)?;
+        apply(&Form::Pairs, labels, &format!("{what}: deploy: labels"), origin)?;
     }
     if let Some(Node { value: Value::Map(check), .. }) = map.get_mut("healthcheck")
         && let Some(test) = check.get_mut("test")
@@ -112,7 +119,11 @@ pub(crate) fn service(name: &str, node: &mut Node, origin: &Origin<'_>) -> Resul
     }
     each(map, "ports", |node, text| ports::long(node, text, &what, origin.budget))?;
     each(map, "volumes", |node, text| {
-        let long = volumes::long(node, text);
+        let unknown = |option: &str| {
+            let note = format!("{what}: volumes: the option {option:?} is ignored: use ro or rw");
+            origin.note(node.at.note(note));
+        };
+        let long = volumes::long(node, text, unknown);
         Ok(vec![long.map_err(|why| node.at.error(format!("{what}: volumes: {why}")))?])
     })?;
     if let Some(Node { value: Value::List(mounts), .. }) = map.get_mut("volumes") {
@@ -130,7 +141,7 @@ pub(crate) fn object(what: &str, node: &mut Node, origin: &Origin<'_>) -> Result
     let Value::Map(map) = &mut node.value else { return Ok(()) };
     for key in ["labels", "driver_opts"] {
         if let Some(node) = map.get_mut(key) {
-            apply(&Form::Pairs, node, &format!("{what}: {key}"), origin.budget)?;
+            apply(&Form::Pairs, node, &format!("{what}: {key}"), origin)?;
         }
     }
     if let Some(Node { value: Value::Text(path), at }) = map.get_mut("file") {
@@ -139,7 +150,7 @@ pub(crate) fn object(what: &str, node: &mut Node, origin: &Origin<'_>) -> Result
     Ok(())
 }
 
-fn apply(form: &Form, node: &mut Node, what: &str, budget: &Budget) -> Result<(), Error> {
+fn apply(form: &Form, node: &mut Node, what: &str, origin: &Origin<'_>) -> Result<(), Error> {
     let at = node.at.clone();
     match (form, &mut node.value) {
         (Form::Pairs, Value::List(items)) => {
@@ -173,7 +184,11 @@ fn apply(form: &Form, node: &mut Node, what: &str, budget: &Budget) -> Result<()
         }
         (Form::Words, Value::Text(text)) => {
             let words = units::command(text).map_err(|why| at.error(format!("{what}: {why}")))?;
-            budget.take(words.len() * NODE_BYTES, &at)?;
+            origin.budget.take(words.len() * NODE_BYTES, &at)?;
+            if let Some(word) = words.iter().find(|word| OPERATORS.contains(&word.as_str())) {
+                let why = "no shell reads the command: write sh -c '...'";
+                origin.note(at.note(format!("{what}: '{word}' is passed as an argument: {why}")));
+            }
             let words = words.into_iter().map(|word| Node::text(&at, word));
             node.value = Value::List(words.collect());
         }
@@ -293,7 +308,7 @@ fn env_file(node: &Node, what: &str, origin: &Origin<'_>, to: &mut Map) -> Resul
         if let Some(kept) = value.as_deref().and_then(dotenv::surprise) {
             // Without the value, which may be a password.
             let note = format!("the value of {name} includes {kept}, as it does in Docker");
-            origin.notes.borrow_mut().insert(at.note(note));
+            origin.note(at.note(note));
         }
         // A name alone stands for the variable of the user's environment, if there is one.
         let value = if value.is_some() { value } else { origin.variable(&name, &at)? };
@@ -305,7 +320,7 @@ fn env_file(node: &Node, what: &str, origin: &Origin<'_>, to: &mut Map) -> Resul
 }
 
 /// `NAME:IP`, whether they came as keys or as a list, with `=` or with `:`.
-fn hosts(map: &mut Map, what: &str, budget: &Budget) -> Result<(), Error> {
+fn hosts(map: &mut Map, what: &str, origin: &Origin<'_>) -> Result<(), Error> {
     let Some(node) = map.get_mut("extra_hosts") else { return Ok(()) };
     let mut hosts = Vec::new();
     match &node.value {
@@ -316,7 +331,7 @@ fn hosts(map: &mut Map, what: &str, budget: &Budget) -> Result<(), Error> {
                     _ => std::slice::from_ref(addresses),
                 };
                 for address in addresses {
-                    budget.take(name.len(), &address.at)?;
+                    origin.budget.take(name.len(), &address.at)?;
                     let text = address.as_text().unwrap_or_default();
                     hosts.push(Node::text(&address.at, format!("{name}:{text}")));
                 }
@@ -326,7 +341,12 @@ fn hosts(map: &mut Map, what: &str, budget: &Budget) -> Result<(), Error> {
             for item in items {
                 let pair = item.as_text().and_then(|text| text.split_once(['=', ':']));
                 let Some((name, address)) = pair else {
-                    return Err(item.at.error(format!("{what}: extra_hosts: write NAME:ADDRESS")));
+                    origin.note(ignored(
+                        &format!("{what}: extra_hosts"),
+                        item,
+                        "write NAME:ADDRESS",
+                    ));
+                    continue;
                 };
                 hosts.push(Node::text(&item.at, format!("{name}:{address}")));
             }

@@ -133,6 +133,13 @@ fn closing(text: &str) -> Option<usize> {
     None
 }
 
+/// Whether a default stays as it is, as every default does in Docker: it has a `$` that begins no
+/// variable that is set, as a password's hash has.
+fn is_literal(default: &str, get: Lookup<'_>) -> bool {
+    let is_variable = |after: &str| get(&after[..name_length(after)]).is_some();
+    !default.contains("${") && !default.replace("$$", "").split('$').skip(1).all(is_variable)
+}
+
 /// What stands between the braces.
 fn braced(
     text: &str,
@@ -150,7 +157,13 @@ fn braced(
     match (rest.chars().next(), rest.get(1..).unwrap_or_default()) {
         _ if name.is_empty() => {}
         (None, _) if !counts_empty => return Ok(value(name, get, unset)),
-        (Some('-'), default) => return set.map_or_else(|| interpolate(default), Ok),
+        (Some('-'), default) => {
+            let default = || match is_literal(default, get) {
+                true => Ok(default.to_owned()),
+                false => interpolate(default),
+            };
+            return set.map_or_else(default, Ok);
+        }
         (Some('+'), other) => return set.map_or_else(|| Ok(String::new()), |_| interpolate(other)),
         (Some('?'), message) => {
             return set.ok_or_else(|| {
@@ -190,6 +203,10 @@ mod tests {
             ("${TAG:+yes}${EMPTY:+no}${EMPTY+set}${NONE+no}", "yesset"),
             ("${NONE:-${TAG}-${NONE:-x}}", "3-x"),
             ("${NONE:-{\"a\": 1}}", "{\"a\": 1}"),
+            ("${NONE:-$TAG.$$}", "3.$"),
+            ("${NONE:-$2y$05$madeup}", "$2y$05$madeup"),
+            ("${NONE-$apr1$salt$hash}", "$apr1$salt$hash"),
+            ("${NONE:-^a$}", "^a$"),
             ("${TAG:?needed}", "3"),
             ("é${TAG}é", "é3é"),
         ] {

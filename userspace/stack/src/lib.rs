@@ -8,18 +8,21 @@
 //! 2. `project` fills in variables, follows `extends`, and has `forms` write each service in one
 //!    form: `8080:80` becomes a map, `A=1` becomes `A: 1`.
 //! 3. `merge` lays later files over earlier ones. That is possible because all have one form.
-//! 4. `service`, `deploy` and `objects` make specs of what is there then.
+//! 4. `service`, `container`, `deploy` and `objects` make specs of what is there then.
 //!
 //! `secret_versions` names secrets and configs by their data.
 //!
 //! What a key means is what `docker stack deploy` makes of it. Where that would lose something that
 //! the author cares for, as a typing error in a key, there is an error with file and line instead.
+//! What Docker accepts and ignores gets a note, unless going on would do harm.
 //!
 //! Source: `docker/cli`, cli/compose; compose-spec, 05-services.md.
 
 mod at;
 mod budget;
+mod container;
 mod deploy;
+mod devices;
 mod dotenv;
 mod fields;
 mod forms;
@@ -30,6 +33,7 @@ mod names;
 mod node;
 mod objects;
 mod ports;
+mod positions;
 mod print;
 mod project;
 mod secret_versions;
@@ -44,6 +48,7 @@ pub use dotenv::surprise;
 pub use host_context::HostContext;
 pub use names::{IMAGE_LABEL, NAMESPACE_LABEL, check_name};
 pub use objects::{File, Network, Origin};
+pub use positions::Positions;
 pub use project::{Project, SERVICES_MAX, Text};
 pub use secret_versions::{DATA_LABEL, FILE_LABEL};
 pub use service::{Condition, Service};

@@ -12,6 +12,7 @@ use crate::fields::Fields;
 use crate::host_context::HostContext;
 use crate::names::{NAMESPACE_LABEL, scoped};
 use crate::node::{Node, Value};
+use crate::positions;
 
 /// A network that services of the stack are on.
 #[derive(Clone, Debug, PartialEq)]
@@ -48,7 +49,7 @@ pub enum Origin {
 
 /// The name that an object has in the cluster, and whether it must be there already.
 fn name(fields: &mut Fields<'_>, stack: &str, key: &str) -> Result<(String, Origin), Error> {
-    let name = fields.text("name")?.map(str::to_owned);
+    let name = fields.text("name")?.filter(|name| !name.is_empty()).map(str::to_owned);
     let external = match fields.take("external") {
         None => None,
         // The older form.
@@ -69,17 +70,17 @@ fn name(fields: &mut Fields<'_>, stack: &str, key: &str) -> Result<(String, Orig
 }
 
 /// Reads a network.
-pub(crate) fn network(stack: &str, key: &str, node: &Node) -> Result<Network, Error> {
+pub(crate) fn network(
+    stack: &str,
+    key: &str,
+    node: &Node,
+    notes: &mut Vec<Note>,
+) -> Result<Network, Error> {
     let what = format!("network {key}");
     let mut fields = Fields::of(node, &what)?;
     let (name, origin) = name(&mut fields, stack, key)?;
     let mut spec = NetworkSpec { name, ..NetworkSpec::default() };
     if origin == Origin::External {
-        if spec.name == "bridge" {
-            return Err(node.at.error(format!(
-                "{what}: a host's own network 'bridge' is not for services: use one of the cluster"
-            )));
-        }
         return Ok(Network { spec, external: true, at: node.at.clone() });
     }
     fields.read("driver", |driver| match driver {
@@ -102,6 +103,9 @@ pub(crate) fn network(stack: &str, key: &str, node: &Node) -> Result<Network, Er
     }
     fields.end()?;
     validate::network_spec(&spec).map_err(|why| node.at.error(format!("{what}: {why}")))?;
+    for warning in validate::network_warnings(&spec) {
+        notes.push(positions::nearest(node, warning.keys).note(format!("{what}: {warning}")));
+    }
     Ok(Network { spec, external: false, at: node.at.clone() })
 }
 
@@ -146,6 +150,8 @@ pub(crate) fn file(
         return Ok(File { spec, origin, at: node.at.clone() });
     }
     fields.refuse(&[("driver", "secrets are kept by the managers themselves: leave it out")])?;
+    // Without a driver, Docker ignores them, too.
+    fields.take("driver_opts");
     spec.labels = fields.pairs("labels")?;
     spec.labels.insert(NAMESPACE_LABEL.to_owned(), stack.to_owned());
     spec.template_driver = fields.text("template_driver")?.unwrap_or_default().to_owned();

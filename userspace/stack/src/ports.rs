@@ -50,7 +50,7 @@ fn pairs(text: &str) -> Result<Vec<(Option<u16>, u16)>, String> {
         None => published,
     };
     let targets = range(target)?;
-    if published.is_empty() {
+    if matches!(published, "" | "0") {
         return Ok(targets.map(|target| (None, target)).collect());
     }
     let published = range(published)?;
@@ -103,17 +103,21 @@ pub(crate) fn port(node: &Node, what: &str, notes: &mut Vec<Note>) -> Result<Por
         text => number(text),
     })?;
     let protocol = fields.word("protocol", Protocol::WORDS)?.unwrap_or_default();
-    let mode = fields.word("mode", PublishMode::WORDS)?.unwrap_or_default();
+    // Docker takes any other word for the default.
+    let mode = fields.word("mode", PublishMode::WORDS).unwrap_or_else(|error| {
+        notes.push(error.at.note(format!("{}: ingress applies", error.what)));
+        None
+    });
     fields.read("host_ip", every)?;
     fields.ignore(&[("app_protocol", "Shoal does not look into connections")], notes);
-    // For people.
+    // The endpoint holds it.
     fields.text("name")?;
     fields.end()?;
     Ok(PortConfig {
         protocol: protocol.into(),
         target_port: target,
         published_port: published.unwrap_or(0),
-        publish_mode: mode.into(),
+        publish_mode: mode.unwrap_or_default().into(),
         ..PortConfig::default()
     })
 }
@@ -145,6 +149,7 @@ mod tests {
         check("8080:80/UDP", Ok(&[(8080, 80, Udp)]));
         check("22:22", Ok(&[(22, 22, Tcp)]));
         check("80", Ok(&[(0, 80, Tcp)]));
+        check("0:80", Ok(&[(0, 80, Tcp)]));
         check("0.0.0.0:53:5353/udp", Ok(&[(53, 5353, Udp)]));
         check("[::]:80:80", Ok(&[(80, 80, Tcp)]));
         check("8000-8001:80-81", Ok(&[(8000, 80, Tcp), (8001, 81, Tcp)]));
@@ -155,7 +160,7 @@ mod tests {
     #[test]
     fn a_wrong_port_is_told() {
         check("8080:http", Err("'http' is no port: use a number from 1 to 65535"));
-        check("0:80", Err("'0' is no port"));
+        check("80:0", Err("'0' is no port"));
         check("70000:80", Err("'70000' is no port"));
         check("", Err("'' is no port"));
         check("81-80", Err("the range 81-80 ends before it begins"));

@@ -60,7 +60,7 @@ struct Loader<'a> {
     budget: Budget,
     /// Files that services extend, read once.
     others: RefCell<BTreeMap<PathBuf, Rc<File>>>,
-    /// Of the files of variables that services name.
+    /// Of the services, and the files of variables that they name.
     notes: RefCell<BTreeSet<Note>>,
 }
 

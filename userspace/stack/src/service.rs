@@ -3,21 +3,18 @@
 //! Source: `docker/cli`, cli/compose/convert/service.go.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 
 use shoal_api::{
-    ContainerSpec, DnsConfig, EndpointSpec, FailureAction, FileReference, HealthConfig, LogDriver,
-    Mount, NetworkAttachmentConfig, Predefined, RestartCondition, RestartPolicy, ServiceSpec,
-    TaskSpec, Ulimit, validate,
+    BRIDGE, EndpointSpec, FailureAction, FileReference, LogDriver, Mount, NetworkAttachmentConfig,
+    PortConfig, Predefined, RestartCondition, RestartPolicy, ServiceSpec, TaskSpec, validate,
 };
 
 use crate::at::{At, Error, Note};
 use crate::budget::Budget;
-use crate::deploy;
 use crate::fields::Fields;
 use crate::names::{IMAGE_LABEL, NAMESPACE_LABEL, scoped};
 use crate::node::{Map, Node, Value};
-use crate::{ports, units, volumes};
+use crate::{container, deploy, devices, ports, positions, units, volumes};
 
 /// The network of services that name none.
 pub(crate) const DEFAULT: &str = "default";
@@ -33,8 +30,8 @@ const IGNORED: &[(&str, &str)] = &[
     ("cgroup_parent", "tasks have cgroups of their own"),
     ("cgroupns_mode", "tasks have cgroups of their own"),
     ("container_name", "tasks are called SERVICE.NUMBER, and found by the service's name"),
+    ("credential_spec", "it means something on Windows only"),
     ("develop", "it is for `docker compose`"),
-    ("devices", "device mappings are not supported"),
     ("domainname", "use hostname"),
     ("expose", "all ports are open within a network"),
     ("external_links", "use an external network"),
@@ -48,9 +45,7 @@ const IGNORED: &[(&str, &str)] = &[
     ("privileged", "privileged mode is not supported: use cap_add"),
     ("pull_policy", "nodes ask the registry at each start: see --image-pull of the daemon"),
     ("runtime", "each node has one runtime"),
-    ("security_opt", "security options are not supported"),
     ("shm_size", "use a volume of type tmpfs at /dev/shm"),
-    ("stdin_open", "services have no standard input: see `shoal task exec`"),
     ("storage_opt", "a task's layer has no limit of its own"),
     ("userns_mode", "tasks have the user namespace of their node"),
     ("uts", "tasks have a host name of their own"),
@@ -64,8 +59,6 @@ const REFUSED: &[(&str, &str)] = &[
     ("cpu_shares", "set deploy.resources.limits.cpus instead"),
     ("cpus", "set deploy.resources.limits.cpus instead"),
     ("cpuset", "set deploy.resources.limits.cpus instead"),
-    ("credential_spec", "it means something on Windows only"),
-    ("gpus", "set deploy.resources.reservations.generic_resources instead"),
     ("mem_limit", "set deploy.resources.limits.memory instead"),
     ("mem_reservation", "set deploy.resources.reservations.memory instead"),
     ("memswap_limit", "set deploy.resources.limits.memory instead"),
@@ -136,11 +129,12 @@ pub(crate) fn read(
         return Err(node.at.error(format!("{what}: there is no image: {help}")));
     };
     fields.refuse(REFUSED)?;
-    let mut container = container(&mut fields, image, &what)?;
+    let mut container = container::read(&mut fields, image, notes)?;
+    container.devices.extend(devices::gpus(&mut fields)?);
     container.labels.insert(NAMESPACE_LABEL.to_owned(), scope.stack.to_owned());
     container.mounts = mounts(&mut fields, &what, scope, notes)?;
-    container.secrets = files(&mut fields, "secrets", &scope.secrets, scope.budget)?;
-    container.configs = files(&mut fields, "configs", &scope.configs, scope.budget)?;
+    container.secrets = files(&mut fields, "secrets", &scope.secrets, scope.budget, notes)?;
+    container.configs = files(&mut fields, "configs", &scope.configs, scope.budget, notes)?;
     let mut task = TaskSpec {
         container: Some(container),
         log_driver: logging(&mut fields)?,
@@ -148,8 +142,15 @@ pub(crate) fn read(
         ..TaskSpec::default()
     };
     let mut endpoint = EndpointSpec::default();
-    for port in fields.list("ports")? {
-        endpoint.ports.push(ports::port(port, &what, notes)?);
+    for node in fields.list("ports")? {
+        let port = ports::port(node, &what, notes)?;
+        if is_discarded(&task, port) {
+            let why = "on the network host, the task listens on its node's own ports";
+            notes
+                .push(node.at.note(format!("{what}: port {} is ignored: {why}", port.target_port)));
+        } else {
+            endpoint.push_port(port, node.text_of("name").unwrap_or_default());
+        }
     }
     // In one order, so that moving a line changes no service.
     endpoint.ports.sort_by_key(|it| (it.published_port, it.target_port, it.protocol));
@@ -167,7 +168,18 @@ pub(crate) fn read(
     fields.end()?;
     spec.join_ports();
     validate::service_spec(&spec).map_err(|why| node.at.error(format!("{what}: {why}")))?;
+    for warning in validate::service_warnings(&spec) {
+        notes.push(positions::nearest(node, warning.keys).note(format!("{what}: {warning}")));
+    }
     Ok(Service { spec, after, completes: false, at: node.at.clone() })
+}
+
+/// Docker discards the host-mode ports of a task on the network `host`. One that reserves the
+/// task's own port still has an effect.
+fn is_discarded(task: &TaskSpec, port: PortConfig) -> bool {
+    task.predefined_network() == Some(Predefined::Host)
+        && port.is_host()
+        && port.published_port != port.target_port
 }
 
 /// A service whose end others wait for is meant to end: that pauses no update of it, and as with
@@ -212,139 +224,12 @@ fn awaited(fields: &mut Fields<'_>) -> Result<Vec<(String, Condition)>, Error> {
     Ok(awaited)
 }
 
-fn container(fields: &mut Fields<'_>, image: &str, what: &str) -> Result<ContainerSpec, Error> {
-    let text = |text: Option<&str>| text.unwrap_or_default().to_owned();
-    let dns = DnsConfig {
-        nameservers: fields.texts("dns")?,
-        search: fields.texts("dns_search")?,
-        options: fields.texts("dns_opt")?,
-    };
-    Ok(ContainerSpec {
-        image: image.to_owned(),
-        command: fields.texts("entrypoint")?,
-        args: fields.texts("command")?,
-        env: environment(fields)?,
-        dir: text(fields.text("working_dir")?),
-        stop_grace_period_ns: fields.nanos("stop_grace_period")?,
-        user: text(fields.text("user")?),
-        groups: fields.texts("group_add")?,
-        hostname: text(fields.text("hostname")?),
-        labels: fields.pairs("labels")?,
-        stop_signal: text(fields.text("stop_signal")?),
-        hosts: hosts(fields)?,
-        dns: (dns != DnsConfig::default()).then_some(dns),
-        tty: fields.truth("tty")?.unwrap_or_default(),
-        read_only: fields.truth("read_only")?.unwrap_or_default(),
-        init: fields.truth("init")?,
-        ulimits: ulimits(fields)?,
-        cap_add: fields.texts("cap_add")?,
-        cap_drop: fields.texts("cap_drop")?,
-        sysctls: fields.pairs("sysctls")?,
-        oom_score_adj: fields.number("oom_score_adj")?.unwrap_or_default(),
-        healthcheck: health(fields, what)?,
-        // These refer to other sections of the file; the caller adds them.
-        mounts: Vec::new(),
-        secrets: Vec::new(),
-        configs: Vec::new(),
-        // A file has no registry login.
-        pull_options: None,
-    })
-}
-
-/// Variables with their values. A name alone had its chance to get one, and takes that of the image
-/// away.
-fn environment(fields: &mut Fields<'_>) -> Result<Vec<String>, Error> {
-    let Some(node) = fields.take("environment") else { return Ok(Vec::new()) };
-    let Value::Map(map) = &node.value else {
-        return Err(fields.fault(
-            "environment",
-            node,
-            "write NAME: VALUE, or a list of NAME=VALUE",
-        ));
-    };
-    let mut env = Vec::new();
-    for (name, value) in map {
-        match &value.value {
-            Value::Null => env.push(name.clone()),
-            Value::Text(text) => env.push(format!("{name}={text}")),
-            _ => {
-                let why = format!("the value must be a text, not {}", value.kind());
-                return Err(fields.fault(&format!("environment: {name}"), value, why));
-            }
-        }
-    }
-    Ok(env)
-}
-
-/// Lines of /etc/hosts.
-fn hosts(fields: &mut Fields<'_>) -> Result<Vec<String>, Error> {
-    let mut hosts = Vec::new();
-    for node in fields.list("extra_hosts")? {
-        let text = node.as_text().unwrap_or_default();
-        let (name, address) = text.split_once(':').unwrap_or((text, ""));
-        let bare = address.trim_start_matches('[').trim_end_matches(']');
-        if bare.parse::<IpAddr>().is_err() && bare != shoal_api::HOST_GATEWAY {
-            let why = format!("'{address}' is no address: write NAME:ADDRESS");
-            return Err(fields.fault("extra_hosts", node, why));
-        }
-        hosts.push(format!("{bare} {name}"));
-    }
-    Ok(hosts)
-}
-
-fn ulimits(fields: &mut Fields<'_>) -> Result<Vec<Ulimit>, Error> {
-    let Some(node) = fields.take("ulimits") else { return Ok(Vec::new()) };
-    let Value::Map(map) = &node.value else {
-        return Err(fields.fault("ulimits", node, "write NAME: NUMBER"));
-    };
-    let mut limits = Vec::new();
-    for (name, node) in map {
-        let number = |node: Option<&Node>| node?.as_text()?.parse::<i64>().ok();
-        let (soft, hard) = match &node.value {
-            Value::Map(_) => (number(node.get("soft")), number(node.get("hard"))),
-            _ => (number(Some(node)), number(Some(node))),
-        };
-        let (Some(soft), Some(hard)) = (soft, hard) else {
-            let why = "write one number, or both `soft` and `hard`";
-            return Err(fields.fault(&format!("ulimits: {name}"), node, why));
-        };
-        limits.push(Ulimit { name: name.clone(), soft, hard });
-    }
-    Ok(limits)
-}
-
-fn health(fields: &mut Fields<'_>, what: &str) -> Result<Option<HealthConfig>, Error> {
-    let Some(mut check) = fields.part("healthcheck")? else { return Ok(None) };
-    let config = HealthConfig {
-        test: check.texts("test")?,
-        interval_ns: check.nanos("interval")?.unwrap_or_default(),
-        timeout_ns: check.nanos("timeout")?.unwrap_or_default(),
-        retries: check.number("retries")?.unwrap_or_default(),
-        start_period_ns: check.nanos("start_period")?.unwrap_or_default(),
-        start_interval_ns: check.nanos("start_interval")?.unwrap_or_default(),
-    };
-    let disabled = check.truth("disable")? == Some(true);
-    let at = check.at.clone();
-    check.end()?;
-    if disabled && !config.test.is_empty() {
-        let why = "healthcheck: 'test' and 'disable' contradict each other: keep one";
-        return Err(at.error(format!("{what}: {why}")));
-    }
-    Ok(Some(match disabled {
-        true => HealthConfig { test: vec!["NONE".to_owned()], ..HealthConfig::default() },
-        false => config,
-    }))
-}
-
 fn logging(fields: &mut Fields<'_>) -> Result<Option<LogDriver>, Error> {
     let Some(mut logging) = fields.part("logging")? else { return Ok(None) };
     let (name, options) = (logging.text("driver")?, logging.pairs("options")?);
     logging.end()?;
-    Ok(match name {
-        None if options.is_empty() => None,
-        // Docker's default.
-        name => Some(LogDriver { name: name.unwrap_or("json-file").to_owned(), options }),
-    })
+    let driver = LogDriver { name: name.unwrap_or_default().to_owned(), options };
+    Ok((driver != LogDriver::default()).then_some(driver))
 }
 
 fn mounts(
@@ -359,10 +244,15 @@ fn mounts(
         scope.budget.take(volume.map_or(0, Node::bytes), &node.at)?;
         mounts.push(volumes::mount(node, what, scope.stack, scope.volumes, notes)?);
     }
-    for node in fields.list("tmpfs")? {
-        let mount = volumes::tmpfs(node.as_text().unwrap_or_default());
-        mounts.push(mount.map_err(|why| fields.fault("tmpfs", node, why))?);
-    }
+    // Swarm ignores this key, so one that cannot be mounted as it is written is left out.
+    fields.each_usable("tmpfs", notes, |node| {
+        let mount = volumes::tmpfs(node.as_text().unwrap_or_default())?;
+        if mounts.iter().any(|other| other.target == mount.target) {
+            return Err("another mount has that target".to_owned());
+        }
+        mounts.push(mount);
+        Ok(())
+    });
     mounts.sort_by(|one, other| one.target.cmp(&other.target));
     Ok(mounts)
 }
@@ -372,6 +262,7 @@ fn files(
     key: &'static str,
     names: &BTreeMap<String, String>,
     budget: &Budget,
+    notes: &mut Vec<Note>,
 ) -> Result<Vec<FileReference>, Error> {
     let mut references = Vec::new();
     for node in fields.list(key)? {
@@ -388,12 +279,12 @@ fn files(
             // Until it is known.
             id: name.clone(),
             name: name.clone(),
-            target: file.text("target")?.unwrap_or(source).to_owned(),
-            uid: file.number("uid")?.unwrap_or_default(),
-            gid: file.number("gid")?.unwrap_or_default(),
+            target: file.text("target")?.filter(|it| !it.is_empty()).unwrap_or(source).to_owned(),
+            uid: file.read_unless_empty("uid", units::number)?.unwrap_or_default(),
+            gid: file.read_unless_empty("gid", units::number)?.unwrap_or_default(),
             mode: file.read("mode", units::mode)?,
         });
-        file.end()?;
+        file.end_with_note(notes);
     }
     references.sort_by(|one, other| (&one.name, &one.target).cmp(&(&other.name, &other.target)));
     Ok(references)
@@ -414,15 +305,17 @@ fn attachments(
         let own = described.and_then(|map| map.get(network)).unwrap_or(&none);
         let mut own = Fields::of(own, format!("service {key}: network {network}"))?;
         let mut aliases = own.texts("aliases")?;
+        aliases.retain(|alias| !alias.is_empty());
+        let driver_options = own.pairs("driver_opts")?;
         // All that services name was looked up before.
         let target = scope.networks.get(network).cloned().unwrap_or_default();
         // Nobody looks up names on a network of the node's own.
-        if Predefined::of(&target).is_none() && !aliases.iter().any(|alias| alias == key) {
+        let is_nodes_own = Predefined::of(&target).is_some() || target == BRIDGE;
+        if !is_nodes_own && !aliases.iter().any(|alias| alias == key) {
             aliases.push(key.to_owned());
         }
         let chosen = "the cluster chooses addresses and names of interfaces";
         let ignored = [
-            "driver_opts",
             "gw_priority",
             "interface_name",
             "ipv4_address",
@@ -433,7 +326,7 @@ fn attachments(
         ];
         own.ignore(&ignored.map(|key| (key, chosen)), notes);
         own.end()?;
-        attachments.push(NetworkAttachmentConfig { target, aliases });
+        attachments.push(NetworkAttachmentConfig { target, aliases, driver_options });
     }
     attachments.sort_by(|one, other| one.target.cmp(&other.target));
     Ok(attachments)

@@ -10,6 +10,7 @@ use crate::budget::Budget;
 use crate::host_context::HostContext;
 use crate::node::{Map, Node, Value};
 use crate::objects::{self, File, Network};
+use crate::positions::{self, Positions};
 use crate::project::Project;
 use crate::service::{self, Service};
 
@@ -26,6 +27,8 @@ pub struct Stack {
     pub configs: Vec<File>,
     /// What is ignored or taken otherwise than its author may think, by file and line.
     pub notes: Vec<Note>,
+    /// Where the files describe the services' parts.
+    pub positions: Positions,
 }
 
 impl Project {
@@ -50,7 +53,7 @@ impl Project {
     /// The first part that means nothing, or that no cluster can have.
     pub fn stack(&self, name: &str, outside: &HostContext<'_>) -> Result<Stack, Error> {
         let mut notes = self.notes.clone();
-        let networks = self.networks(name)?;
+        let networks = self.networks(name, &mut notes)?;
         let budget = Budget::default();
         let files = |kind, section| {
             let files = self.section(section).iter().map(|(key, node)| {
@@ -77,19 +80,26 @@ impl Project {
             volumes: self.section("volumes"),
             budget: &budget,
         };
-        let mut services = Vec::new();
-        for key in self.order(&mut notes)? {
+        let (mut services, mut positions) = (Vec::new(), Positions::default());
+        for key in self.order(&mut notes) {
             let node = &self.section("services")[key];
-            services.push(service::read(key, node, &scope, &mut notes)?);
+            let service = service::read(key, node, &scope, &mut notes)?;
+            positions.0.insert(service.spec.name.clone(), node.clone());
+            services.push(service);
         }
         service::let_complete(&mut services);
         notes.sort();
         notes.dedup();
-        Ok(Stack { services, networks: networks.into_values().collect(), secrets, configs, notes })
+        let networks = networks.into_values().collect();
+        Ok(Stack { services, networks, secrets, configs, notes, positions })
     }
 
     /// The networks that services are on, by the names that they have in the files.
-    fn networks(&self, stack: &str) -> Result<BTreeMap<String, Network>, Error> {
+    fn networks(
+        &self,
+        stack: &str,
+        notes: &mut Vec<Note>,
+    ) -> Result<BTreeMap<String, Network>, Error> {
         let mut networks = BTreeMap::new();
         for (service, node) in self.section("services") {
             for (key, at) in service::networks(node) {
@@ -106,14 +116,15 @@ impl Project {
                          `networks` at the end of the file"
                     )));
                 };
-                networks.insert(key.to_owned(), objects::network(stack, key, described)?);
+                networks.insert(key.to_owned(), objects::network(stack, key, described, notes)?);
             }
         }
         Ok(networks)
     }
 
-    /// The services' names, each behind those that it depends on.
-    fn order(&self, notes: &mut Vec<Note>) -> Result<Vec<&str>, Error> {
+    /// The services' names, each behind those that it depends on. Swarm ignores `depends_on`, so a
+    /// circle is no error: it is cut.
+    fn order(&self, notes: &mut Vec<Note>) -> Vec<&str> {
         let services = self.section("services");
         let mut waiting: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
         for (key, node) in services {
@@ -130,12 +141,12 @@ impl Project {
             let ready: Vec<&str> =
                 waiting.iter().filter(|(_, after)| after.is_empty()).map(|(key, _)| *key).collect();
             if ready.is_empty() {
-                let names: Vec<&str> = waiting.keys().copied().take(5).collect();
-                let at = &services[names[0]].at;
-                return Err(at.error(format!(
-                    "depends_on: {} depend on each other in a circle",
-                    names.join(", ")
-                )));
+                let (key, other) = in_circle(&waiting).expect("all wait for each other");
+                let at = positions::nearest(&services[key], &["depends_on", other]);
+                let why = "the services depend on each other in a circle";
+                notes
+                    .push(at.note(format!("service {key}: depends_on: {other} is ignored: {why}")));
+                waiting.entry(key).or_default().remove(other);
             }
             for key in &ready {
                 waiting.remove(key);
@@ -145,7 +156,20 @@ impl Project {
             }
             order.extend(ready);
         }
-        Ok(order)
+        order
+    }
+}
+
+/// A service that is part of a circle, and the next one in it. All of `waiting` wait for another.
+fn in_circle<'k>(waiting: &BTreeMap<&'k str, BTreeSet<&'k str>>) -> Option<(&'k str, &'k str)> {
+    let mut seen = BTreeSet::new();
+    let mut key = *waiting.keys().next()?;
+    loop {
+        let next = *waiting.get(key)?.first()?;
+        if !seen.insert(key) {
+            return Some((key, next));
+        }
+        key = next;
     }
 }
 

@@ -3,10 +3,17 @@
 //!
 //! Each function gives the value, or one sentence that says what to write.
 //!
-//! Source: `docker/go-units`, size.go; `docker/cli`, opts/opts.go; `mattn/go-shellwords`.
+//! Source: `docker/go-units`, size.go; `docker/cli`, opts/opts.go; `google/shlex`.
+
+use std::str::FromStr;
 
 pub use shoal_api::duration::nanos;
 pub use shoal_api::size::parse as bytes;
+
+/// A number of any type.
+pub(crate) fn number<T: FromStr>(text: &str) -> Result<T, String> {
+    text.parse().map_err(|_| format!("'{text}' is no number that can stand here"))
+}
 
 /// `0.5`, `2`, `1/4` CPUs, in billionths.
 ///
@@ -75,25 +82,23 @@ pub fn mode(text: &str) -> Result<u32, String> {
 /// # Errors
 /// Quotes that do not end.
 pub fn words(text: &str) -> Result<Vec<String>, String> {
-    split(text, &[], |c| c)
+    split(text, false, |c| c)
 }
 
-/// A command of a Compose file. Docker takes it to end where a shell would read an operator; here,
-/// that is an error.
+/// A command of a Compose file. As in Docker, a word that begins with `#` begins a comment.
 ///
 /// # Errors
-/// Quotes that do not end, or an operator outside of them.
+/// Quotes that do not end.
 pub fn command(text: &str) -> Result<Vec<String>, String> {
-    split(text, &['&', ';', '<', '>', '|'], |c| match c {
+    split(text, true, |c| match c {
         'n' => '\n',
         't' => '\t',
         c => c,
     })
 }
 
-/// * `operators` - what must stand in quotes.
 /// * `escaped` - what a character stands for behind a backslash.
-fn split(text: &str, operators: &[char], escaped: fn(char) -> char) -> Result<Vec<String>, String> {
+fn split(text: &str, has_comments: bool, escaped: fn(char) -> char) -> Result<Vec<String>, String> {
     let (mut words, mut word) = (Vec::new(), None::<String>);
     let mut quote = None;
     let mut chars = text.chars();
@@ -110,11 +115,8 @@ fn split(text: &str, operators: &[char], escaped: fn(char) -> char) -> Result<Ve
                 word.get_or_insert_default().push(escaped(next));
             }
             (None, c) if c.is_whitespace() => words.extend(word.take()),
-            (None, c) if operators.contains(&c) => {
-                return Err(format!(
-                    "'{c}' means something to a shell, and none reads the command: write \
-                     sh -c '...', or put it in quotes"
-                ));
+            (None, '#') if has_comments && word.is_none() => {
+                chars.find(|c| *c == '\n');
             }
             (_, c) => word.get_or_insert_default().push(c),
         }
@@ -185,10 +187,9 @@ mod tests {
     }
 
     #[test]
-    fn in_a_file_it_has_line_ends_and_no_operators() {
-        assert_eq!(command("echo \"a\\tb\\n\" '&&' \\;").unwrap(), ["echo", "a\tb\n", "&&", ";"]);
-        for text in ["a && b", "a; b", "a >b", "a 'b"] {
-            assert!(command(text).is_err(), "{text}");
-        }
+    fn in_a_file_it_has_line_ends_and_comments() {
+        assert_eq!(command("echo \"a\\tb\\n\" && \\;").unwrap(), ["echo", "a\tb\n", "&&", ";"]);
+        assert_eq!(command("a#b '#c' # it's off\n-d").unwrap(), ["a#b", "#c", "-d"]);
+        assert!(command("a 'b").is_err());
     }
 }

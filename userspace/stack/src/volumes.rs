@@ -14,9 +14,11 @@ use crate::units;
 
 /// The short form as the long one.
 ///
+/// * `unknown` - is told of each option that means nothing. Docker ignores those.
+///
 /// # Errors
 /// One sentence about what is wrong.
-pub(crate) fn long(node: &Node, text: &str) -> Result<Node, String> {
+pub(crate) fn long(node: &Node, text: &str, unknown: impl Fn(&str)) -> Result<Node, String> {
     let parts: Vec<&str> = text.split(':').collect();
     let (source, target, options) = match parts[..] {
         [target] => ("", target, ""),
@@ -39,7 +41,7 @@ pub(crate) fn long(node: &Node, text: &str) -> Result<Node, String> {
             option if BindPropagation::WORDS.iter().any(|(word, _)| *word == option) => {
                 propagation = option;
             }
-            _ => return Err(format!("'{option}' is no option of a volume: use ro or rw")),
+            _ => unknown(option),
         }
     }
     let mut long = Node::map(
@@ -117,23 +119,22 @@ pub(crate) fn mount(
     // Of other systems' disks.
     fields.text("consistency")?;
     if let Some(mut bind) = fields.part("bind")? {
-        mount.propagation =
-            bind.word("propagation", BindPropagation::WORDS)?.unwrap_or_default().into();
+        mount.propagation = bind.word("propagation", BindPropagation::WORDS)?.map(Into::into);
         let recursive = [("enabled", false), ("disabled", true)];
         mount.non_recursive = bind.word("recursive", &recursive)?.unwrap_or_default();
         bind.ignore(&[("create_host_path", "the directory must exist on the task's node")], notes);
         bind.text("selinux")?;
-        bind.end()?;
+        bind.end_with_note(notes);
     }
     if let Some(mut volume) = fields.part("volume")? {
         mount.no_copy = volume.truth("nocopy")?.unwrap_or_default();
         mount.subpath = volume.text("subpath")?.unwrap_or_default().to_owned();
-        volume.end()?;
+        volume.end_with_note(notes);
     }
     if let Some(mut tmpfs) = fields.part("tmpfs")? {
         mount.tmpfs_size_bytes = tmpfs.bytes("size")?.unwrap_or_default();
         mount.tmpfs_mode = tmpfs.read("mode", units::mode)?;
-        tmpfs.end()?;
+        tmpfs.end_with_note(notes);
     }
     fields.end()?;
     source.clone_into(&mut mount.source);
@@ -155,6 +156,9 @@ pub(crate) fn mount(
 /// One sentence about what is wrong.
 pub(crate) fn tmpfs(text: &str) -> Result<Mount, String> {
     let (target, options) = text.split_once(':').unwrap_or((text, ""));
+    if !target.starts_with('/') {
+        return Err("the path must be absolute".to_owned());
+    }
     let mut mount =
         Mount { r#type: MountType::Tmpfs.into(), target: target.to_owned(), ..Mount::default() };
     for option in options.split(',').filter(|option| !option.is_empty()) {
@@ -179,7 +183,7 @@ mod tests {
 
     fn short(text: &str) -> Result<String, String> {
         let node = Node::text(&At::new(&Arc::from("f"), 1), text);
-        long(&node, text).map(|node| crate::print::yaml(&node).replace('\n', "|"))
+        long(&node, text, |_| ()).map(|node| crate::print::yaml(&node).replace('\n', "|"))
     }
 
     #[test]
@@ -194,7 +198,7 @@ mod tests {
         ] {
             assert_eq!(short(text), Ok(expected.to_owned()), "{text}");
         }
-        for text in ["", ":/a", "a:", "a:/b:r0", "C:\\a:/b:ro:z"] {
+        for text in ["", ":/a", "a:", "C:\\a:/b:ro:z"] {
             assert!(short(text).is_err(), "{text}");
         }
     }

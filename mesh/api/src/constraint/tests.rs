@@ -148,6 +148,20 @@ fn a_key_that_nobody_knows_is_met_by_no_node() {
 }
 
 #[test]
+fn an_empty_value_asks_for_a_label_that_is_there_and_has_none() {
+    let mut node = node();
+    node.spec.as_mut().unwrap().labels.insert("jobs".into(), String::new());
+    let cases = [
+        ("node.labels.jobs==", Ok(true)),
+        ("node.labels.jobs != ", Ok(false)),
+        ("node.labels.disk==", Ok(false)),
+        ("node.labels.none==", Ok(false)),
+        ("engine.labels.none!=", Ok(true)),
+    ];
+    check(&node, &cases);
+}
+
+#[test]
 fn what_is_no_constraint_is_refused_in_dockers_words() {
     let operator = Err("constraint expected one operator from ==, !=");
     let cases = [

@@ -8,6 +8,7 @@
 
 use std::net::IpAddr;
 
+use super::devices::{self, InvalidDevice, InvalidPrivileges};
 use super::mounts::{self, InvalidMount};
 use crate::{ContainerSpec, DnsConfig, HealthConfig, Reference, Ulimit, linux};
 
@@ -42,12 +43,18 @@ pub enum InvalidContainer {
     /// A group without a name.
     #[error("invalid group {group:?}")]
     Group { group: String },
-    /// Not a possible host name (RFC 1123, section 2.1).
+    /// Too long, or not one word of /etc/hosts.
     #[error("invalid hostname format: {hostname}")]
     Hostname { hostname: String },
     /// A mount is refused.
     #[error(transparent)]
     Mount(#[from] InvalidMount),
+    /// A device is refused.
+    #[error(transparent)]
+    Device(#[from] InvalidDevice),
+    /// A security option is refused.
+    #[error(transparent)]
+    Privileges(#[from] InvalidPrivileges),
     /// Linux has no such signal.
     #[error("invalid signal: {signal}")]
     Signal { signal: String },
@@ -97,8 +104,8 @@ pub enum InvalidContainer {
     /// A label without a name.
     #[error("labels must have a name")]
     Label,
-    /// Not `NONE`, `CMD ARGUMENT...` or `CMD-SHELL COMMAND`.
-    #[error("invalid health check {test:?}: use CMD, CMD-SHELL or NONE")]
+    /// `CMD` or `CMD-SHELL` without a command.
+    #[error("invalid health check {test:?}: the command is missing")]
     HealthTest { test: Vec<String> },
     /// Shorter than Docker allows.
     #[error("{field} in Healthcheck cannot be less than 1ms")]
@@ -123,6 +130,8 @@ pub(super) fn check(container: &ContainerSpec) -> Result<(), InvalidContainer> {
         sysctls,
         oom_score_adj,
         healthcheck,
+        devices,
+        privileges,
         // Checked by a function of their own, or with the rest of the service.
         image: _,
         command: _,
@@ -140,6 +149,8 @@ pub(super) fn check(container: &ContainerSpec) -> Result<(), InvalidContainer> {
         tty: _,
         read_only: _,
         init: _,
+        open_stdin: _,
+        api_read_only: _,
     } = container;
     image(&container.image)?;
     no_zero(container)?;
@@ -152,6 +163,8 @@ pub(super) fn check(container: &ContainerSpec) -> Result<(), InvalidContainer> {
     user(container)?;
     hostname(&container.hostname)?;
     mounts::check(mounts)?;
+    devices::check(devices)?;
+    privileges.as_ref().map_or(Ok(()), devices::privileges)?;
     if !stop_signal.is_empty() && linux::signal(stop_signal).is_none() {
         return Err(InvalidContainer::Signal { signal: stop_signal.clone() });
     }
@@ -177,7 +190,7 @@ pub(super) fn check(container: &ContainerSpec) -> Result<(), InvalidContainer> {
 
 fn health(config: &HealthConfig) -> Result<(), InvalidContainer> {
     let words: Vec<&str> = config.test.iter().map(String::as_str).collect();
-    if !matches!(words[..], [] | ["NONE"] | ["CMD", _, ..] | ["CMD-SHELL", _]) {
+    if matches!(words[..], ["CMD" | "CMD-SHELL"]) {
         return Err(InvalidContainer::HealthTest { test: config.test.clone() });
     }
     let times = [
@@ -240,15 +253,13 @@ fn user(container: &ContainerSpec) -> Result<(), InvalidContainer> {
 }
 
 fn hostname(hostname: &str) -> Result<(), InvalidContainer> {
-    let label = |label: &str| {
-        let plain = label.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'-' || c == b'_');
-        plain && !label.is_empty() && !label.starts_with('-') && !label.ends_with('-')
-    };
+    // Docker takes more than DNS names, such as `app.` from `app.$DOMAIN` without the variable.
+    let plain = |c: char| c.is_ascii_alphanumeric() || "-_.:@".contains(c);
     // The length of a name with placeholders is checked when they are filled in.
     if hostname.is_empty() || hostname.contains("{{") {
         return Ok(());
     }
-    if hostname.len() <= HOSTNAME_MAX && hostname.split('.').all(label) {
+    if hostname.len() <= HOSTNAME_MAX && hostname.chars().all(plain) {
         return Ok(());
     }
     Err(InvalidContainer::Hostname { hostname: hostname.to_owned() })
@@ -380,7 +391,8 @@ mod tests {
             check_edit(|spec| spec.user = user.into(), &text);
         }
         check_edit(|spec| spec.groups = vec![String::new()], "invalid group \"\"");
-        for hostname in ["-a", "a..b", "a b", "a/b"] {
+        check_edit(|spec| spec.hostname = "app.".into(), "");
+        for hostname in ["a#b", "a\nb", "a b", "a/b"] {
             let text = format!("invalid hostname format: {hostname}");
             check_edit(|spec| spec.hostname = hostname.into(), &text);
         }
@@ -426,15 +438,14 @@ mod tests {
     }
 
     #[test]
-    fn a_health_check_is_a_command_or_none() {
+    fn a_health_check_has_a_command_and_times_that_can_be_kept() {
         let check = |test: &[&str], ns, expected: &str| {
             let test = test.iter().map(|&word| word.to_owned()).collect();
             let config = HealthConfig { test, start_period_ns: ns, ..HealthConfig::default() };
             check_edit(|it| it.healthcheck = Some(config), expected);
         };
-        let form = "use CMD, CMD-SHELL or NONE";
-        check(&["true"], 0, &format!("invalid health check [\"true\"]: {form}"));
-        check(&["CMD"], 0, &format!("invalid health check [\"CMD\"]: {form}"));
+        check(&["CMD-SHELL", "pg_isready", "-U", "postgres"], 0, "");
+        check(&["CMD"], 0, "invalid health check [\"CMD\"]: the command is missing");
         check(&["CMD", "true"], 999, "StartPeriod in Healthcheck cannot be less than 1ms");
     }
 

@@ -93,8 +93,8 @@ pub(super) fn check(mounts: &[Mount]) -> Result<(), InvalidMount> {
 fn one(mount: &Mount) -> Result<(), InvalidMount> {
     let kind = MountType::try_from(mount.r#type)
         .map_err(|_| InvalidMount::Type { number: mount.r#type })?;
-    BindPropagation::try_from(mount.propagation)
-        .map_err(|_| InvalidMount::Propagation { number: mount.propagation })?;
+    let number = mount.propagation.unwrap_or_default();
+    BindPropagation::try_from(number).map_err(|_| InvalidMount::Propagation { number })?;
     if [&mount.source, &mount.target, &mount.subpath].iter().any(|text| text.contains('\0')) {
         return Err(InvalidMount::Zero);
     }
@@ -147,7 +147,11 @@ fn volume(mount: &Mount) -> Result<(), InvalidMount> {
     let inner = |c: char| c.is_ascii_alphanumeric() || ['_', '.', '-'].contains(&c);
     let first = name.chars().next().is_none_or(|c| c.is_ascii_alphanumeric());
     let plain = first && name.chars().all(inner);
-    if !plain && !name.contains("{{") {
+    // Plugins have names such as `bucket/directory`.
+    let is_plugins = !matches!(mount.driver.as_str(), "" | "local")
+        && name.chars().all(|c| c.is_ascii_graphic())
+        && name.split('/').all(|part| !matches!(part, "." | ".."));
+    if !plain && !is_plugins && !name.contains("{{") {
         return Err(InvalidMount::VolumeName { name: name.clone() });
     }
     if mount.subpath.is_empty() {
@@ -241,6 +245,14 @@ mod tests {
     }
 
     #[test]
+    fn a_plugins_volume_may_have_a_path_as_its_name() {
+        let of_plugin =
+            |name| Mount { driver: "s3fs".into(), ..mount(MountType::Volume, name, "/x") };
+        check_mounts(&[of_plugin("bucket/logs")], "");
+        assert!(matches!(check(&[of_plugin("a/../../b")]), Err(InvalidMount::VolumeName { .. })));
+    }
+
+    #[test]
     fn options_are_of_their_type() {
         let mut bind = mount(MountType::Bind, "/data", "/x");
         bind.tmpfs_size_bytes = 1;
@@ -281,7 +293,7 @@ mod tests {
     #[test]
     fn numbers_of_a_newer_release_are_refused() {
         let mut newer = mount(MountType::Bind, "/a", "/b");
-        newer.propagation = 9;
+        newer.propagation = Some(9);
         check_mounts(&[newer.clone()], "invalid MountPropagation: \"9\"");
         newer.r#type = 9;
         check_mounts(&[newer], "invalid MountType: \"9\"");

@@ -9,7 +9,7 @@ use ipnetwork::{Ipv4Network, Ipv6Network};
 use prost::Message;
 
 use super::cluster::{LONGEST_PREFIX, SHORTEST_PREFIX};
-use super::{Invalid, name, size};
+use super::{Invalid, NAME_BYTES, name, size};
 use crate::{
     MTU_OPTION, NetworkAttachmentConfig, NetworkSpec, PortConfig, Predefined, PublishMode,
     ServiceSpec,
@@ -78,7 +78,7 @@ pub enum InvalidNetwork {
     /// A gateway or range needs a subnet.
     #[error("every ip-range or gateway must have a corresponding subnet")]
     NoSubnet,
-    /// The option is unknown, so it would have no effect.
+    /// Without the option, the network would work and protect nothing.
     #[error("network option {name} is not supported: {MTU_OPTION} is")]
     Option { name: String },
     /// Not a possible MTU.
@@ -97,7 +97,7 @@ pub enum InvalidNetwork {
     /// The network's name is missing.
     #[error("a service's network must have a name")]
     NoTarget,
-    /// The alias is not a possible DNS name.
+    /// The alias is too long, or not one word.
     #[error("invalid network alias {alias:?}")]
     Alias { alias: String },
     /// Every node has a network of this name by itself.
@@ -145,10 +145,10 @@ pub fn network_spec(spec: &NetworkSpec) -> Result<(), Invalid> {
 fn options(spec: &NetworkSpec) -> Result<(), InvalidNetwork> {
     let least = if spec.ipv6 { MTU6_MIN } else { MTU_MIN };
     for (name, value) in &spec.options {
-        if name != MTU_OPTION {
+        if name == "encrypted" && value != "false" {
             return Err(InvalidNetwork::Option { name: name.clone() });
         }
-        if value.parse::<u16>().ok().is_none_or(|mtu| mtu < least) {
+        if name == MTU_OPTION && value.parse::<u16>().ok().is_none_or(|mtu| mtu < least) {
             return Err(InvalidNetwork::Mtu { value: value.clone(), least });
         }
     }
@@ -235,7 +235,9 @@ pub(super) fn attachments(networks: &[NetworkAttachmentConfig]) -> Result<(), In
         if !known.insert(&network.target) {
             return Err(InvalidNetwork::Twice { target: network.target.clone() });
         }
-        let wrong = |alias: &&String| alias.len() > 253 || alias.split('.').any(is_no_label);
+        let wrong = |alias: &&String| {
+            !(1..=NAME_BYTES).contains(&alias.len()) || !alias.chars().all(is_of_alias)
+        };
         if let Some(alias) = network.aliases.iter().find(wrong) {
             return Err(InvalidNetwork::Alias { alias: alias.clone() });
         }
@@ -265,9 +267,9 @@ pub(super) fn predefined(spec: &ServiceSpec) -> Result<(), InvalidNetwork> {
     }
 }
 
-/// Unlike a service's name, an alias may have dots.
-fn is_no_label(label: &str) -> bool {
-    name(label).is_err()
+/// Docker takes more than DNS names, such as `app.` from `app.$DOMAIN` without the variable.
+fn is_of_alias(c: char) -> bool {
+    c.is_ascii_alphanumeric() || "-_.*:@".contains(c)
 }
 
 #[cfg(test)]
@@ -369,6 +371,8 @@ mod tests {
         option(MTU_OPTION, "large", false, &wrong("large", 118));
         let text = format!("network option encrypted is not supported: {MTU_OPTION} is");
         option("encrypted", "", false, &text);
+        option("encrypted", "false", false, "");
+        option("com.docker.network.driver.overlay.vxlanid_list", "4100", false, "");
     }
 
     #[test]
@@ -376,12 +380,13 @@ mod tests {
         let network = |target: &str, aliases: &[&str]| NetworkAttachmentConfig {
             target: target.into(),
             aliases: aliases.iter().map(|&alias| alias.to_owned()).collect(),
+            ..NetworkAttachmentConfig::default()
         };
         let check = |networks: &[NetworkAttachmentConfig], expected: &str| {
             let got = attachments(networks).err().map(|invalid| invalid.to_string());
             assert_eq!(got.unwrap_or_default(), expected);
         };
-        check(&[network("a", &["db", "db.local"]), network("b", &["db"])], "");
+        check(&[network("a", &["db", "db.local", "_db."]), network("b", &["db"])], "");
         check(&[network("a", &[]), network("a", &[])], "network a is given twice");
         check(&[network("", &[])], "a service's network must have a name");
         check(&[network("a", &["d b"])], "invalid network alias \"d b\"");

@@ -8,16 +8,14 @@ use std::fmt;
 use super::container::{self, InvalidContainer};
 use crate::constraint::{self, InvalidConstraint};
 use crate::{
-    FailureAction, GenericResource, LogDriver, Placement, ResourceRequirements, RestartCondition,
-    TaskSpec, UpdateConfig, UpdateOrder, generic_resource,
+    FailureAction, GenericResource, ResourceRequirements, RestartCondition, TaskSpec, UpdateConfig,
+    UpdateOrder,
 };
 
 /// A thousandth of a CPU. The kernel's scheduler cannot give less.
 const NANO_CPUS_MIN: u64 = 1_000_000;
 /// Docker's limit. No process starts with less memory.
 const MEMORY_MIN: u64 = 4 << 20;
-/// Supported log drivers.
-const LOG_DRIVERS: [&str; 3] = ["json-file", "local", "none"];
 
 /// Why a task's spec is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -35,9 +33,6 @@ pub enum InvalidTask {
     /// Less than the smallest amount of memory.
     #[error("invalid memory value {bytes}: Must be at least 4MiB")]
     Memory { bytes: u64 },
-    /// The task could not use the memory that it reserves.
-    #[error("Minimum memory limit can not be less than memory reservation limit, see usage")]
-    MemoryReserved,
     /// The swap limit includes memory, so it needs a memory limit.
     #[error("memory swap provided, but no memory-limit was set")]
     SwapWithoutLimit,
@@ -47,12 +42,9 @@ pub enum InvalidTask {
     /// The kernel does not accept this value.
     #[error("Invalid value: {value}, valid memory swappiness range is 0-100")]
     Swappiness { value: i64 },
-    /// A task reserves a number of them. The scheduler chooses which ones.
+    /// It has no kind, or no value.
     #[error("invalid argument for resource {kind}")]
     Generic { kind: String },
-    /// Two numbers for one kind of resource.
-    #[error("generic resource {kind} is reserved twice")]
-    GenericTwice { kind: String },
     /// This release has no such value.
     #[error("{what}: \"{number}\"")]
     Unknown {
@@ -63,17 +55,6 @@ pub enum InvalidTask {
     /// Not a constraint.
     #[error(transparent)]
     Constraint(#[from] InvalidConstraint),
-    /// Tasks can be spread only over labels.
-    #[error(
-        "unsupported placement preference {spread:?}: use node.labels.NAME or engine.labels.NAME"
-    )]
-    Spread { spread: String },
-    /// No such log driver.
-    #[error("log driver {name:?} is not supported: use json-file, local or none")]
-    LogDriver { name: String },
-    /// Log options without a log driver.
-    #[error("log options need a log driver")]
-    LogOptions,
     /// The ratio is not between 0 and 1.
     #[error("TaskSpec: update-maxfailureratio cannot be less than 0 or bigger than 1")]
     FailureRatio,
@@ -107,8 +88,7 @@ pub(super) fn check(task: &TaskSpec) -> Result<(), InvalidTask> {
     if let Some(restart) = &task.restart {
         known::<RestartCondition>("invalid RestartCondition", restart.condition)?;
     }
-    task.placement.as_ref().map_or(Ok(()), placement)?;
-    task.log_driver.as_ref().map_or(Ok(()), log_driver)?;
+    task.placement.as_ref().map_or(Ok(()), |it| constraint::known(&it.constraints))?;
     container::check(task.container.as_ref().ok_or(InvalidTask::NoContainer)?)?;
     Ok(())
 }
@@ -126,9 +106,6 @@ fn resources(resources: &ResourceRequirements) -> Result<(), InvalidTask> {
             return Err(InvalidTask::Memory { bytes });
         }
     }
-    if limits.memory_bytes != 0 && limits.memory_bytes < reserved.memory_bytes {
-        return Err(InvalidTask::MemoryReserved);
-    }
     match resources.swap_bytes {
         Some(_) if limits.memory_bytes == 0 => return Err(InvalidTask::SwapWithoutLimit),
         Some(bytes) if bytes < -1 => return Err(InvalidTask::Swap { bytes }),
@@ -137,43 +114,10 @@ fn resources(resources: &ResourceRequirements) -> Result<(), InvalidTask> {
     if let Some(value) = resources.memory_swappiness.filter(|value| !(0..=100).contains(value)) {
         return Err(InvalidTask::Swappiness { value });
     }
-    generic(&reserved.generic)
-}
-
-fn generic(reserved: &[GenericResource]) -> Result<(), InvalidTask> {
-    for (index, resource) in reserved.iter().enumerate() {
-        let kind = resource.kind.clone();
-        let discrete = matches!(resource.value, Some(generic_resource::Value::Discrete(_)));
-        if kind.is_empty() || !discrete {
-            return Err(InvalidTask::Generic { kind });
-        }
-        if reserved[..index].iter().any(|before| before.kind == kind) {
-            return Err(InvalidTask::GenericTwice { kind });
-        }
-    }
-    Ok(())
-}
-
-fn placement(placement: &Placement) -> Result<(), InvalidTask> {
-    constraint::known(&placement.constraints)?;
-    let label = |spread: &str| {
-        let label = spread.strip_prefix("node.labels.");
-        label.or_else(|| spread.strip_prefix("engine.labels.")).is_some_and(|it| !it.is_empty())
-    };
-    match placement.preferences.iter().find(|preference| !label(&preference.spread)) {
-        Some(preference) => Err(InvalidTask::Spread { spread: preference.spread.clone() }),
+    match reserved.generic.into_iter().find(|it| it.kind.is_empty() || it.value.is_none()) {
+        Some(GenericResource { kind, value: _ }) => Err(InvalidTask::Generic { kind }),
         None => Ok(()),
     }
-}
-
-fn log_driver(driver: &LogDriver) -> Result<(), InvalidTask> {
-    if driver.name.is_empty() {
-        return if driver.options.is_empty() { Ok(()) } else { Err(InvalidTask::LogOptions) };
-    }
-    if LOG_DRIVERS.contains(&driver.name.as_str()) {
-        return Ok(());
-    }
-    Err(InvalidTask::LogDriver { name: driver.name.clone() })
 }
 
 /// Checks an update config or rollback config.
@@ -196,7 +140,8 @@ pub(super) fn known<T: TryFrom<i32>>(what: &'static str, number: i32) -> Result<
 mod tests {
     use super::*;
     use crate::{
-        ContainerSpec, PlacementPreference, ResourceLimits, ResourceReservations, RestartPolicy,
+        ContainerSpec, LogDriver, Placement, ResourceLimits, ResourceReservations, RestartPolicy,
+        generic_resource,
     };
 
     fn check_edit(edit: impl FnOnce(&mut TaskSpec), expected: &str) {
@@ -255,7 +200,8 @@ mod tests {
                 memory(9 << 20)(it);
                 it.limits = limits(0, 8 << 20);
             },
-            "Minimum memory limit can not be less than memory reservation limit, see usage",
+            // Only the scheduler looks at a reservation.
+            "",
         );
     }
 
@@ -278,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn generic_resources_are_reserved_by_number() {
+    fn a_reserved_generic_resource_has_a_kind_and_a_value() {
         use generic_resource::Value;
         let generic = |kind: &str, value| GenericResource { kind: kind.into(), value: Some(value) };
         let reserved = |all: Vec<GenericResource>| {
@@ -289,25 +235,9 @@ mod tests {
         let ssd = generic("SSD", Value::Discrete(1));
         check_resources(reserved(vec![ssd.clone(), generic("GPU", Value::Discrete(2))]), "");
         let named = generic("GPU", Value::Named("UUID1".into()));
-        check_resources(reserved(vec![named]), "invalid argument for resource GPU");
-        check_resources(reserved(vec![ssd.clone(), ssd]), "generic resource SSD is reserved twice");
-    }
-
-    #[test]
-    fn tasks_are_spread_over_labels() {
-        let spread = |over: &str| {
-            let preferences = vec![PlacementPreference { spread: over.into() }];
-            Some(Placement { preferences, ..Placement::default() })
-        };
-        check_edit(|spec| spec.placement = spread("node.labels.rack"), "");
-        check_edit(|spec| spec.placement = spread("engine.labels.rack"), "");
-        for bad in ["", "rack", "node.labels.", "node.id"] {
-            let text = format!(
-                "unsupported placement preference {bad:?}: use node.labels.NAME or \
-                 engine.labels.NAME"
-            );
-            check_edit(|spec| spec.placement = spread(bad), &text);
-        }
+        check_resources(reserved(vec![ssd.clone(), ssd.clone(), named]), "");
+        let empty = GenericResource { value: None, ..ssd };
+        check_resources(reserved(vec![empty]), "invalid argument for resource SSD");
     }
 
     #[test]
@@ -322,16 +252,11 @@ mod tests {
     }
 
     #[test]
-    fn log_drivers_are_those_that_there_are() {
-        let driver = |name: &str| Some(LogDriver { name: name.into(), ..LogDriver::default() });
-        for name in ["json-file", "local", "none", ""] {
-            check_edit(|spec| spec.log_driver = driver(name), "");
+    fn log_drivers_and_their_options_are_for_the_nodes_to_judge() {
+        for name in ["json-file", "syslog", "grafana/loki-docker-driver:latest", ""] {
+            let options = [("tag".to_owned(), "web".to_owned())].into();
+            check_edit(|spec| spec.log_driver = Some(LogDriver { name: name.into(), options }), "");
         }
-        let text = "log driver \"syslog\" is not supported: use json-file, local or none";
-        check_edit(|spec| spec.log_driver = driver("syslog"), text);
-        let options = [("max-size".to_owned(), "1m".to_owned())].into();
-        let nameless = LogDriver { options, ..LogDriver::default() };
-        check_edit(|spec| spec.log_driver = Some(nameless), "log options need a log driver");
     }
 
     #[test]

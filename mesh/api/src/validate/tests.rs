@@ -2,7 +2,8 @@
 
 use super::*;
 use crate::{
-    ContainerSpec, EndpointSpec, Placement, PortConfig, RestartPolicy, TaskSpec, UpdateConfig,
+    ContainerSpec, EndpointSpec, Placement, PlacementPreference, PortConfig, RestartPolicy,
+    TaskSpec, UpdateConfig,
 };
 
 fn spec(name: &str) -> ServiceSpec {
@@ -115,7 +116,7 @@ fn a_job_is_not_updated() {
         let update = job(|spec| spec.update = Some(UpdateConfig::default()));
         check_edit(update, "Jobs may not have an update config");
         let rollback = job(|spec| spec.rollback = Some(UpdateConfig::default()));
-        check_edit(rollback, "Jobs may not have a rollback config");
+        check_edit(rollback, "");
         let restart = job(|spec| {
             spec.task.as_mut().unwrap().restart = Some(RestartPolicy::default());
         });
@@ -140,8 +141,33 @@ fn each_mode_has_its_own_numbers() {
         }
     };
     check_edit(limited(ServiceMode::Replicated), "");
-    let text = "replicas-max-per-node can only be used with replicated or replicated-job mode";
-    check_edit(limited(ServiceMode::Global), text);
-    check_edit(limited(ServiceMode::GlobalJob), text);
+    check_edit(limited(ServiceMode::Global), "");
     check_edit(|spec| spec.mode = 4, "Unrecognized service mode");
+}
+
+#[test]
+fn what_has_no_effect_in_swarm_either_is_accepted_with_a_warning() {
+    let warned = |edit: fn(&mut TaskSpec), expected: &[&str]| {
+        let mut spec = spec("web");
+        edit(spec.task.as_deref_mut().unwrap());
+        check(&spec, "");
+        let warnings: Vec<_> = service_warnings(&spec).into_iter().map(|it| it.text).collect();
+        assert_eq!(warnings, expected);
+    };
+    warned(|_| (), &[]);
+    warned(
+        |task| {
+            let spreads = ["node.labels.rack", "ENGINE.labels.rack", "node.id"];
+            let preferences = spreads.map(|it| PlacementPreference { spread: it.into() }).into();
+            task.placement = Some(Placement { preferences, ..Placement::default() });
+        },
+        &["the spread over \"node.id\" has no effect: use node.labels.NAME or engine.labels.NAME"],
+    );
+    warned(
+        |task| {
+            let check = task.container.as_mut().unwrap().healthcheck.get_or_insert_default();
+            check.test = vec!["curl".into(), "localhost".into()];
+        },
+        &["the health check is off: put CMD or CMD-SHELL before \"curl\""],
+    );
 }

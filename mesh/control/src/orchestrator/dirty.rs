@@ -27,12 +27,10 @@ pub(crate) fn is_current(service: &Service, task: &Task) -> bool {
 
 /// The parts of a task's spec that a running task depends on.
 fn essence(spec: Option<&TaskSpec>) -> TaskSpec {
-    let spec = spec.cloned().unwrap_or_default();
-    let mut resources = spec.resources.unwrap_or_default();
-    resources.reservations.get_or_insert_default();
-    resources.limits.get_or_insert_default();
+    let mut spec = spec.cloned().unwrap_or_default().normalized();
+    spec.networks.iter_mut().for_each(|network| network.driver_options.clear());
     let container = spec.container.map(|it| ContainerSpec { pull_options: None, ..it });
-    TaskSpec { restart: None, placement: None, resources: Some(resources), container, ..spec }
+    TaskSpec { restart: None, placement: None, container, ..spec }
 }
 
 /// * `old` - ports as a spec wants them, or as a task has them: with the host's ports chosen.
@@ -59,6 +57,19 @@ mod tests {
     };
 
     use super::*;
+
+    #[test]
+    fn what_a_client_sends_though_it_says_nothing_replaces_no_task() {
+        let mount = shoal_api::Mount::default();
+        let container = ContainerSpec { mounts: vec![mount], ..ContainerSpec::default() };
+        let old = TaskSpec { container: Some(container), ..TaskSpec::default() };
+        let mut new = TaskSpec { log_driver: Some(<_>::default()), ..old.clone() };
+        let container = new.container.as_mut().unwrap();
+        (container.privileges, container.healthcheck) =
+            (Some(<_>::default()), Some(<_>::default()));
+        container.mounts[0].propagation = Some(0);
+        assert_eq!(essence(Some(&new)), essence(Some(&old)));
+    }
 
     fn check(edit: impl FnOnce(&mut ServiceSpec), stands: bool) {
         let mut old =

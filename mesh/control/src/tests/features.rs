@@ -34,6 +34,24 @@ fn new_options_are_refused_until_the_last_node_is_upgraded() {
 }
 
 #[test]
+fn an_option_that_an_older_node_would_drop_is_refused_but_an_empty_one_is_not() {
+    let mut bed = Bed::new(1);
+    let mut create = |edit: fn(&mut shoal_api::ContainerSpec)| {
+        let mut spec = spec("", 1, &[]);
+        edit(spec.task.as_mut().unwrap().container.as_mut().unwrap());
+        bed.create(spec).err().map(|refusal| refusal.to_string()).unwrap_or_default()
+    };
+    assert!(
+        create(|it| it.devices.push("/dev/fuse".parse().unwrap())).starts_with("--device needs")
+    );
+    let said = create(|it| it.privileges.get_or_insert_default().no_new_privileges = true);
+    assert!(said.starts_with("--security-opt needs"), "{said}");
+    let said = create(|it| drop(it.labels.insert("shoal.api".into(), "read-only".into())));
+    assert!(said.starts_with("the label shoal.api=read-only needs"), "{said}");
+    assert_eq!(create(|it| it.privileges = Some(<_>::default())), "");
+}
+
+#[test]
 fn the_health_port_reaches_all_nodes_and_is_shared_with_nothing() {
     let mut bed = Bed::upgraded(2);
     bed.create(spec("web", 1, &[(8080, 80)])).unwrap();

@@ -28,6 +28,14 @@ fn running(nodes: u32) -> Bed {
     bed
 }
 
+#[test]
+fn a_limit_per_node_keeps_no_task_from_its_node() {
+    let (mut bed, mut spec) = (Bed::new(2), global("web"));
+    spec.task.as_mut().unwrap().placement = Some(Placement { max_replicas: 1, ..<_>::default() });
+    bed.create(spec).unwrap();
+    assert_eq!(Vec::from_iter(bed.live("web").iter().map(Task::state)), [TaskState::Assigned; 2]);
+}
+
 /// The nodes of all wanted tasks.
 fn nodes(bed: &Bed) -> Vec<String> {
     let mut nodes: Vec<_> = bed.live("web").into_iter().map(|task| task.node_id).collect();

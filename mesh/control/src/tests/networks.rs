@@ -486,3 +486,18 @@ fn a_running_container_changes_its_networks_and_keeps_its_other_addresses() {
     bed.report(&task, TaskState::Complete);
     assert_eq!(connect(&mut bed, "n2", &id, &["two"]).unwrap_err(), missing, "it has ended");
 }
+
+#[test]
+fn the_network_bridge_needs_no_address_and_goes_with_others() {
+    let mut bed = Bed::upgraded(2);
+    bed.write(creation(network("back"))).unwrap();
+    for (name, networks) in [("alone", &["bridge"][..]), ("both", &["bridge", "back"])] {
+        bed.create(on(name, 1, networks)).unwrap();
+        let task = bed.live(name).remove(0);
+        assert_eq!(
+            (task.state(), task.attachments.len()),
+            (TaskState::Assigned, networks.len() - 1)
+        );
+        assert_eq!(bed.service(name).virtual_ips.len(), networks.len() - 1);
+    }
+}

@@ -23,7 +23,7 @@ fn bed() -> Bed {
 fn on_open(container: ContainerSpec) -> TaskSpec {
     TaskSpec {
         attached_container: "c0ffee".into(),
-        networks: vec![NetworkAttachmentConfig { target: "open".into(), aliases: Vec::new() }],
+        networks: vec![NetworkAttachmentConfig { target: "open".into(), ..Default::default() }],
         container: Some(container),
         ..TaskSpec::default()
     }

@@ -312,3 +312,14 @@ fn nobody_joins_before_there_is_a_cluster() {
     let text = "this node is not part of a swarm: use \"shoal init\" first";
     bed.check_refused(join, RefusalKind::FailedPrecondition, text);
 }
+
+#[test]
+fn services_without_a_name_get_one_each() {
+    let mut bed = Bed::new(1);
+    // So many that random names repeat.
+    for _ in 0..100 {
+        bed.create(spec("", 0, &[])).unwrap();
+    }
+    let names = bed.store.services().map(|service| service.name());
+    assert_eq!(names.collect::<std::collections::BTreeSet<_>>().len(), 100);
+}

@@ -94,7 +94,7 @@ fn a_delay_goes_on_under_another_leader() {
 
 #[test]
 fn attempts_count_within_the_window_only() {
-    let window_ns = 10_000_000_000;
+    let window_ns = Some(10_000_000_000);
     let mut bed = with_policy(1, RestartPolicy { max_attempts: 2, window_ns, ..at_once() });
     for _ in 0..6 {
         assert!(fail(&mut bed).is_some());

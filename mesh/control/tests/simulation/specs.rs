@@ -96,7 +96,7 @@ fn restart(dice: &mut Dice) -> RestartPolicy {
         condition: condition.into(),
         delay_ns: dice.of(&[Some(0), Some(700 * MILLISECOND), Some(2_000 * MILLISECOND), None]),
         max_attempts: dice.of(&[0, 0, 1, ATTEMPTS_MAX]),
-        window_ns: dice.of(&[0, 3_000 * MILLISECOND]),
+        window_ns: dice.of(&[None, Some(3_000 * MILLISECOND)]),
     }
 }
 

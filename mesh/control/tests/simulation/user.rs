@@ -35,7 +35,8 @@ pub fn wish(store: &Store, dice: &mut Dice) -> Option<Write> {
         (0, _) | (_, None) => {
             let mut spec = specs::spec(name, dice);
             if name > "c" && store.network_named(NETWORK).is_some() {
-                let network = NetworkAttachmentConfig { target: NETWORK.into(), aliases: vec![] };
+                let network =
+                    NetworkAttachmentConfig { target: NETWORK.into(), ..Default::default() };
                 spec.task.as_mut()?.networks = vec![network];
             }
             refer(&mut spec, store, dice);

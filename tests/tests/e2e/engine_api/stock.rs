@@ -19,7 +19,7 @@ use super::{DOCKER, image, load};
 const COMMANDS: &str = include_str!("commands.txt");
 
 /// What stock Docker says, and what Shoal says there.
-const OTHERWISE: [(&str, &str); 6] = [
+const OTHERWISE: [(&str, &str); 5] = [
     // Raft's timing follows the latency until somebody sets it.
     ("Heartbeat Tick: 1", "Heartbeat Tick: 0"),
     ("Election Tick: 10", "Election Tick: 0"),
@@ -29,8 +29,6 @@ const OTHERWISE: [(&str, &str); 6] = [
     ("network ID is in use by service ID", "network back is in use by service web"),
     // Users' templates look there, whoever made the service.
     ("\"Resources\":{}", "\"Resources\":{\"Limits\":{},\"Reservations\":{}}"),
-    // What says nothing is left out.
-    ("\"Privileges\":{\"CredentialSpec\":null,\"SELinuxContext\":null},", ""),
 ];
 
 /// Words of commands that only read: what they show may need a moment.

@@ -1,6 +1,7 @@
 //! A service's `ContainerSpec` as keys of a Compose file.
 
 use serde_json::{Map, Value, json};
+use shoal_api::{AppArmorMode, Privileges, SeLinuxContext, SeccompMode, Words as _};
 use shoal_docker_model::{ContainerSpec, HealthConfig};
 
 use super::fields::{Fields, compact, duration};
@@ -10,7 +11,6 @@ use super::swarm::text;
 /// * `it` - the `ContainerSpec`.
 pub fn container(mut it: Fields<'_>, sections: &mut Sections<'_>) -> Value {
     it.skip("Isolation", "default");
-    it.skip("Privileges.NoNewPrivileges", false);
     let ulimits = it.each("Ulimits", |mut it| {
         Some((it.text("Name"), json!({ "soft": it.take("Soft"), "hard": it.take("Hard") })))
     });
@@ -23,6 +23,8 @@ pub fn container(mut it: Fields<'_>, sections: &mut Sections<'_>) -> Value {
         "dns_search": it.take("DNSConfig.Search"),
         "dns_opt": it.take("DNSConfig.Options"),
         "ulimits": Map::from_iter(ulimits),
+        "security_opt": security_options(it.part("Privileges")),
+        "devices": it.each("Devices", device),
         "volumes": it.each("Mounts", |it| mount(it, sections)),
         "secrets": it.each("Secrets", |it| file(it, "Secret", sections)),
         "configs": it.each("Configs", |it| file(it, "Config", sections)),
@@ -38,6 +40,38 @@ fn healthcheck(mut it: Fields<'_>) -> Value {
         "start_interval": it.convert("StartInterval", duration),
     });
     it.compose::<HealthConfig>(converted)
+}
+
+/// A custom seccomp profile and a credential spec are left.
+fn security_options(mut it: Fields<'_>) -> Vec<String> {
+    let no_new_privileges = it.take("NoNewPrivileges") == true;
+    let mut privileges = Privileges { no_new_privileges, ..Privileges::default() };
+    if it.peek("Seccomp.Mode") != "custom" {
+        privileges.seccomp = SeccompMode::from_word(&it.text("Seccomp.Mode")).map(Into::into);
+    }
+    privileges.apparmor = AppArmorMode::from_word(&it.text("AppArmor.Mode")).map(Into::into);
+    let mut label = it.part("SELinuxContext");
+    privileges.selinux = Some(SeLinuxContext {
+        disable: label.take("Disable") == true,
+        user: label.text("User"),
+        role: label.text("Role"),
+        r#type: label.text("Type"),
+        level: label.text("Level"),
+    });
+    privileges.options()
+}
+
+/// Only Shoal's own API shows devices. A file's are always optional.
+fn device(mut it: Fields<'_>) -> Option<Value> {
+    it.skip("Optional", true);
+    let source = it.take("PathOnHost");
+    source.is_string().then(|| {
+        compact(json!({
+            "source": source,
+            "target": it.take("PathInContainer"),
+            "permissions": it.take("CgroupPermissions"),
+        }))
+    })
 }
 
 /// Lines of /etc/hosts as `NAMES:ADDRESS`.

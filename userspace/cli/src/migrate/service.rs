@@ -11,9 +11,6 @@ use super::placeholders::{note_files, with_old_name};
 use super::sections::Sections;
 use super::swarm::{Swarm, is_predefined, items, name_of, text};
 
-/// With any other one a service would be refused, though it runs well without.
-const LOG_DRIVERS: [&str; 3] = ["json-file", "local", "none"];
-
 /// Describes the services of one stack.
 pub struct Describer<'d, 's> {
     pub swarm: &'s Swarm,
@@ -94,7 +91,7 @@ impl Describer<'_, '_> {
             "x-default-network": networks.is_empty().then_some(false),
             "networks": Map::from_iter(networks),
             "ports": spec.each("EndpointSpec.Ports", port),
-            "logging": logging(&mut spec.part("TaskTemplate")),
+            "logging": logging(spec.part("TaskTemplate.LogDriver")),
             "deploy": deploy(&mut spec),
         }));
         let keys = container(spec.part("TaskTemplate.ContainerSpec"), self.sections);
@@ -121,19 +118,20 @@ impl Describer<'_, '_> {
             aliases.retain(|alias| alias != key);
         }
         let network = self.sections.refer("network", name_of(network));
-        Some((network, compact(json!({ "aliases": aliases }))))
+        Some((
+            network,
+            compact(json!({ "aliases": aliases, "driver_opts": it.take("DriverOpts") })),
+        ))
     }
 }
 
 fn port(mut it: Fields<'_>) -> Option<Value> {
-    (it.peek("Protocol") != "sctp").then(|| it.compose::<Port>(json!({})))
+    (it.peek("Protocol") != "sctp").then(|| {
+        let name = it.take("Name");
+        it.compose::<Port>(json!({ "name": name }))
+    })
 }
 
-fn logging(task: &mut Fields<'_>) -> Value {
-    let name = task.peek("LogDriver.Name");
-    if !name.is_null() && !LOG_DRIVERS.iter().any(|known| name == known) {
-        return Value::Null;
-    }
-    let mut it = task.part("LogDriver");
+fn logging(mut it: Fields<'_>) -> Value {
     compact(json!({ "driver": it.take("Name"), "options": it.take("Options") }))
 }

@@ -101,6 +101,9 @@ pub async fn run(client: &Client, args: Create) -> anyhow::Result<()> {
     let spec = NetworkSpec::try_from(args)?;
     // Said here too, so that a wrong spec is told even where no daemon runs.
     validate::network_spec(&spec)?;
+    for warning in validate::network_warnings(&spec) {
+        eprintln!("WARNING: {warning}.");
+    }
     let request = CreateNetworkRequest { spec: Some(spec) };
     let answer = client.control().await?.create_network(request).await?.into_inner();
     say(&format!("{}\n", answer.network.unwrap_or_default().id));

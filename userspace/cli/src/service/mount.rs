@@ -78,14 +78,14 @@ fn set(mount: &mut Mount, field: &str, given: &mut Vec<&'static str>) -> Result<
             _ => return Err(bad()),
         },
         "bind-propagation" => {
-            mount.propagation = BindPropagation::from_word(value).ok_or_else(bad)?.into();
+            mount.set_propagation(BindPropagation::from_word(value).ok_or_else(bad)?);
         }
         "bind-nonrecursive" => mount.non_recursive = truth()?,
         "bind-recursive" => match value {
             "enabled" => {}
             "disabled" => mount.non_recursive = true,
             "writable" | "readonly" => {
-                return Err(format!("{key}={value} is not supported: use enabled or disabled"));
+                eprintln!("WARNING: {key}={value} has no effect on a service.");
             }
             _ => {
                 return Err(format!("{} (must be \"enabled\" or \"disabled\")", bad()));
@@ -181,7 +181,7 @@ mod tests {
             source: "/srv".into(),
             target: "/data".into(),
             read_only: true,
-            propagation: BindPropagation::Rslave.into(),
+            propagation: Some(BindPropagation::Rslave.into()),
             non_recursive: true,
             ..Mount::default()
         };

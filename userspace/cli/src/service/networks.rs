@@ -1,6 +1,6 @@
 //! The networks of a service as the command line names them.
 
-use shoal_api::NetworkAttachmentConfig;
+use shoal_api::{BRIDGE, NetworkAttachmentConfig};
 
 use crate::client::Client;
 use crate::resolve::resolve;
@@ -18,7 +18,10 @@ pub fn attachment(text: &str) -> Result<NetworkAttachmentConfig, String> {
         match field.split_once('=') {
             Some(("name", name)) => name.clone_into(&mut attachment.target),
             Some(("alias", alias)) => attachment.aliases.push(alias.to_owned()),
-            Some(("driver-opt" | "mac-address" | "ip" | "ip6", _)) => {
+            Some(("driver-opt", option)) => {
+                attachment.driver_options.extend([crate::parse::option(option)?]);
+            }
+            Some(("mac-address" | "ip" | "ip6", _)) => {
                 return Err(format!("{field} is not supported yet: use name and alias"));
             }
             _ => return Err(format!("invalid field {field}: use name=NETWORK,alias=NAME")),
@@ -42,7 +45,9 @@ pub async fn identify<'a>(
     if words.peek().is_some() {
         let networks = client.networks().await?;
         for word in words {
-            *word = resolve(word, &networks)?.id.clone();
+            if word != BRIDGE || networks.iter().any(|network| network.name() == BRIDGE) {
+                *word = resolve(word, &networks)?.id.clone();
+            }
         }
     }
     Ok(())

@@ -166,6 +166,9 @@ fn container(out: &mut String, spec: &ContainerSpec) -> Result {
     section(out, "SysCtls", spec.sysctls.iter().map(|(key, value)| format!("{key}: {value}")))?;
     let ulimits = spec.ulimits.iter().map(|it| format!("{}: {}:{}", it.name, it.soft, it.hard));
     section(out, "Ulimits", ulimits)?;
+    let devices =
+        spec.devices.iter().flatten().filter_map(|it| shoal_api::Device::try_from(it.clone()).ok());
+    section(out, "Devices", devices)?;
     let mounts = spec.mounts.iter().map(|it| {
         let place = format!("Target:\t{}\n  Source:\t{}", it.target, it.source);
         format!("{place}\n  ReadOnly:\t{}\n  Type:\t\t{}", it.read_only, it.kind)

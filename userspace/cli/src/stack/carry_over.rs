@@ -4,14 +4,16 @@
 //! restricted port would be open to everybody. `round_trip_tests` fails for a new field until the
 //! file states it or it is kept here.
 
-use shoal_api::{EndpointSpec, ResourceRequirements, ServiceSpec, TaskSpec};
+use shoal_api::{
+    ContainerSpec, EndpointSpec, ResourceRequirements, SeccompMode, ServiceSpec, TaskSpec,
+};
 
 /// Copies those fields from the stored spec to the one that the files describe.
 pub fn carry_over(old: &ServiceSpec, new: &mut ServiceSpec) {
     new.max_concurrent = new.max_concurrent.or(old.max_concurrent);
     new.set_reschedule_after_ns(old.reschedule_after_ns());
     // Also without ports: one that is published later must not be open to everybody.
-    let EndpointSpec { affinity, allow_from, ports: _, mode: _ } =
+    let EndpointSpec { affinity, allow_from, ports: _, port_names: _, mode: _ } =
         old.endpoint.clone().unwrap_or_default();
     let endpoint = EndpointSpec { affinity, allow_from, ..new.endpoint.take().unwrap_or_default() };
     new.endpoint = (endpoint != EndpointSpec::default()).then_some(endpoint);
@@ -26,6 +28,9 @@ fn task(old: &TaskSpec, new: &mut TaskSpec) {
     if let Some(container) = new.container.as_mut().filter(|it| it.pull_options.is_none()) {
         container.pull_options = old.login().cloned();
     }
+    if let (Some(old), Some(new)) = (&old.container, &mut new.container) {
+        container(old, new);
+    }
     let ResourceRequirements { swap_bytes, memory_swappiness, limits: _, reservations: _ } =
         old.resources.clone().unwrap_or_default();
     if new.resources.is_some() || memory_swappiness.is_some() {
@@ -34,6 +39,18 @@ fn task(old: &TaskSpec, new: &mut TaskSpec) {
         // Swap comes on top of a memory limit, and the managers refuse it without one.
         let is_limited = resources.limits.is_some_and(|limits| limits.memory_bytes != 0);
         resources.swap_bytes = swap_bytes.filter(|_| is_limited);
+    }
+}
+
+fn container(old: &ContainerSpec, new: &mut ContainerSpec) {
+    // The managers derive it from the labels.
+    new.api_read_only = old.api_read_only;
+    let custom = old.privileges.as_ref().filter(|old| old.seccomp() == SeccompMode::Custom);
+    if let Some(old) = custom {
+        let new = new.privileges.get_or_insert_default();
+        if new.seccomp.is_none() {
+            new.use_seccomp(SeccompMode::Custom, old.seccomp_profile.clone());
+        }
     }
 }
 

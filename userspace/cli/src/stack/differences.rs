@@ -4,7 +4,8 @@ use shoal_api::ServiceSpec;
 
 /// A spec with all that holds where it says nothing: other clients write down more of it.
 fn whole(spec: &ServiceSpec) -> ServiceSpec {
-    let mut spec = spec.clone().with_defaults();
+    let task = spec.task.clone().map(|task| task.into_inner().normalized().into());
+    let mut spec = ServiceSpec { task, ..spec.clone() }.with_defaults();
     let container = spec.task.as_mut().and_then(|task| task.container.as_mut());
     for file in container.into_iter().flat_map(|it| it.secrets.iter_mut().chain(&mut it.configs)) {
         file.mode = Some(file.mode_bits());
@@ -27,6 +28,8 @@ pub fn differences(old: &ServiceSpec, new: &ServiceSpec) -> Vec<&'static str> {
         ("command", c.args != d.args),
         ("environment", c.env != d.env),
         ("volumes", c.mounts != d.mounts),
+        ("devices", c.devices != d.devices),
+        ("security_opt", c.privileges != d.privileges),
         ("secrets", c.secrets != d.secrets),
         ("configs", c.configs != d.configs),
         ("healthcheck", c.healthcheck != d.healthcheck),

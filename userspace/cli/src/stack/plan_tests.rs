@@ -200,3 +200,24 @@ fn a_network_that_is_there_keeps_its_settings() {
     assert!(plan.stays[0].starts_with("network s_default keeps its settings"), "{:?}", plan.stays);
     assert!(plan.networks.is_empty());
 }
+
+#[test]
+fn a_file_with_keys_that_an_old_node_ignored_still_deploys_beside_one() {
+    let file =
+        "services: {web: {image: a, devices: [/dev/fuse], security_opt: [no-new-privileges]}}";
+    let present = Present { old_node: Some("n2".into()), ..Present::default() };
+    let plan = planned(file, &present, false).unwrap();
+    assert_eq!(shoal_api::features::Feature::of_service(None, &plan.services[0].spec), None);
+    assert!(plan.stays[0].contains("and security_opt: upgrade node n2"), "{:?}", plan.stays);
+    let upgraded = Present { old_node: None, ..deployed(file, present) };
+    let plan = planned(file, &upgraded, false).unwrap();
+    assert_eq!(plan.services[0].changes, ["devices", "security_opt"]);
+}
+
+#[test]
+fn the_network_bridge_is_always_there() {
+    let file =
+        "services: {web: {image: a, networks: [bridge]}}\nnetworks: {bridge: {external: true}}";
+    let plan = planned(file, &deployed(file, Present::default()), false).unwrap();
+    assert!(plan.networks.is_empty() && !plan.services[0].is_due(), "{plan:?}");
+}

@@ -9,12 +9,12 @@ use std::collections::BTreeMap;
 use clap::Parser;
 use serde_json::json;
 use shoal_api::{
-    Affinity, BindPropagation, ContainerSpec, DnsConfig, EndpointMode, EndpointSpec, FailureAction,
-    FileReference, GenericResource, HealthConfig, LogDriver, Mount, MountType,
-    NetworkAttachmentConfig, Placement, PlacementPreference, PortConfig, Protocol, PublishMode,
-    PullOptions, ResourceLimits, ResourceRequirements, ResourceReservations, RestartCondition,
-    RestartPolicy, ServiceMode, ServiceSpec, TaskSpec, Ulimit, UpdateConfig, UpdateOrder,
-    generic_resource, validate,
+    Affinity, AppArmorMode, BindPropagation, ContainerSpec, Device, DnsConfig, EndpointMode,
+    EndpointSpec, FailureAction, FileReference, GenericResource, HealthConfig, LogDriver, Mount,
+    MountType, NetworkAttachmentConfig, Placement, PlacementPreference, PortConfig, Privileges,
+    Protocol, PublishMode, PullOptions, ResourceLimits, ResourceRequirements, ResourceReservations,
+    RestartCondition, RestartPolicy, SeLinuxContext, SeccompMode, ServiceMode, ServiceSpec,
+    TaskSpec, Ulimit, UpdateConfig, UpdateOrder, generic_resource, validate,
 };
 use shoal_docker_model as docker;
 use shoal_stack::{IMAGE_LABEL, NAMESPACE_LABEL};
@@ -50,12 +50,17 @@ services:
     cap_drop: [CAP_CHOWN]
     sysctls: {net.core.somaxconn: 9}
     oom_score_adj: 1
+    stdin_open: true
+    devices: ['/dev/a:/dev/b:r']
+    security_opt: [no-new-privileges, apparmor=unconfined, label=disable,
+                   'label=user:u', 'label=role:r', 'label=type:t', 'label=level:l']
+    networks: {default: {driver_opts: {a: b}}}
     secrets: [{source: key, target: /key, uid: 1, gid: 2, mode: 0400}]
     configs: [{source: key, target: /key.conf, uid: 1, gid: 2, mode: 0400}]
     healthcheck:
       {test: ok, interval: 1s, timeout: 2s, retries: 2, start_period: 3s, start_interval: 4s}
     logging: {driver: local, options: {max-file: 2}}
-    ports: [{target: 80, published: 8080, protocol: udp, mode: host}]
+    ports: [{target: 80, published: 8080, protocol: udp, mode: host, name: dns}]
     volumes:
       - {type: bind, source: /a, target: /a, read_only: true,
          bind: {propagation: rslave, recursive: disabled}}
@@ -90,12 +95,15 @@ const FLAGS: &str = "create --name s_web --replicas 2
     --hostname www --stop-signal SIGQUIT --host db:192.0.2.1
     --dns 192.0.2.2 --dns-search example.org --dns-option rotate
     --tty --read-only --init --ulimit nofile=1:2 --cap-add NET_ADMIN --cap-drop CHOWN
-    --sysctl net.core.somaxconn=9 --oom-score-adj 1
+    --sysctl net.core.somaxconn=9 --oom-score-adj 1 --device /dev/a:/dev/b:r
+    --security-opt no-new-privileges --security-opt apparmor=unconfined --security-opt label=disable
+    --security-opt label=user:u --security-opt label=role:r --security-opt label=type:t
+    --security-opt label=level:l
     --secret source=key,target=/key,uid=1,gid=2,mode=0400
     --config source=key,target=/key.conf,uid=1,gid=2,mode=0400
     --health-cmd ok --health-interval 1s --health-timeout 2s --health-retries 2
     --health-start-period 3s --health-start-interval 4s
-    --log-driver local --log-opt max-file=2 --network name=s_default,alias=web
+    --log-driver local --log-opt max-file=2 --network name=s_default,alias=web,driver-opt=a=b
     --publish target=80,published=8080,protocol=udp,mode=host --endpoint-mode dnsrr
     --affinity client-ip --allow-from 10.0.0.0/8
     --mount type=bind,src=/a,dst=/a,readonly,bind-propagation=rslave,bind-recursive=disabled
@@ -129,7 +137,7 @@ fn mounts() -> Vec<Mount> {
         source: "/a".into(),
         target: "/a".into(),
         read_only: true,
-        propagation: BindPropagation::Rslave.into(),
+        propagation: Some(BindPropagation::Rslave.into()),
         non_recursive: true,
         // The other two types have these.
         no_copy: false,
@@ -198,6 +206,28 @@ fn container() -> ContainerSpec {
             start_period_ns: 3 * SECOND_NS,
             start_interval_ns: 4 * SECOND_NS,
         }),
+        devices: vec![Device {
+            source: "/dev/a".into(),
+            target: "/dev/b".into(),
+            permissions: "r".into(),
+            optional: true,
+        }],
+        privileges: Some(Privileges {
+            no_new_privileges: true,
+            seccomp: Some(SeccompMode::Custom.into()),
+            seccomp_profile: "{}".into(),
+            apparmor: Some(AppArmorMode::Disabled.into()),
+            selinux: Some(SeLinuxContext {
+                disable: true,
+                user: "u".into(),
+                role: "r".into(),
+                r#type: "t".into(),
+                level: "l".into(),
+            }),
+        }),
+        open_stdin: true,
+        // The managers derive it from a label.
+        api_read_only: false,
     }
 }
 
@@ -211,7 +241,7 @@ fn task() -> TaskSpec {
             condition: RestartCondition::OnFailure.into(),
             delay_ns: Some(SECOND_NS),
             max_attempts: 2,
-            window_ns: 2 * SECOND_NS,
+            window_ns: Some(2 * SECOND_NS),
         }),
         force_update: 3,
         resources: Some(ResourceRequirements {
@@ -229,7 +259,11 @@ fn task() -> TaskSpec {
             reschedule_after_ns: Some(1),
         }),
         log_driver: Some(LogDriver { name: "local".into(), options: pairs([("max-file", "2")]) }),
-        networks: vec![NetworkAttachmentConfig { target: "s_default".into(), aliases: one("web") }],
+        networks: vec![NetworkAttachmentConfig {
+            target: "s_default".into(),
+            aliases: one("web"),
+            driver_options: pairs([("a", "b")]),
+        }],
         // No service has one.
         attached_container: String::new(),
     }
@@ -262,10 +296,12 @@ pub fn stored() -> ServiceSpec {
             mode: EndpointMode::Dnsrr.into(),
             affinity: Affinity::ClientIp.into(),
             allow_from: one("10.0.0.0/8"),
+            port_names: pairs([("8080:80/udp", "dns")]),
         }),
         // Jobs have no update configuration, so these two have a test of their own.
         mode: ServiceMode::Replicated.into(),
         max_concurrent: None,
+        schedule: None,
         update: Some(update),
         rollback: Some(update),
     }
@@ -298,7 +334,9 @@ fn every_field_is_set() {
     let unset = [
         "endpoint.ports.count",
         "max_concurrent",
+        "schedule",
         "task.attached_container",
+        "task.container.api_read_only",
         "task.container.pull_options.registry_auth",
         "task.placement.platforms",
     ];
@@ -323,15 +361,26 @@ fn every_field_has_a_flag() {
         #[command(flatten)]
         args: create::Args,
     }
-    let args = Create::try_parse_from(FLAGS.split_whitespace()).unwrap().args;
+    let profile = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&profile, "{}").unwrap();
+    let seccomp = format!("--security-opt seccomp={} --name", profile.path().display());
+    let args = Create::try_parse_from(FLAGS.replace("--name", &seccomp).split_whitespace());
+    let args = args.unwrap().args;
     let mut spec = create::spec(args, |_| None).unwrap();
     let container = spec.task.as_deref_mut().unwrap().container.as_mut().unwrap();
     for file in container.secrets.iter_mut().chain(&mut container.configs) {
         // The managers are asked for the id.
         file.id.clone_from(&file.name);
     }
-    // Only `service update --force` raises it.
-    assert_eq!(spec, without(|task| task.force_update = 0));
+    let mut expected = without(|task| {
+        // Only `service update --force` raises it.
+        task.force_update = 0;
+        // Only files and the API state these, and the names of ports.
+        let container = task.container.as_mut().unwrap();
+        (container.open_stdin, container.devices[0].optional) = (false, false);
+    });
+    expected.endpoint.as_mut().unwrap().port_names.clear();
+    assert_eq!(spec, expected);
 }
 
 #[test]

@@ -26,6 +26,7 @@ fn edge_cases() -> cluster::ServiceSpec {
         init: Some(false),
         ulimits: vec![Ulimit { name: text("nofile"), soft: 1, hard: -1 }],
         oom_score_adj: -5,
+        devices: vec!["/dev/fuse".parse().unwrap()],
         ..ContainerSpec::default()
     };
     let (swap_bytes, memory_swappiness) = (Some(-1), Some(0));
@@ -74,12 +75,69 @@ fn a_client_that_knows_docker_only_keeps_what_is_shoals_own() {
     let endpoint = shown["EndpointSpec"].as_object_mut().unwrap();
     assert_eq!(endpoint.remove("Affinity"), Some(json!("client-ip")));
     assert_eq!(endpoint.remove("AllowFrom"), Some(json!(["10.0.0.0/8"])));
+    let container = shown["TaskTemplate"]["ContainerSpec"].as_object_mut().unwrap();
+    assert_eq!(container.remove("Devices"), Some(json!([{ "PathOnHost": "/dev/fuse" }])));
     let sent = serde_json::from_value::<ServiceSpec>(shown).unwrap();
     assert_eq!(sent.into_cluster(Some(&edge_cases())).unwrap(), edge_cases());
 }
 
 #[test]
-fn so_does_one_that_sends_no_endpoint() {
+fn an_empty_list_removes_the_devices() {
+    let sent = json!({ "TaskTemplate": { "ContainerSpec": { "Devices": [] } } });
+    let sent = serde_json::from_value::<ServiceSpec>(sent).unwrap();
+    let task = sent.into_cluster(Some(&edge_cases())).unwrap().task.unwrap().into_inner();
+    assert_eq!(task.container.unwrap().devices, []);
+}
+
+#[test]
+fn a_spec_comes_back_as_it_was_sent() {
+    let sent = json!({
+        "Name": "web",
+        "Labels": {},
+        "TaskTemplate": {
+            "ContainerSpec": {
+                "Image": "nginx", "OpenStdin": true, "Isolation": "default",
+                "DNSConfig": {}, "Healthcheck": {},
+                "Privileges": {
+                    "CredentialSpec": null,
+                    "SELinuxContext": { "Disable": true, "User": "", "Role": "", "Type": "", "Level": "" },
+                    "Seccomp": { "Mode": "custom", "Profile": "e30=" },
+                    "AppArmor": { "Mode": "default" },
+                    "NoNewPrivileges": true,
+                },
+                "Mounts": [{
+                    "Type": "bind", "Source": "/a", "Target": "/a",
+                    "BindOptions": { "Propagation": "rprivate" },
+                }],
+            },
+            "Resources": { "Reservations": { "GenericResources": [
+                { "DiscreteResourceSpec": { "Kind": "gpu", "Value": 1 } },
+                { "NamedResourceSpec": { "Kind": "gpu", "Value": "test" } },
+            ] } },
+            "RestartPolicy": { "Condition": "any", "MaxAttempts": 0, "Window": 0 },
+            "Placement": { "Preferences": [{ "Spread": { "SpreadDescriptor": "com.example" } }] },
+            "Networks": [{ "Target": "back", "DriverOpts": { "foo": "bar" } }],
+            "LogDriver": { "Options": { "tag": "web" } },
+            "ForceUpdate": 0,
+            "Runtime": "container",
+        },
+        "Mode": { "Replicated": { "Replicas": 1 } },
+        "EndpointSpec": { "Mode": "vip", "Ports": [
+            { "Name": "http", "Protocol": "tcp", "TargetPort": 80, "PublishMode": "ingress" },
+            { "Protocol": "udp", "TargetPort": 80, "PublishMode": "ingress" },
+        ] },
+    });
+    let mut stored = read(sent.clone()).unwrap();
+    crate::keep_newer_fields(&mut stored, None, 44);
+    cluster::validate::service_spec(&stored).unwrap();
+    assert_eq!(json!(ServiceSpec::from(stored.clone())), sent);
+    let ports = vec![PortConfig { published_port: 30_000, ..stored.ports()[0] }];
+    let service = cluster::Service { ports, spec: Some(stored), ..<_>::default() };
+    assert_eq!(crate::service_ports(&service)[0].name, "http");
+}
+
+#[test]
+fn a_client_that_sends_no_endpoint_keeps_what_is_shoals_own() {
     let mut shown = serde_json::to_value(ServiceSpec::from(edge_cases())).unwrap();
     shown.as_object_mut().unwrap().remove("EndpointSpec");
     assert_eq!(read(shown.clone()).unwrap().endpoint, None);
@@ -106,14 +164,17 @@ fn what_docker_sends_though_nothing_is_said_says_nothing() {
         "FromTheFuture": { "A": 1 },
     }));
     let container = ContainerSpec { image: text("nginx"), ..ContainerSpec::default() };
-    let task = TaskSpec { container: Some(container), ..TaskSpec::default() };
+    let restart = Some(RestartPolicy::default());
+    let task = TaskSpec { container: Some(container), restart, ..TaskSpec::default() };
     let expected = cluster::ServiceSpec {
         name: text("web"),
         replicas: 1,
         task: Some(task.into()),
         ..cluster::ServiceSpec::default()
     };
-    assert_eq!(spec.unwrap(), expected);
+    let mut spec = spec.unwrap();
+    spec.task = spec.task.map(|task| task.into_inner().normalized().into());
+    assert_eq!(spec, expected);
 }
 
 #[test]
@@ -130,9 +191,9 @@ fn what_shoal_has_not_is_refused_by_name() {
         "Shoal runs containers only, not \"plugin\"",
     );
     check(
-        container("Privileges", json!({ "NoNewPrivileges": true })),
+        container("Privileges", json!({ "CredentialSpec": { "File": "a.json" } })),
         Error::Unsupported,
-        "ContainerSpec.Privileges is not supported by Shoal",
+        "ContainerSpec.Privileges.CredentialSpec is for Windows nodes",
     );
     check(
         container("Mounts", json!([{ "Type": "cluster" }])),

@@ -67,7 +67,7 @@ async fn create_with_every_kind_of_object(host: &Host, name: &str) {
     endpoint.ports = (8000..8003).map(port).collect();
     let task = spec.task.as_mut().unwrap();
     let (target, aliases) = ("back".into(), vec!["db".into()]);
-    task.networks = vec![NetworkAttachmentConfig { target, aliases }];
+    task.networks = vec![NetworkAttachmentConfig { target, aliases, ..Default::default() }];
     let container = task.container.as_mut().unwrap();
     container.secrets = refer(secret.into_inner().secret.unwrap().id, "/secret");
     container.configs = refer(config.into_inner().config.unwrap().id, "/config");

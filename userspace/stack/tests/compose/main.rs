@@ -1,6 +1,7 @@
 //! Whole Compose files: those that people write, and those that are wrong.
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
 
+mod accepted;
 mod budget;
 mod reading;
 mod stacks;

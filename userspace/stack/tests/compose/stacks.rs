@@ -252,6 +252,6 @@ fn dockers_own_example() {
     assert_eq!(networks.collect::<Vec<_>>(), ["s_backend", "s_frontend"]);
     assert_eq!(spec(&stack, "worker").labels["APP"], "VOTING");
     let notes = notes(&stack);
-    assert_eq!(notes.len(), 1, "what is off is not worth a word: {notes:?}");
-    assert!(notes[0].contains("'stdin_open' is ignored"), "{notes:?}");
+    assert!(notes.is_empty(), "what is off is not worth a word: {notes:?}");
+    assert!(container(&stack, "db").open_stdin);
 }

@@ -85,14 +85,9 @@ fn a_wrong_key_or_value_is_told_with_its_line() {
         "a.yml:4: service web: command: the quotes of the command do not end",
     );
     service(
-        "command: migrate && serve",
-        "a.yml:4: service web: command: '&' means something to a shell, and none reads the command",
-    );
-    service(
         "read_only: maybe",
         "a.yml:4: service web: read_only: 'maybe' is neither true nor false",
     );
-    service("extra_hosts: [a]", "a.yml:4: service web: extra_hosts: write NAME:ADDRESS");
     service("env_file: web.env", "a.yml:4: service web: env_file: cannot read /srv/web.env: ");
     service(
         "restart: sometimes",
@@ -109,10 +104,6 @@ fn a_wrong_key_or_value_is_told_with_its_line() {
     service(
         "deploy: {update_config: {order: any}}",
         "order: 'any' is not one of stop-first, start-first",
-    );
-    service(
-        "logging: {driver: syslog}",
-        "a.yml:2: service web: log driver \"syslog\" is not supported",
     );
     service("image: b", "a.yml:4: 'image' is here and on line 3, too: keep one of them");
     refused(
@@ -137,8 +128,6 @@ fn variables_and_other_services_must_be_there() {
         "extends: {file: other.yml}",
         "a.yml:4: service web: extends: cannot read /srv/other.yml: ",
     );
-    let circle = "services:\n  a: {image: a, depends_on: [b]}\n  b: {image: a, depends_on: [a]}\n";
-    refused(&[circle], "a.yml:2: depends_on: a, b depend on each other in a circle");
     let alone = "services:\n  a:\n    image: a\n    depends_on: [db]\n";
     let note = read(&[alone], &[]).unwrap().1.notes[0].to_string();
     assert!(note.starts_with("a.yml:4: service a: depends_on: db: there is no such"), "{note}");
@@ -174,10 +163,6 @@ fn objects_beside_services_are_checked() {
     with(
         "networks:\n  n: {driver: bridge}\n",
         "b.yml:2: network n: driver: 'bridge' is no network of a cluster",
-    );
-    with(
-        "networks:\n  n: {external: true, name: bridge}\n",
-        "b.yml:2: network n: a host's own network 'bridge'",
     );
     with(
         "networks:\n  n: {ipam: {config: [{subnet: x}]}}\n",

@@ -11,15 +11,10 @@ use serde_json::{Value, json};
 use shoal_tests::lab::engine::IMAGE;
 
 /// All that may be lost, so that `migrate` cannot pass by naming every field.
-const NOT_CARRIED: [&str; 9] = [
-    "EndpointSpec.Ports[0].Name",
+const NOT_CARRIED: [&str; 4] = [
     "EndpointSpec.Ports[1]",
     "TaskTemplate.ContainerSpec.Isolation",
-    "TaskTemplate.ContainerSpec.OpenStdin",
-    "TaskTemplate.ContainerSpec.Privileges.SELinuxContext",
     "TaskTemplate.ForceUpdate",
-    "TaskTemplate.LogDriver",
-    "TaskTemplate.Networks[0].DriverOpts",
     "TaskTemplate.Placement.Platforms",
 ];
 

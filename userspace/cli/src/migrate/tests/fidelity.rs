@@ -78,7 +78,10 @@ fn each_field_that_is_not_carried_over_is_named_even_an_unknown_one() {
         "shop_web",
         json!({
             "ContainerSpec": {
-                "Privileges": { "CredentialSpec": null, "NoNewPrivileges": true },
+                "Privileges": {
+                    "CredentialSpec": null, "NoNewPrivileges": true,
+                    "Seccomp": { "Mode": "custom", "Profile": "e30=" },
+                },
                 "Isolation": "default", "DNSConfig": {}, "StopGracePeriod": "soon",
                 "Mounts": [{ "Type": "tmpfs", "Target": "/t", "TmpfsOptions": { "New": false } }],
             },
@@ -101,8 +104,8 @@ fn each_field_that_is_not_carried_over_is_named_even_an_unknown_one() {
         "config motd: not carried over: Spec.New",
         "service shop_web: not carried over: New, Spec.EndpointSpec.Ports, \
          Spec.TaskTemplate.ContainerSpec.Mounts[0].TmpfsOptions.New, \
-         Spec.TaskTemplate.ContainerSpec.Privileges.NoNewPrivileges, \
-         Spec.TaskTemplate.ContainerSpec.StopGracePeriod, Spec.TaskTemplate.LogDriver, \
+         Spec.TaskTemplate.ContainerSpec.Privileges.Seccomp, \
+         Spec.TaskTemplate.ContainerSpec.StopGracePeriod, \
          Spec.TaskTemplate.New, Spec.TaskTemplate.Resources.MemorySwappiness",
     ];
     assert_eq!(moved.notes(), expected);

@@ -2,11 +2,13 @@
 //! table.
 
 use std::collections::{BTreeMap, HashSet};
+use std::str::FromStr as _;
 
 use ipnetwork::IpNetwork;
 use shoal_api::{
-    ContainerSpec, EndpointSpec, FileReference, GenericResource, Mount, NetworkAttachmentConfig,
-    PlacementPreference, PortConfig, ServiceSpec, TaskSpec, Ulimit, single_ports,
+    ContainerSpec, Device, EndpointSpec, FileReference, GenericResource, Mount,
+    NetworkAttachmentConfig, PlacementPreference, PortConfig, ServiceSpec, TaskSpec, Ulimit,
+    single_ports,
 };
 
 use super::{container, task};
@@ -86,6 +88,10 @@ lists! {
     /// Add a bind mount, volume or tmpfs: type=bind,source=/srv,target=/data,readonly.
     mounts: "mount", "mount-add" => Mount, mount, "MOUNT";
         "mount-rm" => String, any, "TARGET";
+    /// Give the tasks a device of their node: /dev/fuse, /dev/sdb:/dev/xvdb:r, or a CDI name such
+    /// as nvidia.com/gpu=all.
+    devices: "device", "device-add" => Device, Device::from_str, "DEVICE";
+        "device-rm" => String, any, "DEVICE";
     /// Mount a secret as a file in /run/secrets: key, or
     /// source=key,target=tls/key,uid=1000,gid=1000,mode=0400.
     secrets: "secret", "secret-add" => FileReference, files::reference, "SECRET";
@@ -201,6 +207,11 @@ impl Added {
         let is_new = |mount: &Mount| self.mounts.iter().any(|new| new.target == mount.target);
         spec.mounts.retain(|mount| !removed.mounts.contains(&mount.target) && !is_new(mount));
         spec.mounts.extend(self.mounts.iter().cloned());
+        let is_named = |device: &Device, word: &str| {
+            word == device.source || word == device.path() || word == device.to_string()
+        };
+        spec.devices.retain(|device| !removed.devices.iter().any(|word| is_named(device, word)));
+        keyed(&mut spec.devices, &[], self.devices.iter().cloned(), |it| it.path().to_owned());
         // By name, and not by target: one that takes another's place is added while that one goes.
         spec.secrets.retain(|secret| !removed.secrets.contains(&secret.name));
         spec.secrets.extend(self.secrets.iter().cloned());
@@ -420,6 +431,18 @@ mod tests {
             &["--mount-add type=bind,src=/a,dst=/x --mount-add type=bind,src=/b,dst=/x"],
             at,
             strings(&["/a:/x", "/b:/x"]),
+        );
+    }
+
+    #[test]
+    fn a_device_is_replaced_by_its_target_and_removed_by_either_path() {
+        check(
+            &[
+                "--device-add /dev/a:/dev/x --device-add /dev/b:/dev/y --device-add /dev/c:/dev/z",
+                "--device-rm /dev/a --device-rm /dev/y --device-add /dev/d:/dev/z:r",
+            ],
+            |spec| container(spec).devices.iter().map(ToString::to_string).collect(),
+            strings(&["/dev/d:/dev/z:r"]),
         );
     }
 

@@ -12,6 +12,7 @@ pub mod later;
 pub mod lists;
 pub mod policies;
 pub mod resources;
+pub mod security;
 
 use std::time::Duration;
 
@@ -51,6 +52,8 @@ pub struct Flags {
     #[command(flatten)]
     health: health::Flags,
     #[command(flatten)]
+    security: security::Flags,
+    #[command(flatten)]
     resources: resources::Flags,
     #[command(flatten)]
     restart: policies::Restart,
@@ -58,7 +61,7 @@ pub struct Flags {
     update: policies::Update,
     #[command(flatten)]
     rollback: policies::Rollback,
-    /// Logging driver: json-file, local or none.
+    /// Logging driver: json-file, local, journald, syslog, none, or any driver of a Docker Engine.
     #[arg(long, value_name = "DRIVER")]
     log_driver: Option<String>,
     /// Logging driver option, such as max-size=10m. Repeatable.
@@ -173,16 +176,15 @@ impl Flags {
         let task = spec.task.get_or_insert_default();
         self.container.apply(task.container.get_or_insert_default());
         self.health.apply(task.container.get_or_insert_default())?;
+        self.security.apply(task.container.get_or_insert_default())?;
         self.resources.apply(task);
         self.restart.apply(task);
-        match &self.log_driver {
-            Some(name) => {
-                let driver = task.log_driver.insert(shoal_api::LogDriver::default());
+        if self.log_driver.is_some() || !self.log_opt.is_empty() {
+            let driver = task.log_driver.get_or_insert_default();
+            if let Some(name) = &self.log_driver {
                 driver.name.clone_from(name);
-                driver.options = self.log_opt.iter().cloned().collect();
             }
-            None if self.log_opt.is_empty() => {}
-            None => anyhow::bail!("log-opt can only be used with log-driver"),
+            driver.options = self.log_opt.iter().cloned().collect();
         }
         Ok(())
     }

@@ -35,7 +35,7 @@ impl Restart {
         }
         policy.delay_ns = self.restart_delay.or(policy.delay_ns);
         policy.max_attempts = self.restart_max_attempts.unwrap_or(policy.max_attempts);
-        policy.window_ns = self.restart_window.unwrap_or(policy.window_ns);
+        policy.window_ns = self.restart_window.or(policy.window_ns);
     }
 }
 

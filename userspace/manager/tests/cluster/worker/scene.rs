@@ -49,7 +49,7 @@ pub fn has(bytes: &[u8], text: &str) -> bool {
 
 /// Puts a container on the network `open`.
 pub fn attach(task_id: &str) -> AttachRequest {
-    let networks = vec![NetworkAttachmentConfig { target: "open".into(), aliases: Vec::new() }];
+    let networks = vec![NetworkAttachmentConfig { target: "open".into(), ..Default::default() }];
     let spec = TaskSpec { networks, attached_container: "c0ffee".into(), ..TaskSpec::default() };
     AttachRequest { name: "a".into(), spec: Some(spec.into()), task_id: task_id.into() }
 }
