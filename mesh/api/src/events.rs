@@ -164,6 +164,8 @@ fn service(attributes: &mut BTreeMap<&'static str, String>, old: &Service, new: 
     Message::differ(attributes, ["image.old", "image.new"], image(old), image(new));
     let keys = ["updatestate.old", "updatestate.new"];
     Message::differ(attributes, keys, update(old), update(new));
+    let skipped = |service: &Service| service.job_status.map_or(0, |job| job.skipped_runs);
+    Message::differ(attributes, ["skippedruns.old", "skippedruns.new"], skipped(old), skipped(new));
 }
 
 fn node(attributes: &mut BTreeMap<&'static str, String>, old: &Node, new: &Node) {

@@ -24,12 +24,18 @@ impl Feature {
     /// `service rebalance`.
     pub const REBALANCE: Self = Self { name: "service rebalance", level: 1 };
     const RESCHEDULE_AFTER: Self = Self { name: "--reschedule-after", level: 1 };
+    const SCHEDULE: Self = Self { name: "--schedule", level: 1 };
     const RAFT_TIMING: Self = Self { name: "setting Raft's timing", level: 1 };
     const HEALTH_PORT: Self = Self { name: "--health-port", level: 1 };
 
     /// The newest feature that a service's spec begins to use, or uses differently.
     #[must_use]
     pub fn of_service(old: Option<&ServiceSpec>, new: &ServiceSpec) -> Option<Self> {
+        if new.schedule.is_some()
+            && new.schedule.as_ref() != old.and_then(|it| it.schedule.as_ref())
+        {
+            return Some(Self::SCHEDULE);
+        }
         let after = new.reschedule_after_ns();
         (after.is_some() && after != old.and_then(ServiceSpec::reschedule_after_ns))
             .then_some(Self::RESCHEDULE_AFTER)

@@ -6,7 +6,7 @@
 
 use crate::duration::nanos_or_never;
 use crate::validate::client_network;
-use crate::{Affinity, ServiceSpec, Words as _, escape};
+use crate::{Affinity, Schedule, ScheduleOverlap, ServiceSpec, Words as _, escape, schedule};
 
 /// Names the stack of a service, container, network, secret, config or volume.
 pub const STACK: &str = "com.docker.stack.namespace";
@@ -52,8 +52,36 @@ const RESCHEDULE_AFTER: Setting<Option<u64>> = Setting {
     set: ServiceSpec::set_reschedule_after_ns,
 };
 
+const SCHEDULE: Setting<String> = Setting {
+    name: "schedule",
+    parse: |text| schedule::cron(text).map_err(|why| why.to_string()),
+    get: |spec| spec.schedule.as_ref().map(|it| it.cron.clone()).unwrap_or_default(),
+    set: |spec, cron| spec.schedule.get_or_insert_default().cron = cron,
+};
+
+const SCHEDULE_TIMEZONE: Setting<String> = Setting {
+    name: "schedule-timezone",
+    parse: |text| schedule::time_zone(text).map_err(|why| why.to_string()),
+    get: |spec| spec.schedule.as_ref().map(|it| it.time_zone.clone()).unwrap_or_default(),
+    set: |spec, zone| spec.schedule.get_or_insert_default().time_zone = zone,
+};
+
+const SCHEDULE_OVERLAP: Setting<ScheduleOverlap> = Setting {
+    name: "schedule-overlap",
+    parse: |text| schedule::overlap(text).map_err(|why| why.to_string()),
+    get: |spec| spec.schedule.as_ref().map(Schedule::overlap).unwrap_or_default(),
+    set: |spec, overlap| spec.schedule.get_or_insert_default().set_overlap(overlap),
+};
+
 /// The names that follow `shoal.`.
-pub const NAMES: [&str; 3] = [AFFINITY.name, ALLOW_FROM.name, RESCHEDULE_AFTER.name];
+pub const NAMES: [&str; 6] = [
+    AFFINITY.name,
+    ALLOW_FROM.name,
+    RESCHEDULE_AFTER.name,
+    SCHEDULE.name,
+    SCHEDULE_TIMEZONE.name,
+    SCHEDULE_OVERLAP.name,
+];
 
 /// Sets the options of a new or changed spec from its labels.
 ///
@@ -64,7 +92,25 @@ pub const NAMES: [&str; 3] = [AFFINITY.name, ALLOW_FROM.name, RESCHEDULE_AFTER.n
 pub fn apply(spec: &mut ServiceSpec, stored: Option<&ServiceSpec>) -> Result<(), InvalidLabel> {
     AFFINITY.apply(spec, stored)?;
     ALLOW_FROM.apply(spec, stored)?;
-    RESCHEDULE_AFTER.apply(spec, stored)
+    RESCHEDULE_AFTER.apply(spec, stored)?;
+    apply_schedule(spec, stored)
+}
+
+fn apply_schedule(
+    spec: &mut ServiceSpec,
+    stored: Option<&ServiceSpec>,
+) -> Result<(), InvalidLabel> {
+    SCHEDULE.apply(spec, stored)?;
+    SCHEDULE_TIMEZONE.apply(spec, stored)?;
+    SCHEDULE_OVERLAP.apply(spec, stored)?;
+    // The other two options go with the expression. If their labels stay, the spec is refused
+    // instead: unchanged labels would not be read again when the job gets its next schedule.
+    let is_removed =
+        stored.is_some_and(|it| it.schedule.is_some()) && (SCHEDULE.get)(spec).is_empty();
+    if is_removed && !SCHEDULE_TIMEZONE.is_in(spec) && !SCHEDULE_OVERLAP.is_in(spec) {
+        spec.schedule = None;
+    }
+    Ok(())
 }
 
 /// Reads `client-ip` or `none`.
@@ -87,6 +133,10 @@ fn networks(text: &str) -> Result<Vec<String>, String> {
 }
 
 impl<T: Default + PartialEq> Setting<T> {
+    fn is_in(&self, spec: &ServiceSpec) -> bool {
+        spec.labels.contains_key(&format!("shoal.{}", self.name))
+    }
+
     fn apply(
         &self,
         spec: &mut ServiceSpec,
@@ -148,6 +198,24 @@ mod tests {
         let endpoint = endpoint.unwrap();
         assert_eq!(endpoint.affinity(), Affinity::ClientIp);
         assert_eq!(endpoint.allow_from, ["10.0.0.0/8", "fd00::/8"]);
+    }
+
+    #[test]
+    fn a_schedule_comes_and_goes_with_its_labels() {
+        let spec = labelled(ServiceSpec::default(), "schedule", "0 3 * * *");
+        let spec = labelled(spec, "schedule-timezone", "Asia/Tokyo");
+        let stored = applied(labelled(spec, "schedule-overlap", "queue"), None).unwrap();
+        let (cron, time_zone) = ("0 3 * * *".into(), "Asia/Tokyo".into());
+        let overlap = ScheduleOverlap::Queue.into();
+        assert_eq!(stored.schedule, Some(Schedule { cron, time_zone, overlap }));
+        let mut spec = stored.clone();
+        spec.labels.remove("shoal.schedule");
+        let half = applied(spec.clone(), Some(&stored)).unwrap();
+        assert_eq!(schedule::check(&half), Err(schedule::InvalidSchedule::NoCron));
+        spec.labels.clear();
+        assert_eq!(applied(spec, Some(&stored)).unwrap().schedule, None);
+        let unset = applied(labelled(ServiceSpec::default(), "schedule", ""), None);
+        assert!(unset.unwrap_err().contains("it needs 5 fields, not 0"));
     }
 
     #[test]

@@ -22,6 +22,7 @@ mod objects;
 pub mod pieces;
 mod ports;
 mod reference;
+pub mod schedule;
 mod secrets;
 mod shared;
 pub mod size;

@@ -76,6 +76,9 @@ pub enum Invalid {
     /// As [`Invalid::JobUpdate`].
     #[error("Jobs may not have a rollback config")]
     JobRollback,
+    /// The schedule of a job is refused.
+    #[error(transparent)]
+    Schedule(#[from] crate::schedule::InvalidSchedule),
     /// In global modes every node has one task.
     #[error("replicas-max-per-node can only be used with replicated or replicated-job mode")]
     MaxReplicas,
@@ -208,6 +211,7 @@ pub fn service_spec(spec: &ServiceSpec) -> Result<(), Invalid> {
     network::attachments(spec.networks())?;
     network::predefined(spec)?;
     mode(spec)?;
+    crate::schedule::check(spec)?;
     spec.update.as_ref().map_or(Ok(()), task::update)?;
     spec.rollback.as_ref().map_or(Ok(()), task::update)?;
     Ok(spec.endpoint.as_ref().map_or(Ok(()), endpoint::check)?)

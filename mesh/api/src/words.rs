@@ -2,7 +2,8 @@
 
 use crate::{
     Affinity, BindPropagation, EndpointMode, FailureAction, MountType, NodeAvailability, NodeRole,
-    NodeState, Protocol, PublishMode, RestartCondition, ServiceMode, UpdateOrder, UpdateState,
+    NodeState, Protocol, PublishMode, RestartCondition, ScheduleOverlap, ServiceMode, UpdateOrder,
+    UpdateState,
 };
 
 /// An enum whose values have names.
@@ -55,6 +56,7 @@ words! {
     Protocol "protocol" { Tcp = "tcp", Udp = "udp" }
     PublishMode "publish mode" { Ingress = "ingress", Host = "host" }
     RestartCondition "RestartCondition" { Any = "any", OnFailure = "on-failure", None = "none" }
+    ScheduleOverlap "overlap rule" { Skip = "skip", Queue = "queue", Replace = "replace" }
     ServiceMode "mode" {
         Replicated = "replicated", Global = "global",
         ReplicatedJob = "replicated-job", GlobalJob = "global-job",
