@@ -96,6 +96,8 @@ fn of_task(draft: &Draft<'_>, task: &Task) -> Option<LogLine> {
         "its node was removed".to_owned()
     } else if task.surplus {
         "its service is rebalanced".to_owned()
+    } else if draft.service(&task.service_id).is_some_and(|service| service.is_idle()) {
+        "the next run is due".to_owned()
     } else {
         "its service has changed".to_owned()
     };

@@ -9,13 +9,14 @@
 use shoal_api::id::IdSource;
 use shoal_api::validate::Invalid;
 use shoal_api::{
-    ContainerSpec, CreateServiceRequest, JobStatus, Reference, RemoveServiceRequest, Service,
-    ServiceSpec, UpdateServiceRequest, UpdateState, UpdateStatus, labels, validate,
+    ContainerSpec, CreateServiceRequest, Reference, RemoveServiceRequest, Service, ServiceSpec,
+    UpdateServiceRequest, UpdateState, UpdateStatus, labels, validate,
 };
 
 use crate::answer::WriteAnswer;
 use crate::draft::Draft;
 use crate::orchestrator::dirty::stands_for;
+use crate::orchestrator::job_status;
 use crate::refusal::Refusal;
 use crate::store::Store;
 use crate::{allocator, networks, ports, secrets};
@@ -40,7 +41,7 @@ pub(crate) fn create(
     let numbers = allocator::number_rings(draft, 1)?;
     let id = draft.fresh_id(ids);
     let ports = ports.take_over(draft, &id);
-    let job_status = next_run(draft, &spec, None);
+    let job_status = job_status(draft, None, &spec, false);
     draft.put(Service {
         id: id.clone(),
         spec: Some(spec),
@@ -94,7 +95,7 @@ pub(crate) fn update(
     draft.put(Service {
         spec_version: if stands { service.spec_version } else { service.spec_version + 1 },
         update_status: update_status(draft, &service, &spec, request.rollback),
-        job_status: next_run(draft, &spec, service.job_status),
+        job_status: job_status(draft, Some(&service), &spec, request.rollback),
         previous_spec: Some(old),
         spec: Some(spec),
         ports,
@@ -165,13 +166,6 @@ fn replaces(service: &Service, spec: &ServiceSpec) -> bool {
         || old.constraints() != spec.constraints()
         || platforms(&old).unwrap_or_default() != platforms(spec).unwrap_or_default()
         || service.update_status.as_ref().is_some_and(|it| unfinished.contains(&it.state()))
-}
-
-/// Each update of a job starts a new run, even if the spec is the same.
-fn next_run(draft: &Draft<'_>, spec: &ServiceSpec, before: Option<JobStatus>) -> Option<JobStatus> {
-    let iteration = before.map_or(0, |before| before.iteration) + 1;
-    let started_at_ns = draft.now().nanos();
-    spec.mode().is_job().then_some(JobStatus { iteration, started_at_ns })
 }
 
 pub(crate) fn remove(

@@ -113,6 +113,11 @@ impl<K: NodeSlotKey> PerNode<K> {
         Self { mode, reconciler: Reconciler::new(mode), nodes, desired_services }
     }
 
+    /// Whether a service waits for a pass.
+    pub(crate) fn is_behind(&self, service: Id) -> bool {
+        self.reconciler.is_behind(service)
+    }
+
     fn hear_of_node(&mut self, store: &Store, id: Id) {
         let before = match store.node(&id) {
             Some(node) => {
@@ -168,7 +173,8 @@ fn fill<K: NodeSlotKey>(pass: &mut ServicePass<'_, '_, K>) {
             return;
         }
         pass.slots.unchecked.remove(&slot);
-        if slot.job_iteration() == service.job_iteration() && !check(pass, &service, slot) {
+        let is_on = slot.job_iteration() == service.job_iteration() && !service.is_idle();
+        if is_on && !check(pass, &service, slot) {
             pass.slots.unchecked.insert(slot);
             return;
         }

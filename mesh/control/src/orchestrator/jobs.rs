@@ -8,6 +8,7 @@
 //!    with fewer completed tasks than wanted.
 //! 3. Each change of the spec starts a new run with its own slots. Running tasks of earlier runs
 //!    are removed at once, ended ones stay as history.
+//! 4. A job with a schedule runs when [`super::cron`] says so instead.
 //!
 //! Source: `SwarmKit`, manager/orchestrator/jobs. The difference: a slot that has failed for good
 //! is not filled again when something else of the job changes.
@@ -17,6 +18,7 @@ use std::collections::BTreeSet;
 use shoal_api::time::Timestamp;
 use shoal_api::{ServiceMode, ServiceSpec};
 
+use super::cron::Cron;
 use super::global::PerNode;
 use super::reconciler::Reconciler;
 use super::service_pass::ServicePass;
@@ -31,6 +33,7 @@ use crate::store::Store;
 pub(crate) struct Jobs {
     replicated: Reconciler<JobSlot<u64>>,
     global: PerNode<JobSlot<Id>>,
+    cron: Cron,
 }
 
 impl Default for Jobs {
@@ -38,6 +41,7 @@ impl Default for Jobs {
         Self {
             replicated: Reconciler::new(ServiceMode::ReplicatedJob),
             global: PerNode::new(ServiceMode::GlobalJob),
+            cron: Cron::default(),
         }
     }
 }
@@ -46,6 +50,7 @@ impl Role for Jobs {
     fn reset(&mut self, store: &Store) {
         self.replicated.reset(store);
         self.global.reset(store);
+        self.cron.reset(store);
     }
 
     fn step(
@@ -56,20 +61,26 @@ impl Role for Jobs {
     ) {
         self.replicated.step(draft, news, context.ids, fill);
         self.global.step(draft, news, context);
+        let is_behind = |id| self.replicated.is_behind(id) || self.global.is_behind(id);
+        self.cron.step(draft, news, &mut context.log, is_behind);
     }
 
     fn has_more(&self) -> bool {
-        self.replicated.has_more() || self.global.has_more()
+        self.replicated.has_more() || self.global.has_more() || self.cron.has_more()
     }
 
     fn deadline(&self) -> Option<Timestamp> {
-        self.replicated.deadline().into_iter().chain(self.global.deadline()).min()
+        let deadlines = [self.replicated.deadline(), self.global.deadline(), self.cron.deadline()];
+        deadlines.into_iter().flatten().min()
     }
 }
 
 /// Starts tasks in as many slots of the present run as may run at a time.
 fn fill(pass: &mut ServicePass<'_, '_, JobSlot<u64>>) {
     let service = pass.service.clone();
+    if service.is_idle() {
+        return;
+    }
     let run = service.job_iteration();
     let at_once = service.spec.as_ref().map_or(0, ServiceSpec::tasks_at_once);
     loop {

@@ -10,11 +10,14 @@
 //! * [`dirty`] decides which tasks are out of date, [`update`] replaces them, at the pace of
 //!   [`update_pace`].
 //!
+//! [`cron`] begins and ends the runs of scheduled jobs.
+//!
 //! Orchestrators choose no node and no address. Of a task they write the desired state, never the
 //! state.
 //!
 //! Source: `SwarmKit`, manager/orchestrator.
 
+mod cron;
 pub(crate) mod dirty;
 mod global;
 mod jobs;
@@ -30,6 +33,7 @@ mod task;
 mod update;
 mod update_pace;
 
+pub(crate) use cron::job_status;
 pub(crate) use global::Global;
 pub(crate) use jobs::Jobs;
 pub(crate) use replicated::Replicated;

@@ -86,6 +86,11 @@ impl<K: SlotKey> Reconciler<K> {
         !self.queue.is_empty()
     }
 
+    /// Whether a service waits for a pass.
+    pub(crate) fn is_behind(&self, service: Id) -> bool {
+        self.queued.contains(&service)
+    }
+
     /// Marks a service's slots to be checked, for modes with one task per node.
     pub(crate) fn check(&mut self, service: Id, unchecked: impl IntoIterator<Item = K>) {
         if let Some(slots) = self.services.get_mut(&service) {

@@ -99,10 +99,10 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
         }
     }
 
-    /// Marks slots of a job's earlier runs that still have running tasks.
+    /// Marks slots that still have running tasks though their run is over.
     fn end_former_runs(&mut self) {
-        let now = self.service.job_iteration();
-        for version in self.slots.versions().into_iter().filter(|version| *version != now) {
+        let (now, is_idle) = (self.service.job_iteration(), self.service.is_idle());
+        for version in self.slots.versions().into_iter().filter(|it| *it != now || is_idle) {
             for state in [SlotState::Unassigned, SlotState::Assigned, SlotState::Running] {
                 let slots = self.slots.of_version(version, state).cloned();
                 self.slots.dirty.extend(slots.unwrap_or_default());
@@ -114,13 +114,18 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
     pub(crate) fn look(&mut self, slot: K) {
         self.slots.set_timer(slot, None);
         let tasks = self.tasks_of(slot);
-        if slot.job_iteration() == self.service.job_iteration() {
-            self.keep(slot, &tasks);
-        } else {
+        if slot.job_iteration() != self.service.job_iteration() {
             // Ended tasks stay as history.
             for task in tasks.iter().filter(|task| !task.state().is_terminal()) {
                 self.want(slot, task, TaskState::Remove);
             }
+        } else if self.service.is_idle() {
+            // The next run replaces this one. Its tasks stay as history, with their logs.
+            for task in tasks.iter().filter(|task| task.state() != TaskState::Complete) {
+                self.want(slot, task, TaskState::Shutdown);
+            }
+        } else {
+            self.keep(slot, &tasks);
         }
         self.settle(slot);
     }

@@ -12,7 +12,7 @@ use shoal_api::{
 use super::replicated::change_leader;
 use super::{Bed, node_request, restart_after, spec};
 
-fn job(total: u64, at_once: u64) -> ServiceSpec {
+pub(super) fn job(total: u64, at_once: u64) -> ServiceSpec {
     let mut spec = spec("job", total, &[]);
     spec.set_mode(ServiceMode::ReplicatedJob);
     spec.max_concurrent = Some(at_once);
@@ -20,7 +20,7 @@ fn job(total: u64, at_once: u64) -> ServiceSpec {
     spec
 }
 
-fn global_job() -> ServiceSpec {
+pub(super) fn global_job() -> ServiceSpec {
     let mut spec = job(0, 0);
     spec.set_mode(ServiceMode::GlobalJob);
     spec.max_concurrent = None;
@@ -28,7 +28,7 @@ fn global_job() -> ServiceSpec {
 }
 
 /// The tasks that are wanted and have not ended.
-fn busy(bed: &Bed) -> Vec<Task> {
+pub(super) fn busy(bed: &Bed) -> Vec<Task> {
     let tasks = bed.all("job").into_iter();
     let wanted = |task: &Task| task.desired_state() <= TaskState::Complete;
     tasks.filter(|task| wanted(task) && !task.state().is_terminal()).collect()
@@ -39,7 +39,7 @@ fn slots(tasks: &[Task]) -> Vec<u64> {
 }
 
 /// Slots, or nodes, that have completed in a run.
-fn completed(bed: &Bed, run: u64) -> Vec<(u64, String)> {
+pub(super) fn completed(bed: &Bed, run: u64) -> Vec<(u64, String)> {
     let done = |task: &Task| task.state() == TaskState::Complete && task.job_iteration == run;
     let tasks = bed.all("job").into_iter().filter(done);
     let mut done: Vec<_> = tasks.map(|task| (task.slot, task.node_id)).collect();
@@ -48,7 +48,7 @@ fn completed(bed: &Bed, run: u64) -> Vec<(u64, String)> {
 }
 
 /// All running tasks complete.
-fn complete_all(bed: &mut Bed) {
+pub(super) fn complete_all(bed: &mut Bed) {
     for task in busy(bed) {
         if task.desired_state() == TaskState::Complete && task.state() >= TaskState::Assigned {
             bed.report(&task, TaskState::Running);

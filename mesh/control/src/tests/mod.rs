@@ -6,6 +6,7 @@ mod allocator;
 mod bootstrap;
 mod cluster;
 mod cost;
+mod cron;
 mod data_path;
 mod dispatcher;
 mod drain;

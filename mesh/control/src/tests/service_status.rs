@@ -55,7 +55,7 @@ fn a_job_counts_the_tasks_of_its_present_run() {
         id: "j".into(),
         spec: Some(job.clone()),
         spec_version: 1,
-        job_status: Some(shoal_api::JobStatus { iteration, started_at_ns: 0 }),
+        job_status: Some(shoal_api::JobStatus { iteration, ..Default::default() }),
         ..Service::default()
     };
     let task = |id: &str, job_iteration, state: TaskState| shoal_api::Task {
