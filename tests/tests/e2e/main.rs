@@ -21,6 +21,7 @@ mod priority;
 mod programs;
 mod regions;
 mod resilience;
+mod schedule;
 mod secrets;
 mod senders;
 mod sizes;

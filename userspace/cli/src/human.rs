@@ -35,6 +35,14 @@ pub fn ago(then_ns: u64, now_ns: u64) -> String {
     format!("{} ago", duration(passed).to_lowercase())
 }
 
+/// `in 5 hours`, or `now` if the instant has come.
+pub fn ahead(then_ns: u64, now_ns: u64) -> String {
+    match then_ns.saturating_sub(now_ns) {
+        0 => "now".to_owned(),
+        left => format!("in {}", duration(Duration::from_nanos(left)).to_lowercase()),
+    }
+}
+
 /// An instant of a document as Go prints it for people: `2016-06-13 09:04:38 +0000 utc`.
 pub fn go_time(rfc3339: &str) -> String {
     rfc3339.replace('T', " ").replace('Z', " +0000 utc")

@@ -10,6 +10,7 @@ use shoal_api::{
     Attachment, Config, FileSpec, Meta, Network, Node, PortConfig, Secret, Service, Task,
     UpdateStatus, VirtualIp, escape,
 };
+use shoal_docker_model::job_status;
 
 use crate::human::rfc3339;
 use crate::listing::Format;
@@ -149,10 +150,7 @@ impl Document for Service {
             rest["UpdateStatus"] = update;
         }
         if let Some(job) = &self.job_status {
-            rest["JobStatus"] = json!({
-                "JobIteration": { "Index": job.iteration },
-                "LastExecution": rfc3339(job.started_at_ns),
-            });
+            rest["JobStatus"] = job_status(job, &json!({ "Index": job.iteration }), rfc3339);
         }
         with_meta(&self.id, self.meta.as_ref(), rest)
     }
@@ -409,7 +407,8 @@ mod tests {
             assert_eq!(document.get(name), None, "{name}");
         }
         service.previous_spec = Some(spec());
-        service.job_status = Some(JobStatus { iteration: 3, started_at_ns: 1_000_000_000 });
+        service.job_status =
+            Some(JobStatus { iteration: 3, started_at_ns: 1_000_000_000, ..<_>::default() });
         service.update_status = Some(UpdateStatus {
             state: UpdateState::Paused.into(),
             started_at_ns: 1_000_000_000,

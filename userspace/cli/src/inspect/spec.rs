@@ -27,6 +27,13 @@ pub fn service(spec: &ServiceSpec) -> Value {
     document["TaskTemplate"] = spec.task.as_deref().map(task).unwrap_or_default();
     fill(&mut document, "", json!({ "Name": "" }));
     fill(&mut document, "/EndpointSpec", json!({ "Ports": [] }));
+    if let Some(schedule) = &spec.schedule {
+        document["Schedule"] = json!({
+            "Cron": schedule.cron,
+            "TimeZone": schedule.zone_name(),
+            "Overlap": schedule.overlap().word(),
+        });
+    }
     for config in ["/UpdateConfig", "/RollbackConfig"] {
         fill(&mut document, config, json!({ "Monitor": 0 }));
         if let Some(ratio) = document.pointer_mut(&format!("{config}/MaxFailureRatio")) {

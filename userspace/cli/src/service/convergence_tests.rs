@@ -50,7 +50,7 @@ impl World {
         let mut world = Self::new(replicas);
         world.service.spec.as_mut().unwrap().mode = mode.into();
         if mode.is_job() {
-            world.service.job_status = Some(JobStatus { iteration: 2, started_at_ns: 0 });
+            world.service.job_status = Some(JobStatus { iteration: 2, ..JobStatus::default() });
         }
         world
     }

@@ -1,7 +1,7 @@
 //! `shoal service create`.
 
 use clap::ValueEnum;
-use shoal_api::{CreateServiceRequest, Service, ServiceMode, ServiceSpec, validate};
+use shoal_api::{CreateServiceRequest, Service, ServiceMode, ServiceSpec, labels, validate};
 use tonic::Code;
 
 use super::flags::{Flags, Wait, container, lists, place, task};
@@ -66,7 +66,9 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     let mut spec = spec(args, |name| std::env::var(name).ok())?;
     // Said here too, so that a wrong spec is told even where no daemon runs.
     spec.join_ports();
-    validate::service_spec(&spec)?;
+    let mut labelled = spec.clone();
+    labels::apply(&mut labelled, None)?;
+    validate::service_spec(&labelled)?;
     warnings::warn(None, &spec);
     let networks = task(&mut spec).networks.iter_mut();
     networks::identify(client, networks.map(|network| &mut network.target)).await?;

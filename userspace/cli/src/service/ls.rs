@@ -6,9 +6,9 @@ use shoal_api::{Node, NodeState, Service, ServiceMode, ServiceStatus, Task, Task
 
 use crate::client::Client;
 use crate::filter::{Filter, Filters};
-use crate::human::natural;
+use crate::human::{ahead, natural, now_ns};
 use crate::image::without_digest;
-use crate::listing::{Listing, Output, short};
+use crate::listing::{Format, Listing, Output, short};
 use crate::{publish, say, task};
 
 /// Flags of `shoal service ls`.
@@ -36,7 +36,11 @@ const COLUMNS: &[(&str, &str)] = &[
     ("REPLICAS", "Replicas"),
     ("IMAGE", "Image"),
     ("PORTS", "Ports"),
+    ("SCHEDULE", "Schedule"),
+    ("NEXT RUN", "NextRun"),
 ];
+/// The table has only these, as in Docker, unless it lists a scheduled job.
+const DOCKER_COLUMNS: usize = 6;
 
 const FILTERS: &[&str] = &["id", "label", "mode", "name"];
 const MODES: &[&str] = &["replicated", "global", "replicated-job", "global-job"];
@@ -54,7 +58,7 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
         let (tasks, nodes) = (client.tasks().await?, client.nodes().await?);
         statuses = services.iter().map(|service| count(service, &tasks, &nodes)).collect();
     }
-    say(&render(services, &statuses, &filters, &args.output));
+    say(&render(services, &statuses, &filters, &args.output, now_ns()));
     Ok(())
 }
 
@@ -90,17 +94,21 @@ fn render(
     statuses: &[ServiceStatus],
     filters: &Filters<'_>,
     output: &Output,
+    now_ns: u64,
 ) -> String {
     let statuses: BTreeMap<&str, &ServiceStatus> =
         statuses.iter().map(|status| (status.service_id.as_str(), status)).collect();
     services.retain(|service| is_wanted(service, filters));
     services.sort_by(|a, b| natural(a.name(), b.name()).then_with(|| a.id.cmp(&b.id)));
-    let mut listing = Listing::new(COLUMNS);
+    let is_plain =
+        output.format == Format::Table && services.iter().all(|it| it.schedule().is_none());
+    let columns = if is_plain { &COLUMNS[..DOCKER_COLUMNS] } else { COLUMNS };
+    let mut listing = Listing::new(columns);
     for service in &services {
         let status = statuses.get(service.id.as_str()).copied().cloned().unwrap_or_default();
         let spec = service.spec.clone().unwrap_or_default();
         let container = spec.task.and_then(|task| task.container.clone()).unwrap_or_default();
-        let cells = vec![
+        let mut cells = vec![
             short(&service.id),
             spec.name,
             service.mode().word().replace('-', " "),
@@ -108,6 +116,8 @@ fn render(
             without_digest(&container.image),
             publish::show_ingress(&service.ports),
         ];
+        cells.extend(schedule(service, now_ns));
+        cells.truncate(columns.len());
         listing.push(&short(&service.id), cells, vec![("FullID", service.id.clone().into())]);
     }
     listing.render(output)
@@ -135,6 +145,19 @@ fn replicas(service: &Service, status: &ServiceStatus) -> String {
     }
 }
 
+/// `0 3 * * * (UTC)` and `in 5 hours (2 skipped)`; both are empty without a schedule.
+fn schedule(service: &Service, now_ns: u64) -> [String; 2] {
+    let Some((schedule, job)) = service.schedule().zip(service.job_status) else {
+        return Default::default();
+    };
+    let next = if job.queued { "queued".to_owned() } else { ahead(job.next_run_at_ns, now_ns) };
+    let next = match job.skipped_runs {
+        0 => next,
+        skipped => format!("{next} ({skipped} skipped)"),
+    };
+    [format!("{} ({})", schedule.cron, schedule.zone_name()), next]
+}
+
 fn is_wanted(service: &Service, filters: &Filters<'_>) -> bool {
     let none = BTreeMap::new();
     let labels = service.spec.as_ref().map_or(&none, |spec| &spec.labels);
@@ -147,8 +170,8 @@ fn is_wanted(service: &Service, filters: &Filters<'_>) -> bool {
 #[cfg(test)]
 mod tests {
     use shoal_api::{
-        ContainerSpec, JobStatus, NodeStatus, Placement, PortConfig, ServiceSpec, TaskSpec,
-        TaskStatus,
+        ContainerSpec, JobStatus, NodeStatus, Placement, PortConfig, Schedule, ServiceSpec,
+        TaskSpec, TaskStatus,
     };
 
     use super::*;
@@ -193,7 +216,7 @@ mod tests {
         let filters: Vec<Filter> = filters.iter().map(|f| Filter::parse(f).unwrap()).collect();
         let filters = Filters::new(&filters, FILTERS).unwrap();
         let output = Output { format: "table".parse().unwrap(), quiet: false };
-        render(services, &statuses, &filters, &output)
+        render(services, &statuses, &filters, &output, 0)
     }
 
     #[test]
@@ -207,6 +230,19 @@ dddddddddddd   d         replicated job   1/2 (1/3 completed)    rootfs:/
 eeeeeeeeeeee   e         global job       1/2 (1/3 completed)    rootfs:/   
 ";
         assert_eq!(list(&[]), expected);
+    }
+
+    #[test]
+    fn a_scheduled_job_shows_its_schedule_its_next_run_and_what_was_skipped() {
+        let mut job = service("a", ServiceMode::GlobalJob);
+        let schedule = Schedule { cron: "0 3 * * *".into(), ..Schedule::default() };
+        job.spec.as_mut().unwrap().schedule = Some(schedule);
+        let next_run_at_ns = 301_000_000_000;
+        job.job_status = Some(JobStatus { next_run_at_ns, skipped_runs: 2, ..<_>::default() });
+        let output = Output { format: Format::Table, quiet: false };
+        let listed = render(vec![job], &[], &Filters::new(&[], FILTERS).unwrap(), &output, 1);
+        assert!(listed.contains("PORTS     SCHEDULE          NEXT RUN\n"), "{listed}");
+        assert!(listed.ends_with("0 3 * * * (UTC)   in 5 minutes (2 skipped)\n"), "{listed}");
     }
 
     #[test]
@@ -246,7 +282,7 @@ eeeeeeeeeeee   e         global job       1/2 (1/3 completed)    rootfs:/
         assert_eq!((replicated.running_tasks, replicated.desired_tasks), (1, 3));
         assert_eq!(of(ServiceMode::Global).desired_tasks, 3);
         let mut job = service("a", ServiceMode::ReplicatedJob);
-        job.job_status = Some(JobStatus { iteration: 1, started_at_ns: 0 });
+        job.job_status = Some(JobStatus { iteration: 1, ..JobStatus::default() });
         let done = Task { job_iteration: 1, ..task("n1", TaskState::Complete) };
         let old = task("n1", TaskState::Complete);
         let job = count(&job, &[done, old], &[]);

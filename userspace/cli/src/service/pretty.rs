@@ -9,7 +9,7 @@ use shoal_docker_model::{
     ServiceSpec, UpdateConfig,
 };
 
-use crate::human::{ago, bytes, go_duration};
+use crate::human::{ago, ahead, bytes, go_duration};
 use crate::instant;
 
 /// The text of a service's document.
@@ -28,6 +28,9 @@ fn write(out: &mut String, service: &Value, now_ns: u64) -> Result {
     };
     section(out, "Labels", spec.labels.iter().map(label))?;
     mode(out, &spec.mode)?;
+    if let Some(given) = service["Spec"].get("Schedule") {
+        schedule(out, given, &service["JobStatus"], now_ns)?;
+    }
     if let Some(status) = service.get("UpdateStatus") {
         update_status(out, status, now_ns)?;
     }
@@ -95,6 +98,29 @@ fn mode(out: &mut String, mode: &Mode) -> Result {
     } else {
         let replicas = mode.replicated.as_ref().and_then(|it| it.replicas);
         writeln!(out, "Service Mode:\tReplicated\n Replicas:\t{}", replicas.unwrap_or(0))
+    }
+}
+
+fn schedule(out: &mut String, schedule: &Value, job: &Value, now_ns: u64) -> Result {
+    writeln!(out, "Schedule:\t{}", word(&schedule["Cron"]))?;
+    writeln!(out, " Time Zone:\t{}", word(&schedule["TimeZone"]))?;
+    writeln!(out, " On Overlap:\t{}", word(&schedule["Overlap"]))?;
+    let time = |name: &str, relative: fn(u64, u64) -> String| {
+        let text = word(&job[name]);
+        instant::parse(text, now_ns).ok().map(|at| format!("{text} ({})", relative(at, now_ns)))
+    };
+    if let Some(last) = time("LastExecution", ago) {
+        writeln!(out, " Last Run:\t{last}")?;
+    }
+    if job["Queued"] == true {
+        writeln!(out, " Queued:\tone run, until the last one has stopped")?;
+    }
+    if let Some(next) = time("NextExecution", ahead) {
+        writeln!(out, " Next Run:\t{next}")?;
+    }
+    match time("LastSkipped", ago) {
+        Some(last) => writeln!(out, " Skipped Runs:\t{}, the last at {last}", job["SkippedRuns"]),
+        None => Ok(()),
     }
 }
 
@@ -442,5 +468,24 @@ Ports:
         let part = "Service Mode:\tReplicated Job\n Completions:\t5\n Concurrent:\t2\nPlacement:\n";
         assert!(shown.contains(part), "{shown}");
         assert!(!shown.contains("UpdateConfig"), "{shown}");
+    }
+
+    #[test]
+    fn a_scheduled_job_shows_its_next_run_and_those_that_were_skipped() {
+        const HOUR_NS: u64 = 3_600_000_000_000;
+        let schedule = Some(shoal_api::Schedule { cron: "0 */3 * * *".into(), ..<_>::default() });
+        let spec = ServiceSpec { mode: ServiceMode::GlobalJob.into(), schedule, ..<_>::default() };
+        let job_status = Some(shoal_api::JobStatus {
+            next_run_at_ns: 9 * HOUR_NS,
+            skipped_runs: 2,
+            last_skipped_at_ns: 6 * HOUR_NS,
+            ..<_>::default()
+        });
+        let job = Service { spec: Some(spec), job_status, ..Service::default() };
+        let shown = text(&job.document(), 7 * HOUR_NS);
+        let part = "Schedule:\t0 */3 * * *\n Time Zone:\tUTC\n On Overlap:\tskip\n \
+                    Next Run:\t1970-01-01T09:00:00Z (in 2 hours)\n \
+                    Skipped Runs:\t2, the last at 1970-01-01T06:00:00Z (about an hour ago)\n";
+        assert!(shown.contains(part), "{shown}");
     }
 }

@@ -19,6 +19,7 @@ use super::convergence::{Convergence, Snapshot, evaluate};
 use super::flags::WaitPolicy;
 use super::progress::Progress;
 use crate::client::Client;
+use crate::human::{ahead, now_ns, rfc3339};
 
 pub use multi_service::{Awaited, wait_all};
 
@@ -150,6 +151,11 @@ pub async fn wait(
     policy: WaitPolicy,
 ) -> anyhow::Result<()> {
     let mut progress = Progress::new(policy.quiet);
+    if !starts_tasks(&service, operation) {
+        progress.tell(&not_run(&service));
+        progress.stop();
+        return Ok(());
+    }
     let mut blocker = None;
     tokio::select! {
         outcome = follow(client, &service, operation, &mut progress, &mut blocker) => {
@@ -171,6 +177,20 @@ pub async fn wait(
             );
             Ok(())
         }
+    }
+}
+
+/// Whether there is anything to wait for after a write. Scheduled jobs run later.
+fn starts_tasks(written: &Service, operation: Operation) -> bool {
+    let (old, is_rollback) = (written.previous_spec.as_ref(), operation == Operation::Rollback);
+    written.spec.as_ref().is_none_or(|spec| spec.starts_run(old, is_rollback))
+}
+
+/// The line for a job that a write has not started.
+fn not_run(job: &Service) -> String {
+    match job.job_status.map_or(0, |status| status.next_run_at_ns) {
+        0 => format!("{}: no longer scheduled", job.name()),
+        at => format!("{}: next run at {} ({})", job.name(), rfc3339(at), ahead(at, now_ns())),
     }
 }
 

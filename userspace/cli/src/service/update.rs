@@ -38,7 +38,7 @@ struct Edit {
     /// Command arguments, split as by a shell.
     #[arg(long, value_name = "COMMAND", value_parser = parse::words, allow_hyphen_values = true)]
     args: Option<Words>,
-    /// Replace all tasks even if nothing has changed.
+    /// Replace all tasks even if nothing has changed; run a scheduled job now.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true",
         value_name = "true|false", value_parser = parse::truth)]
     force: Option<bool>,
@@ -218,6 +218,17 @@ mod tests {
         assert_eq!(error, text);
         let error = updated(global, &["--max-concurrent", "2"]).unwrap_err().to_string();
         assert_eq!(error, "max-concurrent can only be used with replicated-job mode");
+    }
+
+    #[test]
+    fn a_schedule_is_set_changed_and_removed() {
+        let words = ["--schedule", "0 3 * * *", "--schedule-timezone", "Asia/Tokyo"];
+        let job = updated(spec(), &words).unwrap();
+        let job = updated(job, &["--schedule-overlap", "queue"]).unwrap();
+        let schedule = job.schedule.clone().unwrap();
+        let set = (&*schedule.cron, schedule.zone_name(), schedule.overlap().word());
+        assert_eq!(set, ("0 3 * * *", "Asia/Tokyo", "queue"));
+        assert_eq!(updated(job, &["--schedule", "none"]).unwrap(), spec());
     }
 
     #[test]

@@ -125,8 +125,9 @@ impl Plan {
                 Some(old) => {
                     carry_over(old, &mut spec);
                     let changes = differences(&present.by_name(old), &spec);
-                    // As in Docker: each deployment is another run.
-                    if spec.mode().is_job() && changes.is_empty() { vec!["new run"] } else { changes }
+                    // As in Docker, each deployment is another run, unless a schedule decides.
+                    let runs = spec.mode().is_job() && spec.starts_run(Some(old), false);
+                    if runs && changes.is_empty() { vec!["new run"] } else { changes }
                 }
             };
             let (after, completes) = (service.after.into_keys().collect(), service.completes);

@@ -125,6 +125,15 @@ fn a_job_runs_again() {
 }
 
 #[test]
+fn a_scheduled_job_is_left_alone() {
+    let file = "services:\n  db: {image: a, deploy: {mode: global-job}}\n";
+    let mut present = deployed(file, Present::default());
+    let schedule = shoal_api::Schedule { cron: "@daily".into(), ..<_>::default() };
+    present.services[0].spec.as_mut().unwrap().schedule = Some(schedule);
+    assert_eq!(changes(file, &present), ["unchanged services: 1"]);
+}
+
+#[test]
 fn other_data_of_a_secret_rolls_its_services_and_the_old_goes_when_no_rollback_needs_it() {
     let mut present = deployed(FILE, Present::default());
     let version = |data: &str| FILE.replace("one", data);

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use shoal_api::{Service, ServiceStatus, UpdateStatus, VirtualIp};
-use shoal_docker_model::{ServiceSpec, ports};
+use shoal_docker_model::{ServiceSpec, job_status, ports};
 
 use super::object;
 use crate::time;
@@ -31,10 +31,7 @@ pub fn service(service: &Service, defaults: bool) -> Value {
         rest["UpdateStatus"] = update;
     }
     if let Some(job) = &service.job_status {
-        rest["JobStatus"] = json!({
-            "JobIteration": iteration(job.iteration),
-            "LastExecution": time::rfc3339(job.started_at_ns),
-        });
+        rest["JobStatus"] = job_status(job, &iteration(job.iteration), time::rfc3339);
     }
     object(&service.id, service.meta.as_ref(), rest)
 }

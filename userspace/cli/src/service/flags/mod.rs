@@ -12,6 +12,7 @@ pub mod later;
 pub mod lists;
 pub mod policies;
 pub mod resources;
+pub mod schedule;
 
 use std::time::Duration;
 
@@ -46,6 +47,8 @@ pub struct Flags {
     /// default. The default is 0s, or 5m for global services and tasks with a node-local volume.
     #[arg(long, value_name = "DURATION", value_parser = reschedule_after)]
     reschedule_after: Option<RescheduleAfter>,
+    #[command(flatten)]
+    schedule: schedule::Flags,
     #[command(flatten)]
     container: container::Flags,
     #[command(flatten)]
@@ -168,6 +171,7 @@ impl Flags {
         if let Some(RescheduleAfter(after)) = self.reschedule_after {
             spec.set_reschedule_after_ns(after);
         }
+        self.schedule.apply(spec);
         self.update.apply(&mut spec.update);
         self.rollback.apply(&mut spec.rollback);
         let task = spec.task.get_or_insert_default();

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use shoal_api::Service;
 
-use super::{LEADER_TIMEOUT, Next, Operation, PollInterval, Watch, passes};
+use super::{LEADER_TIMEOUT, Next, Operation, PollInterval, Watch, not_run, passes, starts_tasks};
 use crate::client::Client;
 use crate::service::convergence::{Convergence, Snapshot, evaluate};
 use crate::service::flags::WaitPolicy;
@@ -63,6 +63,14 @@ async fn follow(
         let watch = Watch::new(Operation::Change, awaited.service.spec_version);
         (awaited, watch)
     };
+    let (services, scheduled): (Vec<_>, Vec<_>) =
+        services.into_iter().partition(|it| match it.changed {
+            true => starts_tasks(&it.service, Operation::Change),
+            false => it.service.schedule().is_none(),
+        });
+    for job in scheduled.iter().filter(|it| it.changed) {
+        progress.tell(&not_run(&job.service));
+    }
     let mut waiting: Vec<(Awaited, Watch)> = services.into_iter().map(watch).collect();
     let mut interval = PollInterval::default();
     let (mut answered, mut failed) = (Instant::now(), Vec::new());
