@@ -1284,11 +1284,26 @@ pub struct VirtualIp {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JobStatus {
-    /// Number of the present run. Each update of the service starts a new one.
+    /// Number of the present run. Each update of a job without a schedule starts a new one. 0 until
+    /// a scheduled job has run.
     #[prost(uint64, tag = "1")]
     pub iteration: u64,
     #[prost(uint64, tag = "2")]
     pub started_at_ns: u64,
+    /// When the schedule is due next. 0 without a schedule.
+    #[prost(uint64, tag = "3")]
+    pub next_run_at_ns: u64,
+    /// The run of a scheduled job is over: its tasks are stopped, and none is started.
+    #[prost(bool, tag = "4")]
+    pub idle: bool,
+    /// A run is due, and begins when the tasks of the previous one have stopped.
+    #[prost(bool, tag = "5")]
+    pub queued: bool,
+    /// Runs of the present schedule that were due and did not happen, and when the last one was due.
+    #[prost(uint64, tag = "6")]
+    pub skipped_runs: u64,
+    #[prost(uint64, tag = "7")]
+    pub last_skipped_at_ns: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Service {

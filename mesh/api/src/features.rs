@@ -30,12 +30,18 @@ impl Feature {
     const API_READ_ONLY: Self = Self { name: "the label shoal.api=read-only", level: 1 };
     const BRIDGE: Self = Self { name: "the network bridge", level: 1 };
     const EMPTY_LABEL: Self = Self { name: "a constraint on an empty label", level: 1 };
+    const SCHEDULE: Self = Self { name: "--schedule", level: 1 };
     const RAFT_TIMING: Self = Self { name: "setting Raft's timing", level: 1 };
     const HEALTH_PORT: Self = Self { name: "--health-port", level: 1 };
 
     /// The newest feature that a service's spec begins to use, or uses differently.
     #[must_use]
     pub fn of_service(old: Option<&ServiceSpec>, new: &ServiceSpec) -> Option<Self> {
+        if new.schedule.is_some()
+            && new.schedule.as_ref() != old.and_then(|it| it.schedule.as_ref())
+        {
+            return Some(Self::SCHEDULE);
+        }
         let after = new.reschedule_after_ns();
         let had: Vec<Self> = old.into_iter().flat_map(Self::used_by).collect();
         (after.is_some() && after != old.and_then(ServiceSpec::reschedule_after_ns))

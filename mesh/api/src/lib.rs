@@ -25,6 +25,7 @@ pub mod pieces;
 mod ports;
 mod privileges;
 mod reference;
+pub mod schedule;
 mod secrets;
 mod shared;
 pub mod size;

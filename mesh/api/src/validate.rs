@@ -79,6 +79,9 @@ pub enum Invalid {
     /// Jobs are not updated: each change starts a new run.
     #[error("Jobs may not have an update config")]
     JobUpdate,
+    /// The schedule of a job is refused.
+    #[error(transparent)]
+    Schedule(#[from] crate::schedule::InvalidSchedule),
     /// Only replicated jobs can limit how many tasks run at a time.
     #[error("max-concurrent can only be used with replicated-job mode")]
     MaxConcurrent,
@@ -208,6 +211,7 @@ pub fn service_spec(spec: &ServiceSpec) -> Result<(), Invalid> {
     network::attachments(spec.networks())?;
     network::predefined(spec)?;
     mode(spec)?;
+    crate::schedule::check(spec)?;
     spec.update.as_ref().map_or(Ok(()), task::update)?;
     spec.rollback.as_ref().map_or(Ok(()), task::update)?;
     Ok(spec.endpoint.as_ref().map_or(Ok(()), endpoint::check)?)

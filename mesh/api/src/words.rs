@@ -2,8 +2,8 @@
 
 use crate::{
     Affinity, AppArmorMode, BindPropagation, EndpointMode, FailureAction, MountType,
-    NodeAvailability, NodeRole, NodeState, Protocol, PublishMode, RestartCondition, SeccompMode,
-    ServiceMode, UpdateOrder, UpdateState,
+    NodeAvailability, NodeRole, NodeState, Protocol, PublishMode, RestartCondition,
+    ScheduleOverlap, SeccompMode, ServiceMode, UpdateOrder, UpdateState,
 };
 
 /// An enum whose values have names.
@@ -57,6 +57,7 @@ words! {
     Protocol "protocol" { Tcp = "tcp", Udp = "udp" }
     PublishMode "publish mode" { Ingress = "ingress", Host = "host" }
     RestartCondition "RestartCondition" { Any = "any", OnFailure = "on-failure", None = "none" }
+    ScheduleOverlap "overlap rule" { Skip = "skip", Queue = "queue", Replace = "replace" }
     SeccompMode "seccomp mode" { Default = "default", Unconfined = "unconfined", Custom = "custom" }
     ServiceMode "mode" {
         Replicated = "replicated", Global = "global",

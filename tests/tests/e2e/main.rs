@@ -22,6 +22,7 @@ mod priority;
 mod programs;
 mod regions;
 mod resilience;
+mod schedule;
 mod secrets;
 mod senders;
 mod sizes;

@@ -94,6 +94,7 @@ impl From<cluster::ServiceSpec> for ServiceSpec {
             mode: _,
             replicas: _,
             max_concurrent: _,
+            // Shown in the job's status, so that the spec comes back as it was sent.
             schedule: _,
         } = spec;
         Self {
@@ -146,7 +147,7 @@ impl ServiceSpec {
             max_concurrent,
             update,
             rollback,
-            schedule: None,
+            schedule: stored.and_then(|stored| stored.schedule.clone()),
         };
         spec.set_reschedule_after_ns(stored.and_then(cluster::ServiceSpec::reschedule_after_ns));
         Ok(spec)
