@@ -11,6 +11,7 @@ use shoal_api::{
 /// Copies those fields from the stored spec to the one that the files describe.
 pub fn carry_over(old: &ServiceSpec, new: &mut ServiceSpec) {
     new.max_concurrent = new.max_concurrent.or(old.max_concurrent);
+    new.schedule.clone_from(&old.schedule);
     new.set_reschedule_after_ns(old.reschedule_after_ns());
     // Also without ports: one that is published later must not be open to everybody.
     let EndpointSpec { affinity, allow_from, ports: _, port_names: _, mode: _ } =
