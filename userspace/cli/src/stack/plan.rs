@@ -7,7 +7,9 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, bail};
-use shoal_api::{BRIDGE, FileKind, FileSpec, NetworkSpec, Service, ServiceSpec, escape};
+use shoal_api::{
+    BRIDGE, FileKind, FileSpec, NetworkSpec, Service, ServiceSpec, escape, labels, validate,
+};
 use shoal_stack::{DATA_LABEL, FILE_LABEL, File, Origin, Stack};
 
 use super::carry_over::carry_over;
@@ -134,6 +136,12 @@ impl Plan {
                     if runs && changes.is_empty() { vec!["new run"] } else { changes }
                 }
             };
+            // The managers read the labels `shoal.NAME` in the same way.
+            let mut labelled = spec.clone();
+            labels::apply(&mut labelled, known.as_ref().and_then(|known| known.spec.as_ref()))
+                .map_err(validate::Invalid::from)
+                .and_then(|()| validate::service_spec(&labelled))
+                .map_err(|why| service.at.error(format!("service {}: {why}", spec.name)))?;
             let (after, completes) = (service.after.into_keys().collect(), service.completes);
             plan.services.push(ServiceStep { spec, present: known, changes, after, completes });
         }
