@@ -78,7 +78,7 @@ pub async fn check(client: &Client, services: &[&ServiceSpec]) -> Result<Report>
     Ok(report)
 }
 
-/// The part of a task's spec that a node may reject, if there is any. No command, variable or login.
+/// The part of a task's spec that a node may reject, if any. It has no command, variable or login.
 fn node_dependent(service: &ServiceSpec) -> Option<TaskSpec> {
     let task = service.task.as_ref()?;
     let whole = task.container.clone()?;

@@ -7,6 +7,7 @@
 //! over a socket (`protocol.rs`). A task cannot outlive its shim.
 
 mod attach;
+mod complaints;
 pub mod exec;
 mod executable;
 mod files;
@@ -43,6 +44,7 @@ use nix::sys::socket::{AddressFamily, SockFlag, SockType, setsockopt, socketpair
 use nix::sys::time::{TimeVal, TimeValLike};
 use nix::unistd::{Pid, chdir, dup2_stderr, dup2_stdin, dup2_stdout, pipe2, read, setsid, write};
 
+use complaints::complain;
 pub use executable::own_program;
 pub use mounts::inside;
 use protocol::{COMPLAINTS, CONFIG, Config, EXIT, LAYER, LOCK, SOCKET};
@@ -222,12 +224,6 @@ fn own_streams() -> io::Result<()> {
     dup2_stdout(complaints.as_fd())?;
     dup2_stderr(complaints.as_fd())?;
     Ok(())
-}
-
-/// Notes what goes wrong, for people. `eprintln!` would end the shim, and its task, where the disk
-/// that standard error lies on is full.
-fn complain(text: &str) {
-    let _ = writeln!(io::stderr(), "{text}");
 }
 
 /// Takes the record lock that says that this task has a shim. It goes with the process, and only

@@ -14,7 +14,7 @@ use std::thread::{self, JoinHandle};
 
 use shoal_api::LogStream;
 
-use super::complain;
+use super::complaints::complain;
 use crate::logs::files::{self, Limits};
 use crate::logs::forward::Forwarder;
 use crate::logs::record::{PIECE, Record};

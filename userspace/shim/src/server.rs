@@ -17,10 +17,11 @@ use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, read, write};
 use shoal_api::LogStream;
 
+use super::complaints::complain;
 use super::init::START;
 use super::output::Output;
 use super::protocol::{EXIT, Exit, Reply, Request, SOCKET, Stage};
-use super::{complain, remove_stale, sys};
+use super::{remove_stale, sys};
 use crate::logs;
 
 /// Connections at a time: the daemon needs two, a person at a shell another.

@@ -47,8 +47,8 @@ pub(super) struct Needs {
     host_ports: Vec<HostPort>,
     /// The spec leaves a host port open, so one must be chosen on the node.
     pub(super) chooses_ports: bool,
-    /// Only a Docker Engine has its log driver. Volume plugins come and go, so a node that lacks one
-    /// rejects the task instead.
+    /// Only a Docker Engine has its log driver. Volume plugins come and go, so a node that lacks
+    /// one rejects the task instead.
     needs_engine: bool,
     /// The image is a directory of the host, which needs no Docker Engine.
     from_directory: bool,

@@ -14,7 +14,7 @@ use super::config::{Address, Receiver};
 use super::connection::Connection;
 use super::message::Encoder;
 use super::reader::Reader;
-use crate::complain;
+use crate::complaints::complain;
 
 /// Between two tries to reach a receiver.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
