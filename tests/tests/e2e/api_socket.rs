@@ -13,15 +13,19 @@ const SOCKET: &str = "/var/run/docker.sock";
 #[test]
 fn a_mounted_socket_serves_through_restarts_and_a_read_only_one_changes_nothing() {
     needs_root!();
-    check(&Cluster::up("so", 1));
+    let cluster = Cluster::up("so", 1);
+    check(&cluster, cluster.lab.image_of_tools());
 }
 
 /// The same for both runtimes.
-pub fn check(cluster: &Cluster) {
+pub fn check(cluster: &Cluster, image: &str) {
     let lab = &cluster.lab;
     let with = |name: &str, source: &str, target: &str, flags: &[&str]| {
         let mount = format!("type=bind,source={source},target={target},readonly");
-        cluster.shells(name, &[&["--mount", &mount], flags].concat()).remove(0)
+        let create = ["service", "create", "-q", "--update-monitor=0s", "--name", name];
+        cluster
+            .shoal(&[&create[..], &["--mount", &mount], flags, &[image, "sleep", "1d"]].concat());
+        lab.tasks().into_iter().find(|task| task.name == format!("{name}.1")).expect("it runs")
     };
     let full = with("full", SOCKET, SOCKET, &[]);
     let reader = with("reader", SOCKET, SOCKET, &["--label", "shoal.api=read-only"]);
@@ -61,6 +65,6 @@ pub fn check(cluster: &Cluster) {
     cluster.must(lab.start("n1"));
     all_serve();
     assert_eq!(pids(), before, "no task was restarted");
-    let mounts = cluster.must(lab.run_in(&full, &["cat", "/proc/self/mountinfo"]));
+    let mounts = std::fs::read_to_string(format!("/proc/{}/mountinfo", full.pid)).unwrap();
     assert_eq!(mounts.lines().filter(|it| it.contains("docker.sock")).count(), 1, "{mounts}");
 }

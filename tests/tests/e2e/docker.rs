@@ -35,13 +35,13 @@ fn names(service: &str, count: usize) -> BTreeSet<String> {
 #[test]
 fn containers_keep_their_api_socket_through_restarts_of_the_daemon() {
     needs_root!();
-    crate::api_socket::check(&cluster("do", 1, 1));
+    crate::api_socket::check(&cluster("do", 1, 1), IMAGE);
 }
 
 #[test]
 fn the_engines_volumes_and_devices_are_checked_and_managed_like_the_nodes_own() {
     needs_root!();
-    crate::volumes::check(&cluster("dv", 2, 2));
+    crate::volumes::check(&cluster("dv", 2, 2), IMAGE);
 }
 
 #[test]

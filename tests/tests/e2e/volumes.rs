@@ -32,11 +32,12 @@ volumes:
 #[test]
 fn a_dry_run_names_what_is_missing_and_volumes_are_managed_from_a_manager() {
     needs_root!();
-    check(&Cluster::up_with("vm", 1, 1));
+    let cluster = Cluster::up_with("vm", 1, 1);
+    check(&cluster, cluster.lab.image_of_tools());
 }
 
 /// The same for both runtimes.
-pub fn check(cluster: &Cluster) {
+pub fn check(cluster: &Cluster, image: &str) {
     let (lab, dir) = (&cluster.lab, cluster.lab.dir());
     let run = |args: &[&str]| {
         let output = cluster.must(lab.shoal_output("n1", args));
@@ -47,7 +48,7 @@ pub fn check(cluster: &Cluster) {
         assert!(!succeeded && said.contains(expected), "{said}");
     };
     let file = dir.join("stack.yml");
-    let stack = STACK.replace("IMAGE", lab.image_of_tools()).replace("DIR", dir.to_str().unwrap());
+    let stack = STACK.replace("IMAGE", image).replace("DIR", dir.to_str().unwrap());
     fs::write(&file, stack).unwrap();
     fs::create_dir(dir.join("share")).unwrap();
     fs::write(dir.join("share/note"), "shared").unwrap();
