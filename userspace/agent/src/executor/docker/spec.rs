@@ -237,7 +237,9 @@ pub(super) fn mount(
             }
             told.typ = Some(MountType::BIND);
             told.bind_options = Some(MountBindOptions {
-                propagation: Some(propagation(mount.propagation())),
+                // Unless one is asked for, the engine chooses: `rslave` for `/` and other
+                // directories that hold its own, where it refuses `rprivate`.
+                propagation: mount.propagation.map(|_| propagation(mount.propagation())),
                 non_recursive: Some(mount.non_recursive),
                 ..MountBindOptions::default()
             });
