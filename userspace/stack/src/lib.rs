@@ -27,6 +27,7 @@ mod dotenv;
 mod fields;
 mod forms;
 mod host_context;
+mod indent;
 mod interpolate;
 mod merge;
 mod names;

@@ -13,6 +13,7 @@ use saphyr_parser::{Event, Parser, ScalarStyle, ScanError, StrInput, Tag};
 
 use crate::at::{self, At, Error};
 use crate::budget::Budget;
+use crate::indent;
 use crate::node::{Map, NODE_BYTES, Node, Value};
 
 /// Secrets and configs have files of their own; what describes services is never so large.
@@ -36,10 +37,17 @@ pub(crate) fn read(file: &Arc<str>, bytes: &[u8], budget: &Budget) -> Result<Nod
         )));
     }
     let text = at::decode(file, bytes)?;
-    let events = Parser::new_from_str(&text);
-    Reader { file, text: &text, events, anchors: BTreeMap::new(), budget }
-        .document()?
-        .ok_or_else(|| whole.error("the file is empty: describe services below `services:`"))
+    let document = |text: &str| {
+        let events = Parser::new_from_str(text);
+        Reader { file, text, events, anchors: BTreeMap::new(), budget }.document()
+    };
+    let root = match document(&text) {
+        Err(error) if error.what.contains(indent::COMPLAINT) => {
+            document(&indent::repaired(&text).ok_or(error)?)
+        }
+        root => root,
+    };
+    root?.ok_or_else(|| whole.error("the file is empty: describe services below `services:`"))
 }
 
 struct Reader<'t> {
@@ -275,6 +283,21 @@ mod tests {
         check(wide, "a: \"é\"\n");
         check("---\na: 1\n---\n", "a: 1\n");
         check("a: 1\n...\n", "a: 1\n");
+    }
+
+    #[test]
+    fn lines_in_brackets_and_quotes_need_no_indentation_as_in_docker() {
+        let list = "a:\n  b:\n    - x\n    - z\n  c: 1\n";
+        check("a:\n  b: [\n    x, z\n  ]\n  c: 1\n", list);
+        check("a:\n  b: [\n  x,\n\"z\"\n]\n  c: 1\n", list);
+        check(
+            "é:\n  é: \"x \\\"\n  z\n\"\n",
+            &crate::print::yaml(&parsed("é: {é: 'x \" z '}").unwrap()),
+        );
+        check("a:\n  b: 'x''\nz'\n", &crate::print::yaml(&parsed("a: {b: \"x' z\"}").unwrap()));
+        refused("a:\n  b: [\n  ]\n  b: 1\n", "f.yml:4: 'b' is here and on line 2");
+        // A bracket that does not end is told where it is first missed.
+        refused("a:\n  b: [x,\n  c: 1\nd: 1\n", "f.yml:3: this is no YAML (");
     }
 
     #[test]
