@@ -60,7 +60,8 @@ fn deployed(text: &str, mut present: Present) -> Present {
     for step in plan.services {
         let mut spec = step.spec;
         let task = spec.task.as_mut().unwrap();
-        task.networks.iter_mut().for_each(|it| it.target = format!("id-{}", it.target));
+        let overlays = task.networks.iter_mut().filter(|it| !it.is_bridge());
+        overlays.for_each(|it| it.target = format!("id-{}", it.target));
         let container = task.container.as_mut().unwrap();
         container.secrets.iter_mut().for_each(|it| it.id = format!("id-{}", it.name));
         let previous_spec = step.present.and_then(|old| old.spec);
@@ -229,4 +230,11 @@ fn the_network_bridge_is_always_there() {
         "services: {web: {image: a, networks: [bridge]}}\nnetworks: {bridge: {external: true}}";
     let plan = planned(file, &deployed(file, Present::default()), false).unwrap();
     assert!(plan.networks.is_empty() && !plan.services[0].is_due(), "{plan:?}");
+}
+
+#[test]
+fn a_wrong_option_label_stops_the_plan_with_file_and_line() {
+    let file = "services:\n  web: {image: a, deploy: {labels: {shoal.api: readonly}}}";
+    let error = planned(file, &Present::default(), false).unwrap_err();
+    assert_eq!(error, "f.yml:2: service s_web: invalid label shoal.api: use read-only or full");
 }
