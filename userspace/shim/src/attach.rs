@@ -3,7 +3,7 @@
 //! In two steps: the sources are taken while the host's tree is still there, as detached copies of
 //! their mounts, and put in their places once the task's root is its own. So neither a link of the
 //! image nor one in a volume can lead to a directory of the host. Device nodes mean nothing in any
-//! of them.
+//! of them, unless the source is itself one of those that every task has.
 
 use std::collections::BTreeMap;
 use std::ffi::CString;
@@ -18,7 +18,7 @@ use std::time::SystemTime;
 use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, OFlag, OpenHow, ResolveFlag, open, openat2};
 use nix::mount::{MsFlags, mount};
-use nix::sys::stat::{Mode, SFlag, fstat};
+use nix::sys::stat::{FileStat, Mode, SFlag, fstat, makedev};
 use rustix::fs::{OFlags, ResolveFlags, SeekFrom, XattrFlags, getxattr, listxattr, seek, setxattr};
 use shoal_images::open_inside;
 
@@ -28,6 +28,16 @@ use super::sys;
 
 /// Bytes of a file's extended attributes, and of their names: the kernel has no longer ones.
 const ATTRIBUTES_MAX: usize = 64 << 10;
+
+/// Device nodes: name, major, minor.
+pub(super) const DEVICES: [(&str, u64, u64); 6] = [
+    ("null", 1, 3),
+    ("zero", 1, 5),
+    ("full", 1, 7),
+    ("random", 1, 8),
+    ("urandom", 1, 9),
+    ("tty", 5, 0),
+];
 
 /// What is to be put in the task's tree.
 pub(super) struct Taken<'a> {
@@ -49,7 +59,13 @@ pub(super) fn take(config: &Config) -> Result<Taken<'_>, MountError> {
                     Propagation::Slave => libc::MS_SLAVE,
                     Propagation::Shared => libc::MS_SHARED,
                 };
-                seal(&tree, mount, *recursive, kind)?;
+                match is_standard_device(&call("look at a mount", fstat(&tree))?) {
+                    true => {
+                        let name = mount.target.display().to_string();
+                        set(&tree, &name, false, libc::MOUNT_ATTR_RDONLY, kind)?;
+                    }
+                    false => seal(&tree, mount, *recursive, kind)?,
+                }
                 Some(tree)
             }
             Source::Volume { path, subpath, recursive, .. } => {
@@ -159,6 +175,12 @@ fn reason(errno: Errno) -> &'static str {
         Errno::EXDEV => "it leads out of the volume",
         other => other.desc(),
     }
+}
+
+/// Such as the source of `/dev/urandom:/dev/random`. It can be written on a read-only mount, too.
+fn is_standard_device(stat: &FileStat) -> bool {
+    SFlag::from_bits_truncate(stat.st_mode) & SFlag::S_IFMT == SFlag::S_IFCHR
+        && DEVICES.iter().any(|(_, major, minor)| stat.st_rdev == makedev(*major, *minor))
 }
 
 /// Gives a copy the flags that its mount is to have.

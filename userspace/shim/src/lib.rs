@@ -9,6 +9,7 @@
 mod attach;
 mod complaints;
 pub mod exec;
+mod devices;
 mod executable;
 mod files;
 mod init;

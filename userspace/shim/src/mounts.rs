@@ -23,7 +23,7 @@ use nix::unistd::{chdir, getcwd, mkdir, pivot_root};
 use super::attach::{self, Taken};
 use super::mounting::{MountError, call, directory, fresh};
 use super::protocol::{Config, Device, IMAGE, LAYER, MEMORY, ROOT};
-use super::{files, settings, sys};
+use super::{devices, files, settings, sys};
 
 /// Kernel file systems of the host: the task gets its own, or none.
 const HOST_ONLY: [&str; 18] = [
@@ -76,15 +76,6 @@ const THERMAL: &str = "thermal_throttle";
 /// Where programs look for the limits of their container.
 const CGROUP: &str = "/sys/fs/cgroup";
 
-/// Device nodes: name, major, minor.
-const DEVICES: [(&str, u64, u64); 6] = [
-    ("null", 1, 3),
-    ("zero", 1, 5),
-    ("full", 1, 7),
-    ("random", 1, 8),
-    ("urandom", 1, 9),
-    ("tty", 5, 0),
-];
 /// Links below `/dev`: name, target.
 const LINKS: [(&str, &str); 5] = [
     ("fd", "/proc/self/fd"),
@@ -137,7 +128,9 @@ pub(super) fn enter_root(config: &Config, data: OwnedFd) -> Result<OwnedFd, Moun
 /// Everything that is mounted inside the new root.
 fn populate_root(config: &Config, taken: &Taken<'_>) -> Result<OwnedFd, MountError> {
     let parameters = own_file_systems(config)?;
+    let covered = devices::covered(config)?;
     attach::put(taken)?;
+    devices::restore(&covered)?;
     // What programs know a container by, and where they look for its mounts. An image that has its
     // own keeps it.
     let _ = OpenOptions::new().write(true).create_new(true).mode(0o755).open("/.dockerenv");
@@ -338,7 +331,7 @@ fn dev(given: &[Device]) -> Result<(), MountError> {
     directory("/dev")?;
     let sealed = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
     let closed = sealed | MsFlags::MS_NODEV;
-    let standard = DEVICES.map(|(name, major, minor)| Device {
+    let standard = attach::DEVICES.map(|(name, major, minor)| Device {
         target: Path::new("/dev").join(name),
         mode: SFlag::S_IFCHR.bits() | 0o666,
         number: makedev(major, minor),
@@ -383,7 +376,10 @@ fn queues(flags: MsFlags) -> Result<(), MountError> {
 pub(super) fn console(terminal: &str) -> Result<(), MountError> {
     let (path, none) = ("/dev/console", None::<&str>);
     let made = |source| MountError::Call { what: format!("make {path}"), source };
-    fs::File::create_new(path).map_err(made)?;
+    // A bind mount of the host's `/dev` has one.
+    if !Path::new(path).exists() {
+        fs::File::create_new(path).map_err(made)?;
+    }
     call(&format!("bind {path}"), mount(Some(terminal), path, none, MsFlags::MS_BIND, none))
 }
 

@@ -140,6 +140,11 @@ async fn what_is_mounted_is_there_as_its_options_say() {
     )
     .await;
     assert_eq!(fs::read_to_string(host.path().join("below/new")).unwrap(), "new\n");
+    let text = "echo > /dev/null && head -c3 /zero | wc -c; test -c /dev/kmsg && echo listed; \
+                (true < /dev/kmsg) 2> /dev/null || echo closed";
+    let devices = [("/dev", "/dev"), ("/dev/zero", "/zero")]
+        .map(|(from, to)| Mount { read_only: true, ..mount(MountType::Bind, from, to) });
+    check(bed, ("dev", text), |it| it.mounts = devices.into(), "3\nlisted\nclosed\n").await;
     let missing =
         "invalid mount config for type \"bind\": bind source path does not exist: /no/such";
     let bind = mount(MountType::Bind, "/no/such", "/in");
