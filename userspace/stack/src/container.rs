@@ -7,9 +7,9 @@ use std::net::IpAddr;
 use shoal_api::{ContainerSpec, DnsConfig, HealthConfig, Privileges, Ulimit};
 
 use crate::at::{Error, Note};
-use crate::devices;
 use crate::fields::Fields;
 use crate::node::{Node, Value};
+use crate::{devices, units};
 
 /// Reads all that refers to no other section of the file.
 pub(crate) fn read(
@@ -43,8 +43,8 @@ pub(crate) fn read(
         read_only: fields.truth("read_only")?.unwrap_or_default(),
         init: fields.truth("init")?,
         ulimits: ulimits(fields)?,
-        cap_add: fields.texts("cap_add")?,
-        cap_drop: fields.texts("cap_drop")?,
+        cap_add: capabilities(fields, "cap_add")?,
+        cap_drop: capabilities(fields, "cap_drop")?,
         sysctls: fields.pairs("sysctls")?,
         oom_score_adj: fields.number("oom_score_adj")?.unwrap_or_default(),
         healthcheck: health(fields)?,
@@ -65,6 +65,12 @@ pub(crate) fn read(
 fn nameserver(node: &Node) -> Result<String, String> {
     let text = node.as_text().unwrap_or_default();
     text.parse::<IpAddr>().map(|_| text.to_owned()).map_err(|_| "it is no address".to_owned())
+}
+
+/// Without blanks, and without what a variable that is not set leaves.
+fn capabilities(fields: &mut Fields<'_>, key: &'static str) -> Result<Vec<String>, Error> {
+    let names = fields.texts(key)?.into_iter().map(|name| name.trim().to_owned());
+    Ok(names.filter(|name| !name.is_empty()).collect())
 }
 
 /// As in Docker, either half of `$UID:$GID` may be empty.
@@ -134,7 +140,7 @@ fn ulimits(fields: &mut Fields<'_>) -> Result<Vec<Ulimit>, Error> {
     };
     let mut limits = Vec::new();
     for (name, node) in map {
-        let number = |node: Option<&Node>| node?.as_text()?.parse::<i64>().ok();
+        let number = |node: Option<&Node>| units::number::<i64>(node?.as_text()?).ok();
         let (soft, hard) = match &node.value {
             Value::Map(_) => (number(node.get("soft")), number(node.get("hard"))),
             _ => (number(Some(node)), number(Some(node))),

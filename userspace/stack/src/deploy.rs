@@ -52,7 +52,8 @@ pub(crate) fn read(
 /// `restart: on-failure:3`, as for one container.
 fn legacy(what: &str, node: &Node) -> Result<Option<RestartPolicy>, Error> {
     let text = node.as_text().unwrap_or_default();
-    let (word, attempts) = text.split_once(':').unwrap_or((text, "0"));
+    let (word, attempts) = text.split_once(':').unwrap_or((text, ""));
+    let attempts = if attempts.is_empty() { "0" } else { attempts };
     let condition = match word {
         "" => return Ok(None),
         "no" => Some(RestartCondition::None),
@@ -130,7 +131,8 @@ fn resources(
         resources.limits = Some(ResourceLimits {
             nano_cpus: limits.read_unless_empty("cpus", units::cpus)?.unwrap_or_default(),
             memory_bytes: limits.bytes("memory")?.unwrap_or_default(),
-            pids: limits.number("pids")?.unwrap_or_default(),
+            // Docker takes -1 for no limit, too.
+            pids: limits.number::<i64>("pids")?.unwrap_or_default().try_into().unwrap_or_default(),
         });
         limits.end()?;
     }

@@ -165,6 +165,12 @@ fn apply(form: &Form, node: &mut Node, what: &str, origin: &Origin<'_>) -> Resul
                     Some((key, value)) => (key, Node::text(&item.at, value)),
                     None => (text, Node::null(&item.at)),
                 };
+                if key.is_empty() {
+                    // As a variable that is not set leaves it. The value may be a password.
+                    origin
+                        .note(item.at.note(format!("{what}: an entry without a name is ignored")));
+                    continue;
+                }
                 map.insert(key.to_owned(), value);
             }
             node.value = Value::Map(map);
@@ -323,6 +329,14 @@ fn env_file(node: &Node, what: &str, origin: &Origin<'_>, to: &mut Map) -> Resul
 fn hosts(map: &mut Map, what: &str, origin: &Origin<'_>) -> Result<(), Error> {
     let Some(node) = map.get_mut("extra_hosts") else { return Ok(()) };
     let mut hosts = Vec::new();
+    let mut add = |node: &Node, pair: Option<(&str, &str)>| match pair
+        .map(|(name, address)| (name.trim(), address.trim()))
+    {
+        Some((name, address)) if !name.is_empty() && !address.is_empty() => {
+            hosts.push(Node::text(&node.at, format!("{name}:{address}")));
+        }
+        _ => origin.note(ignored(&format!("{what}: extra_hosts"), node, "write NAME:ADDRESS")),
+    };
     match &node.value {
         Value::Map(map) => {
             for (name, addresses) in map {
@@ -332,23 +346,13 @@ fn hosts(map: &mut Map, what: &str, origin: &Origin<'_>) -> Result<(), Error> {
                 };
                 for address in addresses {
                     origin.budget.take(name.len(), &address.at)?;
-                    let text = address.as_text().unwrap_or_default();
-                    hosts.push(Node::text(&address.at, format!("{name}:{text}")));
+                    add(address, address.as_text().map(|text| (name.as_str(), text)));
                 }
             }
         }
         Value::List(items) => {
             for item in items {
-                let pair = item.as_text().and_then(|text| text.split_once(['=', ':']));
-                let Some((name, address)) = pair else {
-                    origin.note(ignored(
-                        &format!("{what}: extra_hosts"),
-                        item,
-                        "write NAME:ADDRESS",
-                    ));
-                    continue;
-                };
-                hosts.push(Node::text(&item.at, format!("{name}:{address}")));
+                add(item, item.as_text().and_then(|text| text.split_once(['=', ':'])));
             }
         }
         _ => return Ok(()),

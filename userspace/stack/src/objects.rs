@@ -3,6 +3,7 @@
 //! Each is called `STACK_NAME` unless the file gives it a `name`, and bears the stack's label. What
 //! is `external` belongs to somebody else and keeps its name.
 
+use std::net::IpAddr;
 use std::path::Path;
 
 use shoal_api::{FileKind, FileSpec, Mount, NetworkSpec, validate};
@@ -54,7 +55,7 @@ fn name(fields: &mut Fields<'_>, stack: &str, key: &str) -> Result<(String, Orig
         None => None,
         // The older form.
         Some(node @ Node { value: Value::Map(_), .. }) => {
-            let old = node.text_of("name").unwrap_or(key);
+            let old = node.text_of("name").filter(|name| !name.is_empty()).unwrap_or(key);
             Some(name.clone().unwrap_or_else(|| old.to_owned()))
         }
         Some(_) => match fields.truth("external")? {
@@ -97,7 +98,7 @@ pub(crate) fn network(
     if let Some(mut ipam) = fields.part("ipam")? {
         ipam.text("driver")?;
         for pool in ipam.list("config")? {
-            addresses(pool, &what, &mut spec)?;
+            addresses(pool, &what, &mut spec, notes)?;
         }
         ipam.end()?;
     }
@@ -109,7 +110,12 @@ pub(crate) fn network(
     Ok(Network { spec, external: false, at: node.at.clone() })
 }
 
-fn addresses(pool: &Node, what: &str, spec: &mut NetworkSpec) -> Result<(), Error> {
+fn addresses(
+    pool: &Node,
+    what: &str,
+    spec: &mut NetworkSpec,
+    notes: &mut Vec<Note>,
+) -> Result<(), Error> {
     let mut fields = Fields::of(pool, format!("{what}: ipam"))?;
     let mut text = |key| fields.text(key).map(|text| text.unwrap_or_default().to_owned());
     let (subnet, gateway, range) = (text("subnet")?, text("gateway")?, text("ip_range")?);
@@ -121,17 +127,35 @@ fn addresses(pool: &Node, what: &str, spec: &mut NetworkSpec) -> Result<(), Erro
         false => (&mut spec.subnet, &mut spec.gateway),
     };
     if !to_subnet.is_empty() {
-        return Err(pool
-            .at
-            .error(format!("{what}: there can be one subnet of IPv4 and one of IPv6")));
+        let why = "a network has one subnet of IPv4 and one of IPv6";
+        notes.push(pool.at.note(format!("{what}: the subnet {subnet:?} is ignored: {why}")));
+        return Ok(());
     }
-    (*to_subnet, *to_gateway) = (subnet, gateway);
+    (*to_subnet, *to_gateway) = (masked(&subnet).unwrap_or(subnet), gateway);
     if is_six {
         spec.ipv6 = true;
     } else {
         (spec.ip_range, spec.aux_addresses) = (range, aux);
     }
     Ok(())
+}
+
+/// Swarm reads `10.5.0.1/24` as `10.5.0.0/24`.
+fn masked(subnet: &str) -> Option<String> {
+    let (address, prefix) = subnet.split_once('/')?;
+    let length: u32 = prefix.parse().ok()?;
+    let first = match address.parse().ok()? {
+        IpAddr::V4(address) => {
+            let mask = u32::MAX.checked_shl(32_u32.checked_sub(length)?)?;
+            IpAddr::V4((address.to_bits() & mask).into())
+        }
+        IpAddr::V6(address) => {
+            let mask = u128::MAX.checked_shl(128_u32.checked_sub(length)?)?;
+            IpAddr::V6((address.to_bits() & mask).into())
+        }
+    };
+    // A stored network keeps its spelling.
+    (address.parse() != Ok(first)).then(|| format!("{first}/{prefix}"))
 }
 
 /// Reads a secret or a config with its data.

@@ -305,7 +305,15 @@ fn attachments(
         let own = described.and_then(|map| map.get(network)).unwrap_or(&none);
         let mut own = Fields::of(own, format!("service {key}: network {network}"))?;
         let mut aliases = own.texts("aliases")?;
-        aliases.retain(|alias| !alias.is_empty());
+        aliases.retain(|alias| {
+            // Docker takes it as it stands, and nobody can look it up.
+            let is_template = alias.contains("{{");
+            if is_template {
+                let why = "placeholders are not expanded in aliases: use hostname";
+                notes.push(own.at.note(format!("{}: {alias:?} is ignored: {why}", own.what())));
+            }
+            !is_template && !alias.is_empty()
+        });
         let driver_options = own.pairs("driver_opts")?;
         // All that services name was looked up before.
         let target = scope.networks.get(network).cloned().unwrap_or_default();

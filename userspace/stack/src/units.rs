@@ -10,9 +10,16 @@ use std::str::FromStr;
 pub use shoal_api::duration::nanos;
 pub use shoal_api::size::parse as bytes;
 
-/// A number of any type.
+/// A number of any type, also in YAML's forms `65_536`, `0x10` and `3.0`.
 pub(crate) fn number<T: FromStr>(text: &str) -> Result<T, String> {
-    text.parse().map_err(|_| format!("'{text}' is no number that can stand here"))
+    let plain = text.replace('_', "");
+    let plain = match plain.strip_prefix("0x") {
+        Some(digits) => {
+            u64::from_str_radix(digits, 16).map(|it| it.to_string()).unwrap_or_default()
+        }
+        None => plain.strip_suffix(".0").unwrap_or(&plain).to_owned(),
+    };
+    plain.parse().map_err(|_| format!("'{text}' is no number that can stand here"))
 }
 
 /// `0.5`, `2`, `1/4` CPUs, in billionths.
@@ -142,6 +149,16 @@ mod tests {
             assert!(nanos(text).unwrap_err().starts_with("use a duration such as"), "{text}");
         }
         assert!(nanos("9999999h").is_err());
+    }
+
+    #[test]
+    fn numbers_are_yamls() {
+        for (text, value) in [("7", 7), ("-1", -1), ("65_536", 65_536), ("0x10", 16), ("3.0", 3)] {
+            assert_eq!(number(text), Ok(value), "{text}");
+        }
+        for text in ["", "_", "0x", "0xg", "3.5", ".0"] {
+            assert!(number::<i64>(text).is_err(), "{text}");
+        }
     }
 
     #[test]

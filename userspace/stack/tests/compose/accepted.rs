@@ -20,6 +20,15 @@ fn what_has_no_effect_gets_one_note_with_its_line() {
     for (more, expected) in [
         ("command: migrate && serve", "command: '&&' is passed as an argument"),
         ("extra_hosts: [a]", "extra_hosts: \"a\" is ignored: write NAME:ADDRESS"),
+        ("extra_hosts: ['a:']", "extra_hosts: \"a:\" is ignored: write NAME:ADDRESS"),
+        ("extra_hosts: {a: }", "extra_hosts: an entry is ignored: write NAME:ADDRESS"),
+        ("labels: ['', a=b]", "labels: an entry without a name is ignored"),
+        ("environment: ['=a']", "environment: an entry without a name is ignored"),
+        ("deploy: {labels: ['']}", "deploy: labels: an entry without a name is ignored"),
+        (
+            "networks: {default: {aliases: ['{{.Task.Slot}}']}}",
+            "network default: \"{{.Task.Slot}}\" is ignored: placeholders are not expanded",
+        ),
         ("dns: [9.9.9.9, consul]", "dns: \"consul\" is ignored: it is no address"),
         ("volumes: ['/a:/b:r0']", "volumes: the option \"r0\" is ignored"),
         (
@@ -54,6 +63,38 @@ fn what_an_unset_variable_leaves_empty_is_not_set() {
     );
     assert_eq!(spec(&empty, "web"), spec(&with(""), "web"));
     assert_eq!(container(&with("user: '1000:'"), "web").user, "1000");
+}
+
+#[test]
+fn other_spellings_give_the_same_service() {
+    for (other, usual) in [
+        ("extra_hosts: ['a: 10.0.0.1']", "extra_hosts: ['a:10.0.0.1']"),
+        ("cap_add: [' NET_ADMIN', '']", "cap_add: [NET_ADMIN]"),
+        ("restart: 'on-failure:'", "restart: on-failure"),
+        ("ulimits: {nofile: 65_536}", "ulimits: {nofile: 65536}"),
+        ("deploy: {resources: {limits: {pids: -1}}}", "deploy: {resources: {limits: {pids: 0}}}"),
+        (
+            "networks: [n]\nnetworks: {n: {external: {name: ''}}}",
+            "networks: [n]\nnetworks: {n: {external: true}}",
+        ),
+    ] {
+        assert_eq!(spec(&with(other), "web"), spec(&with(usual), "web"), "{other}");
+    }
+}
+
+#[test]
+fn a_network_gets_the_first_subnet_of_each_family_without_its_host_bits() {
+    let stack = with(
+        "networks: [n]\nnetworks:\n  n:\n    ipam:\n      config:\n      - subnet: 10.5.0.1/24\n      \
+         - subnet: 10.6.0.0/24\n      - subnet: fd00::1/64",
+    );
+    let network = &stack.networks[0].spec;
+    assert_eq!((&*network.subnet, &*network.subnet6), ("10.5.0.0/24", "fd00::/64"));
+    let [note] = &notes(&stack)[..] else { panic!("{:?}", stack.notes) };
+    assert!(
+        note.starts_with("a.yml:10: network n: the subnet \"10.6.0.0/24\" is ignored"),
+        "{note}"
+    );
 }
 
 #[test]
