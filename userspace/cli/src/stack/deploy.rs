@@ -17,6 +17,7 @@ use shoal_stack::{IMAGE_LABEL, Stack};
 
 use super::carry_over::carry_over;
 use super::load::{self, Files};
+use super::obstacles;
 use super::plan::{FileStep, Plan, ServiceStep};
 use super::present::Present;
 use crate::client::Client;
@@ -28,8 +29,8 @@ use crate::{login, parse, preflight, say, sentence};
 pub struct Args {
     #[command(flatten)]
     files: Files,
-    /// Show the changes, and what the nodes would reject, without applying anything. Fails if no
-    /// node could run a service.
+    /// Show the changes, and what the nodes would reject, without applying anything. Fails if
+    /// every node would reject a service.
     #[arg(long)]
     dry_run: bool,
     /// Remove services, and the data of secrets and configs, that are no longer in the files.
@@ -75,9 +76,16 @@ pub async fn run(client: &Client, args: Args) -> Result<()> {
     let mut present = Present::read(client).await?;
     present.compare(client, &args.stack, &stack).await?;
     images(client, &mut stack, &present, &args).await?;
+    obstacles::ports(&stack, &present, args.prune.then_some(&*args.stack))?;
+    let templates = obstacles::templates(&stack);
+    let mut warnings = templates.clone();
+    // A deployment reports pending tasks itself.
+    if args.dry_run {
+        warnings.extend(obstacles::placements(&stack, &client.nodes().await?));
+    }
     let positions = stack.positions.clone();
     let plan = Plan::new(&args.stack, stack, &present, args.prune, rand::random)?;
-    for line in &plan.stays {
+    for line in plan.stays.iter().chain(&warnings) {
         eprintln!("{line}");
     }
     for step in &plan.services {
@@ -98,6 +106,7 @@ pub async fn run(client: &Client, args: Args) -> Result<()> {
         say(&plan.show());
         let hopeless = report.hopeless().join(", ");
         ensure!(hopeless.is_empty(), "every node would reject the tasks of {hopeless}");
+        ensure!(templates.is_empty(), "a template cannot be expanded");
         return Ok(());
     }
     if !args.wait.quiet {

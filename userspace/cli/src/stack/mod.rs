@@ -10,6 +10,7 @@ mod deploy;
 mod differences;
 mod list;
 mod load;
+mod obstacles;
 mod plan;
 mod present;
 mod rm;

@@ -4,7 +4,7 @@
 //! What cannot be done is an error here, before anything is. Services are compared by the names of
 //! what they refer to; ids are put in their place when all of it is there.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail};
 use shoal_api::{
@@ -105,7 +105,13 @@ impl Plan {
         }
         for (kind, files) in [(FileKind::Secret, stack.secrets), (FileKind::Config, stack.configs)]
         {
-            for file in files {
+            // As in Docker, an external one that no service uses need not exist.
+            let specs = stack.services.iter().filter_map(|it| it.spec.task.as_ref());
+            let references = specs.filter_map(|it| it.container.as_ref()).flat_map(|it| it.files());
+            let used: BTreeSet<&str> =
+                references.filter(|(of, _)| *of == kind).map(|(_, it)| &*it.name).collect();
+            let counts = |it: &File| it.origin != Origin::External || used.contains(&*it.spec.name);
+            for file in files.into_iter().filter(counts) {
                 plan.file(name, kind, &file, present, &random)?;
             }
             plan.remove_digests(name, kind, present);

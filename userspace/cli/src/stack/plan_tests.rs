@@ -184,7 +184,7 @@ fn what_cannot_be_done_is_told_before_anything_is() {
     let none = Present::default();
     let external = "services:\n  a: {image: a, networks: [n]}\nnetworks:\n  n: {external: true}\n";
     refused(external, &none, "f.yml:4: network n is external and not there: create it with");
-    let external = "services:\n  a: {image: a}\nsecrets:\n  k: {external: true}\n";
+    let external = "services:\n  a: {image: a, secrets: [k]}\nsecrets:\n  k: {external: true}\n";
     refused(external, &none, "f.yml:4: secret k is external and not there: create it with");
     let present = deployed(FILE, Present::default());
     let global = FILE.replace("image: db:1", "image: db:1\n    deploy: {mode: global}");
@@ -222,6 +222,13 @@ fn a_file_with_keys_that_an_old_node_ignored_still_deploys_beside_one() {
     let upgraded = Present { old_node: None, ..deployed(file, present) };
     let plan = planned(file, &upgraded, false).unwrap();
     assert_eq!(plan.services[0].changes, ["devices", "security_opt"]);
+}
+
+#[test]
+fn an_external_secret_or_config_that_no_service_uses_need_not_exist() {
+    let file = "services: {a: {image: a}}\nsecrets: {k: {external: true}}\n\
+                configs: {c: {external: true}}";
+    assert!(planned(file, &Present::default(), false).unwrap().files.is_empty());
 }
 
 #[test]
