@@ -1,7 +1,8 @@
 //! Secrets and configs: the same but for their data. That of a secret never comes back, that of a
-//! config does when one is inspected; lists have neither.
+//! config does.
 
 use std::convert::Infallible;
+use std::future::ready;
 
 use axum::Router;
 use axum::extract::{FromRequestParts, State};
@@ -9,6 +10,7 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::Response;
 use axum::routing::{get, post};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::json;
 use shoal_api::{
     Config, CreateConfigRequest, CreateSecretRequest, FileKind, GetConfigRequest, ListRequest,
@@ -76,6 +78,12 @@ impl File {
         }
     }
 
+    /// A config with its data, which the managers leave out of lists.
+    async fn config(daemon: &Daemon, config_id: String) -> Result<Self, Error> {
+        let answer = daemon.control().get_config(GetConfigRequest { config_id }).await?;
+        Ok(answer.into_inner().config.ok_or_else(|| Error::unexpected("config"))?.into())
+    }
+
     fn is_wanted(&self, filters: &Filters) -> bool {
         filters.begins("id", &self.id)
             && filters.begins("name", &self.spec.name)
@@ -90,11 +98,13 @@ impl File {
 
 /// What a list is filtered by; `names` are whole ones.
 const FILTERS: [&str; 4] = ["id", "name", "names", "label"];
+/// How many configs of a list are read at a time.
+const READS_AT_ONCE: usize = 8;
 
 async fn list(State(daemon): State<Daemon>, Of(kind): Of, query: Query) -> Result<Response, Error> {
     let filters = Filters::read(&query, &FILTERS)?;
     let mut control = daemon.control();
-    let files: Vec<File> = match kind {
+    let mut files: Vec<File> = match kind {
         FileKind::Secret => {
             let listed = control.list_secrets(ListRequest {}).await?.into_inner().secrets;
             listed.into_iter().map(File::from).collect()
@@ -104,8 +114,20 @@ async fn list(State(daemon): State<Daemon>, Of(kind): Of, query: Query) -> Resul
             listed.into_iter().map(File::from).collect()
         }
     };
-    let wanted = files.iter().filter(|file| file.is_wanted(&filters));
-    Ok(ok(&wanted.map(File::show).collect::<Vec<_>>()))
+    files.retain(|file| file.is_wanted(&filters));
+    if kind == FileKind::Config {
+        files = with_data(&daemon, files).await?;
+    }
+    Ok(ok(&files.iter().map(File::show).collect::<Vec<_>>()))
+}
+
+/// Clients such as Portainer decode the data of every config in a list. One that has been removed
+/// meanwhile is left out.
+async fn with_data(daemon: &Daemon, configs: Vec<File>) -> Result<Vec<File>, Error> {
+    let reads = stream::iter(configs).map(|config| File::config(daemon, config.id));
+    let is_gone = |error: &Error| error.status == StatusCode::NOT_FOUND;
+    let reads = reads.buffered(READS_AT_ONCE);
+    reads.filter(|read| ready(!read.as_ref().is_err_and(is_gone))).try_collect().await
 }
 
 async fn create(
@@ -135,9 +157,7 @@ async fn inspect(
 ) -> Result<Response, Error> {
     let mut file = File::find(&daemon, kind, &word).await?;
     if kind == FileKind::Config {
-        let request = GetConfigRequest { config_id: file.id };
-        let answer = daemon.control().get_config(request).await?.into_inner();
-        file = answer.config.ok_or_else(|| Error::unexpected("config"))?.into();
+        file = File::config(&daemon, file.id).await?;
     }
     Ok(ok(&file.show()))
 }

@@ -15,7 +15,7 @@ use shoal_api::{
     BRIDGE, CreateNetworkRequest, Everybody, Network, Predefined, RemoveNetworkRequest,
 };
 use shoal_docker_model::NetworkRequest;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tracing::debug;
 
 use crate::body::{Json, json, ok};
@@ -111,11 +111,13 @@ async fn create(
     version: Version,
     Json(request): Json<NetworkRequest>,
 ) -> Result<Response, Error> {
-    if request.driver != "overlay"
-        && let Some(engine) = &daemon.engine
-        && let Some(response) = engine.post("/networks/create", version, &request).await
-    {
-        return Ok(response);
+    if request.driver != "overlay" {
+        refuse_taken(&daemon, &request.name).await?;
+        if let Some(engine) = &daemon.engine
+            && let Some(response) = engine.post("/networks/create", version, &request).await
+        {
+            return Ok(response);
+        }
     }
     let spec = request.into_cluster()?;
     let warnings: Vec<String> = network_warnings(&spec).into_iter().map(|it| it.text).collect();
@@ -123,6 +125,20 @@ async fn create(
     let answer = daemon.control().create_network(request).await?.into_inner();
     let network = answer.network.ok_or_else(|| Error::unexpected("network"))?;
     Ok(json(StatusCode::CREATED, &json!({ "Id": network.id, "Warning": warnings.join("; ") })))
+}
+
+/// How long a manager without a leader may hold up the creation of an engine's network.
+const NAME_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The cluster's network would hide an engine's of the same name. As in Docker, only a manager
+/// knows the names.
+async fn refuse_taken(daemon: &Daemon, name: &str) -> Result<(), Error> {
+    match timeout(NAME_CHECK_TIMEOUT, daemon.find::<Network>(name)).await {
+        Ok(Ok(network)) if network.name() == name && network.predefined().is_none() => {
+            Err(Error::conflict(format!("network with name {name} already exists")))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// The network that a word means, as the managers know it, or else this node.
@@ -148,11 +164,11 @@ async fn find_or_pass(
     version: Version,
     request: Request,
 ) -> Result<Result<Network, Response>, Error> {
+    let missing = || Error::not_found(format!("network {word} not found"));
     let found = match scope {
-        "local" => Predefined::of(word)
-            .map(Predefined::network)
-            .ok_or_else(|| Error::not_found(format!("network {word} not found"))),
-        _ => find_known(daemon, word).await,
+        "" | "swarm" => find_known(daemon, word).await,
+        "local" => Predefined::of(word).map(Predefined::network).ok_or_else(missing),
+        _ => Err(missing()),
     };
     let found = match found {
         // Docker's client looks it up before it creates a service on it.

@@ -131,6 +131,17 @@ async fn containers_are_the_engines_and_services_are_the_clusters() {
 }
 
 #[tokio::test]
+async fn an_engines_network_cannot_take_the_name_of_the_clusters() {
+    let (_dir, path) = start(&manager()).await;
+    let refusal = tell(&path, "/networks/create", r#"{"Name":"back"}"#).await;
+    assert!(refusal.starts_with("HTTP/1.1 409"), "{refusal}");
+    assert!(refusal.contains("network with name back already exists"), "{refusal}");
+    // The beginning of an id is no name.
+    let body = r#"{"Name":"net"}"#;
+    assert!(tell(&path, "/networks/create", body).await.ends_with(body));
+}
+
+#[tokio::test]
 async fn an_engines_container_of_a_task_has_the_clusters_networks_and_the_agents_health() {
     let daemon = manager();
     daemon.answers("Local/ListOwnTasks", own_tasks());

@@ -216,10 +216,27 @@ async fn networks_secrets_and_configs_have_dockers_fields() {
     let secret = file("sec1", json!({ "Name": "password", "Labels": {} }));
     assert_eq!(fake.get("/secrets").await, json!([secret]));
     assert_eq!(fake.get("/secrets/password").await, secret);
-    let config = file("cfg1", json!({ "Name": "motd", "Labels": {} }));
+    let config = file("cfg1", json!({ "Name": "motd", "Labels": {}, "Data": "aGVsbG8=" }));
     assert_eq!(fake.get("/configs").await, json!([config]));
-    let whole = file("cfg1", json!({ "Name": "motd", "Labels": {}, "Data": "aGVsbG8=" }));
-    assert_eq!(fake.get("/configs/motd").await, whole);
+    assert_eq!(fake.get("/configs/motd").await, config);
+}
+
+#[tokio::test]
+async fn a_list_lacks_only_the_configs_that_were_removed_meanwhile() {
+    let fake = manager();
+    fake.refuses("Control/GetConfig", Status::not_found("config cfg1 not found"));
+    assert_eq!(fake.get("/configs").await, json!([]));
+    fake.refuses("Control/GetConfig", Status::unavailable("no leader"));
+    assert_eq!(fake.ask("GET /configs", None).await.0, 503);
+}
+
+#[tokio::test]
+async fn a_network_is_found_only_in_its_scope() {
+    let fake = manager();
+    for (scope, status) in [("", 200), ("swarm", 200), ("local", 404), ("global", 404)] {
+        let line = format!("GET /networks/back?scope={scope}");
+        assert_eq!(fake.ask(&line, None).await.0, status, "{line}");
+    }
 }
 
 #[tokio::test]
