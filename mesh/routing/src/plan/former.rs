@@ -5,9 +5,10 @@
 //! what it has seen by itself; managers give addresses out in turn, so reuse comes late.
 
 use std::collections::BTreeMap;
+use std::net::Ipv6Addr;
 use std::time::Duration;
 
-use shoal_api::{RouteBackend, RouteVirtualIp};
+use shoal_api::{BackendNames, RouteBackend, RouteVirtualIp};
 use shoal_datapath::abi::{Peer, PeerKey};
 
 use super::{Plan, peer_key};
@@ -49,6 +50,20 @@ impl Former {
             state: Peer::ENDED,
         };
         self.0.insert(key, ended);
+    }
+
+    /// Each address as a backend from which [`Self::replace`] makes it again.
+    pub(super) fn backends(&self) -> impl Iterator<Item = RouteBackend> {
+        self.0.iter().map(|(key, ended)| RouteBackend {
+            vni: key.vni,
+            address: Ipv6Addr::from(key.address).to_canonical().to_string(),
+            service: ended.ring.into(),
+            names: Some(BackendNames {
+                service: ended.service.iter().cloned().collect(),
+                ..BackendNames::default()
+            }),
+            ..RouteBackend::default()
+        })
     }
 
     /// Takes over what the last daemon has left in the kernel.

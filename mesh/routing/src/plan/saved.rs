@@ -9,7 +9,8 @@ use shoal_datapath::abi::{BY_CLIENT_ADDRESS, Frontend, Peer, RESTRICTED};
 use super::{Plan, State};
 
 impl State {
-    /// The complete set of routes. It has no task, secret or config.
+    /// The complete set of routes. It has no task, secret or config. The addresses of ended tasks
+    /// are in it as removed backends, which [`Self::apply`] ignores.
     #[must_use]
     pub fn save(&self) -> Assignments {
         let items = (self.nodes.values().cloned().map(Item::Node))
@@ -17,11 +18,13 @@ impl State {
             .chain(self.virtual_ips.values().cloned().map(Item::VirtualIp))
             .chain(self.services.values().cloned().map(Item::Service))
             .chain(self.backends.values().cloned().map(Item::Backend));
+        let ended = self.former.backends().map(|backend| (true, Item::Backend(backend)));
         Assignments {
             r#type: AssignmentsType::Complete.into(),
             results_in: self.routes_index,
-            changes: items
-                .map(|item| AssignmentChange { remove: false, item: Some(item) })
+            changes: ended
+                .chain(items.map(|item| (false, item)))
+                .map(|(remove, item)| AssignmentChange { remove, item: Some(item) })
                 .collect(),
             ..Assignments::default()
         }
@@ -43,6 +46,16 @@ impl State {
         (state.rings, state.named) = (BTreeMap::new(), BTreeMap::new());
         state.recall(held);
         is_held.then_some(state)
+    }
+
+    /// Takes the tasks' addresses from routes that cannot be restored, as after an upgrade that
+    /// begins with empty maps. Proxies still know them; the first plan sorts out the live ones.
+    pub fn recall_addresses(&mut self, saved: &Assignments) {
+        for change in &saved.changes {
+            if let Some(Item::Backend(backend)) = &change.item {
+                self.former.replace(backend, None);
+            }
+        }
     }
 }
 

@@ -577,6 +577,12 @@ fn a_former_tasks_address_leads_to_its_service_for_a_minute_also_after_a_restart
     let steps = crate::diff::diff(&draining, &ended);
     assert!(!steps.contains(&Step::DropPeer(peer(7))), "it never has a gap");
 
+    let mut upgraded = State::default();
+    upgraded.recall_addresses(&state.save());
+    upgraded.recall(&Plan::default());
+    upgraded.apply(&state.save()).unwrap();
+    assert_eq!(upgraded.plan("n1").peers, ended.peers, "an upgrade begins with empty maps");
+
     let mut restarted = State::restore(&state.save(), &ended, "n1").unwrap();
     assert_eq!(planned(&mut restarted), with(0, Peer::ENDED));
     let Item::VirtualIp(other) = items[2].clone() else { unreachable!("it is the address") };

@@ -113,7 +113,9 @@ impl<L: Lower> Owner<L> {
                     self.resync().await;
                 }
                 () = sleep_until(look_at) => {
-                    if self.state.age(start.elapsed()) && self.retry_at.is_none() {
+                    // Recalled addresses alone make no plan: it would empty the maps.
+                    let has_aged = self.routes.is_some() && self.state.age(start.elapsed());
+                    if has_aged && self.retry_at.is_none() {
                         self.apply().await;
                     }
                     self.tell();
@@ -204,6 +206,7 @@ impl<L: Lower> Owner<L> {
         let held = self.lower.held().ok();
         let state = held.and_then(|held| State::restore(&saved, &held, &self.setup.node_id));
         let Some(state) = state else {
+            self.state.recall_addresses(&saved);
             return tracing::debug!("the saved routes are not the kernel's: waiting for a manager");
         };
         (self.state, self.recalled) = (state, true);
