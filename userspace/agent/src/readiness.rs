@@ -5,10 +5,12 @@
 //! the task is not reported as running before. Nothing is sent to it; the kernel's socket tables
 //! tell.
 //!
+//! A task behind Traefik publishes no port: [`proxied`] reads its ports from the service's labels.
+//!
 //! A port on which nobody listens in the end was most often mistyped, or its server listens on the
 //! loopback alone: [`Missing`] says so, and what the task listens on instead.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
@@ -53,6 +55,21 @@ impl fmt::Display for Missing {
             others.iter().map(|(_, port)| format!("{port}/tcp")).take(NAMED).collect();
         if others.is_empty() { Ok(()) } else { write!(f, ": it listens on {}", others.join(", ")) }
     }
+}
+
+/// The ports to which Traefik sends a service's traffic. In a cluster it needs a label for each.
+pub(crate) fn proxied(labels: &BTreeMap<String, String>) -> Vec<PortConfig> {
+    let port = |(key, value): (&String, &String)| {
+        let key = key.to_ascii_lowercase();
+        let ["traefik", "http" | "tcp", "services", _, "loadbalancer", "server", "port"] =
+            key.split('.').collect::<Vec<_>>()[..]
+        else {
+            return None;
+        };
+        let port = value.parse::<u16>().ok().filter(|port| *port != 0)?;
+        Some(PortConfig { target_port: port.into(), ..PortConfig::default() })
+    };
+    labels.iter().filter_map(port).collect()
 }
 
 /// Returns once the process listens on the target port of each of `ports`, or it has had its time:
@@ -196,6 +213,20 @@ mod tests {
     #[tokio::test]
     async fn a_process_without_ports_is_not_waited_for() {
         assert_eq!(timeout(POLL_INTERVAL, wait(std::process::id(), &[])).await.unwrap(), None);
+    }
+
+    #[test]
+    fn traefiks_labels_name_the_tcp_ports_of_a_task() {
+        for (key, value, expected) in [
+            ("traefik.http.services.web.loadbalancer.server.port", "80", vec![tcp(80)]),
+            ("traefik.tcp.services.db.loadBalancer.server.port", "5432", vec![tcp(5432)]),
+            ("traefik.udp.services.dns.loadbalancer.server.port", "53", vec![]),
+            ("traefik.http.services.web.loadbalancer.server.port", "0", vec![]),
+            ("traefik.http.services.web.loadbalancer.server.port", "http", vec![]),
+            ("other.server.port", "80", vec![]),
+        ] {
+            assert_eq!(proxied(&[(key.into(), value.into())].into()), expected, "{key}={value}");
+        }
     }
 
     #[test]

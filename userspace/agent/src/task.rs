@@ -204,6 +204,10 @@ impl TaskLoop {
         let mut desired = self.desired.clone();
         let evicted = self.evicted();
         let serves = async {
+            // Only where nothing else tells: Traefik's own service often names a dummy port.
+            if health.is_none() && self.task.ports.is_empty() {
+                readiness::wait(pid, &readiness::proxied(&self.task.service_labels)).await;
+            }
             let missing = readiness::wait(pid, &self.task.ports).await;
             match &mut health {
                 Some(health) => health.healthy().await.map(|()| missing),

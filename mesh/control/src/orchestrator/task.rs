@@ -122,12 +122,16 @@ pub(crate) fn new_task(
     };
     let spec = service.spec.as_ref().and_then(|spec| spec.task.clone());
     let container = spec.as_ref().and_then(|spec| spec.container.as_ref());
-    let service_labels = match container {
-        Some(container) if template::names_service_labels(container) => {
-            service.spec.as_ref().map(|spec| spec.labels.clone()).unwrap_or_default()
-        }
-        _ => Default::default(),
+    let needs_all = container.is_some_and(template::names_service_labels);
+    // Traefik's labels name the ports on which the task must listen to be ready. An older manager
+    // stores the API's label without setting the spec's field.
+    let is_needed = |key: &str| {
+        key.to_ascii_lowercase().ends_with(".server.port") || key == shoal_api::labels::API
     };
+    let service_labels = (service.spec.iter().flat_map(|spec| &spec.labels))
+        .filter(|(key, _)| needs_all || is_needed(key))
+        .map(|(key, value)| (key.clone(), value.clone()))
+        .collect();
     Task {
         id,
         spec,

@@ -64,6 +64,16 @@ fn slots_are_numbered_from_one() {
 }
 
 #[test]
+fn a_task_carries_only_the_labels_that_name_its_ports_for_traefik() {
+    let port = "traefik.http.services.web.loadBalancer.server.Port";
+    let mut web = spec("web", 1, &[]);
+    web.labels = [(port.into(), "80".into()), ("tier".into(), "front".into())].into();
+    let mut bed = Bed::new(1);
+    bed.create(web).unwrap();
+    assert_eq!(bed.live("web")[0].service_labels, [(port.into(), "80".into())].into());
+}
+
+#[test]
 fn an_ended_task_is_replaced_in_its_slot_after_the_delay() {
     let mut bed = running(1, 2);
     let old = bed.live("web").remove(0);
