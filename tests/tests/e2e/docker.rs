@@ -287,7 +287,7 @@ fn a_running_container_is_connected_with_networks_and_disconnected() {
 
 /// Lets a host's pinned maps look like another release's, so that the next daemon replaces them and
 /// all programs.
-fn age(cluster: &Cluster, host: &str) -> Result<()> {
+pub fn age(cluster: &Cluster, host: &str) -> Result<()> {
     let pin = cluster.lab.host_dir(host).join("bpf/maps").join(maps::CONFIG);
     let map = Map::from_map_data(MapData::from_pin(pin)?)?;
     let mut config: Array<_, Config> = map.try_into()?;

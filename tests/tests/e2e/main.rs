@@ -6,6 +6,7 @@ mod causes;
 mod docker;
 mod egress;
 mod engine_api;
+mod examples;
 mod exec;
 mod files;
 mod host_network;

@@ -7,6 +7,7 @@
 mod apt;
 mod emulator;
 mod kernels;
+mod traefik;
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -16,6 +17,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use shoal_tests::lab::underlay::Underlay;
 use shoal_tests::{debian, qemu};
 
+pub use self::traefik::traefik;
 use crate::shell::{free, is_root, run, which};
 
 /// Version that loads the LLVM of the nightly toolchain.

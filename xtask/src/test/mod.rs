@@ -223,6 +223,7 @@ impl Outcome {
 fn install(needs: Needs) -> Result<()> {
     match needs {
         Needs::Nothing | Needs::NativeXdp | Needs::Containers | Needs::FormerReleases => Ok(()),
+        Needs::Traefik => setup::traefik().map(drop),
         Needs::Package => setup::for_package(),
         Needs::Machines { .. } => setup::for_machines(),
         Needs::Kernels => setup::for_kernels().and_then(|()| setup::debian_root()),
@@ -237,6 +238,7 @@ fn prepare(needs: Needs) -> Result<Vec<Vec<(&'static str, OsString)>>> {
         Needs::Nothing => {}
         Needs::NativeXdp => return Ok(vec![vec![native_xdp]]),
         Needs::Containers => return Ok(vec![vec![("SHOAL_RUNTIME", "docker".into())]]),
+        Needs::Traefik => return Ok(vec![vec![("SHOAL_TRAEFIK", setup::traefik()?.into())]]),
         Needs::Package | Needs::Kernels => dist::for_test(false)?,
         Needs::Machines { release } => dist::for_test(release)?,
         Needs::FormerReleases => {

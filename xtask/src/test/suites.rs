@@ -38,6 +38,8 @@ pub enum Needs {
     NativeXdp,
     /// A Docker Engine on each host of a lab runs the tasks.
     Containers,
+    /// Traefik, which Debian does not have.
+    Traefik,
     /// The Debian package, and a root to install it in.
     Package,
     /// That, and virtual machines.
@@ -52,7 +54,7 @@ pub enum Needs {
 }
 
 /// In the order from fast to slow.
-pub const SUITES: [Suite; 13] = [
+pub const SUITES: [Suite; 14] = [
     Suite {
         name: "unit",
         tests: "not (binary(=datapath_kernel) | binary(=kernels) | binary(/^e2e/) \
@@ -105,7 +107,7 @@ pub const SUITES: [Suite; 13] = [
     },
     Suite {
         name: "cluster",
-        tests: "binary(/^e2e/) - test(/^docker::/) - test(/former_release/)",
+        tests: "binary(/^e2e/) - test(/^(docker|examples)::/) - test(/former_release/)",
         when: When::Rotating("all()"),
         needs: Needs::Nothing,
         needs_root: true,
@@ -165,6 +167,15 @@ pub const SUITES: [Suite; 13] = [
         budget: 240,
     },
     Suite {
+        name: "examples",
+        tests: "binary(=e2e) & test(/^examples::/)",
+        when: When::OnRequest,
+        needs: Needs::Traefik,
+        needs_root: true,
+        tests_per_cpu: 1,
+        budget: 240,
+    },
+    Suite {
         name: "upgrade",
         tests: "binary(=e2e) & test(/former_release/)",
         when: When::OnRequest,
@@ -184,7 +195,7 @@ pub const SUITES: [Suite; 13] = [
     },
     Suite {
         name: "containers",
-        tests: "binary(/^e2e/) - test(/^docker::/) - test(/^lab::/) - test(/former_release/)",
+        tests: "binary(/^e2e/) - test(/^(docker|examples|lab)::/) - test(/former_release/)",
         when: When::OnRequest,
         needs: Needs::Containers,
         needs_root: true,

@@ -131,7 +131,7 @@ fn work<C: Client>(mut client: C, stop: &AtomicBool) -> (C, Tally) {
 }
 
 /// The newest PostgreSQL of this machine.
-fn postgres() -> Result<PathBuf> {
+pub fn postgres() -> Result<PathBuf> {
     let versions = std::fs::read_dir("/usr/lib/postgresql").context("no PostgreSQL")?;
     let versions = versions.flatten().map(|entry| entry.path());
     versions.max().context("no PostgreSQL: `cargo xtask setup` installs it")

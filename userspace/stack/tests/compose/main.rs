@@ -3,6 +3,7 @@
 
 mod accepted;
 mod budget;
+mod examples;
 mod reading;
 mod stacks;
 mod wrong;
