@@ -18,7 +18,7 @@ use crate::backoff::Backoff;
 use crate::desired_state::{DesiredState, DesiredTask};
 use crate::disk::usable_id;
 use crate::eviction::DiskMonitor;
-use crate::executor::Executor;
+use crate::executor::{Executor, api_socket};
 use crate::kernel::Kernel;
 use crate::obstacle::Obstacles;
 use crate::secrets::Secrets;
@@ -173,6 +173,7 @@ impl Worker {
         let container = task.spec.as_mut().and_then(|spec| spec.container.take());
         let Some(mut container) = container else { return Ok(()) };
         let filled = template::expand(&mut container, task, &self.node);
+        container.api_read_only = api_socket::is_read_only(task, &container);
         if let Some(spec) = &mut task.spec {
             spec.container = Some(container);
         }

@@ -1,7 +1,7 @@
 //! Access control of the read-only socket: requests that list, inspect and watch, and no others.
 //!
-//! An allow list, since GET also reads join tokens (`/swarm`) and files (`archive`, `export`), and
-//! attaches to containers (`attach/ws`).
+//! An allow list, since GET also reads join tokens (`/swarm`), files (`archive`, `export`) and the
+//! secrets in a process's arguments and environment (`top`), and attaches to containers.
 
 use axum::extract::Request;
 use axum::http::header::UPGRADE;
@@ -31,7 +31,7 @@ fn is_allowed(method: &Method, path: &str) -> bool {
         ["_ping" | "version" | "info" | "events" | "plugins"] | ["system", "df"] => true,
         [kind] | [kind, _] if OBJECTS.contains(&kind) => true,
         ["services" | "tasks", _, "logs"] => true,
-        ["containers", "json"] | ["containers", _, "json" | "logs" | "stats" | "top"] => true,
+        ["containers", "json"] | ["containers", _, "json" | "logs" | "stats"] => true,
         ["images", .., "json"] => true,
         _ => false,
     };
@@ -57,6 +57,7 @@ mod tests {
             "/swarm/unlockkey",
             "/containers/a/archive",
             "/containers/a/export",
+            "/containers/a/top",
             "/containers/a/attach/ws",
             "/images/a/get",
             "/images/../swarm/json",

@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
-use shoal_api::ContainerSpec;
+use shoal_api::{ContainerSpec, Task, labels};
 
 /// Where stack files expect a Docker Engine.
 const ENGINE: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
@@ -13,6 +13,13 @@ const ENGINE: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
 #[must_use]
 pub fn path(state_dir: &Path, read_only: bool) -> PathBuf {
     state_dir.join("api").join(if read_only { "read-only.sock" } else { "docker.sock" })
+}
+
+/// Whether the task is meant to read only. An older manager stores the label unchecked and leaves
+/// the field unset, so any label but `full` counts.
+pub(crate) fn is_read_only(task: &Task, container: &ContainerSpec) -> bool {
+    let values = [&task.service_labels, &container.labels].map(|it| it.get(labels::API));
+    container.api_read_only || values.into_iter().flatten().any(|value| value.trim() != "full")
 }
 
 /// The socket to mount in the place of a bind mount's source, if that source means the API.
@@ -30,6 +37,18 @@ pub(super) fn substitute(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_label_that_an_older_manager_stored_restricts_the_task() {
+        for (value, expected) in [("read-only", true), ("readonly", true), ("full", false)] {
+            let labels = || [(labels::API.to_owned(), value.to_owned())].into();
+            let task = Task { service_labels: labels(), ..Task::default() };
+            let container = ContainerSpec { labels: labels(), ..ContainerSpec::default() };
+            assert_eq!(is_read_only(&task, &ContainerSpec::default()), expected, "{value}");
+            assert_eq!(is_read_only(&Task::default(), &container), expected, "{value}");
+        }
+        assert!(!is_read_only(&Task::default(), &ContainerSpec::default()));
+    }
 
     #[test]
     fn the_engines_socket_means_the_nodes_api() {
