@@ -33,7 +33,25 @@ volumes:
 fn a_dry_run_names_what_is_missing_and_volumes_are_managed_from_a_manager() {
     needs_root!();
     let cluster = Cluster::up_with("vm", 1, 1);
-    check(&cluster, cluster.lab.image_of_tools());
+    let image = cluster.lab.image_of_tools();
+    check(&cluster, image);
+
+    let job = ["service", "create", "-q", "--name", "dump", "--mode", "replicated-job"];
+    let flags = ["--constraint", "node.hostname==n1", "--mount", "source=dumps,target=/var/opt"];
+    cluster.shoal(&[&job[..], &flags, &[image, "true"]].concat());
+    let socket = cluster.lab.api_socket("n1");
+    let prune = ["curl", "-sSf", "-X", "POST", "http://api/v1.41/volumes/prune", "--unix-socket"];
+    let prune = || cluster.lab.run("n1", &[&prune[..], &[socket.to_str().unwrap()]].concat());
+    cluster.wait("the job to release its volume", 30, || {
+        ensure!(cluster.lab.shoal("n1", &["volume", "ls"])?.contains("unused"));
+        Ok(())
+    });
+    assert!(!cluster.must(prune()).contains("dumps"), "the job's next run needs it");
+    cluster.shoal(&["service", "rm", "dump"]);
+    cluster.wait("the volume to be pruned", 30, || {
+        ensure!(prune()?.contains("dumps"));
+        Ok(())
+    });
 }
 
 /// The same for both runtimes.

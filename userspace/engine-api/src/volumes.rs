@@ -1,5 +1,7 @@
 //! `/volumes` where no Docker Engine is: the volumes of this node's native runtime.
 
+use std::collections::BTreeSet;
+
 use axum::Router;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -7,7 +9,7 @@ use axum::response::Response;
 use axum::routing::{get, post};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use shoal_api::{CreateVolumeRequest, ListVolumesRequest, RemoveVolumeRequest, Volume};
+use shoal_api::{CreateVolumeRequest, ListVolumesRequest, MountType, RemoveVolumeRequest, Volume};
 use shoal_docker_model::Texts;
 use tonic::Code;
 
@@ -15,6 +17,7 @@ use crate::body::{Json, json, ok};
 use crate::daemon::Daemon;
 use crate::error::Error;
 use crate::filters::Filters;
+use crate::native::inventory::{self, Depth};
 use crate::request::{Query, Word};
 use crate::time;
 use crate::version::Version;
@@ -131,6 +134,14 @@ async fn remove(
     }
 }
 
+/// The volumes of all tasks that the node remembers. As in Swarm, whose exited containers hold
+/// theirs, a prune spares those of a job between its runs and of a task that is about to restart.
+async fn in_history(daemon: &Daemon) -> Result<BTreeSet<String>, Error> {
+    let containers = inventory::containers(daemon, Depth::Details).await?;
+    let mounts = containers.into_iter().flat_map(|container| container.spec.mounts);
+    Ok(mounts.filter(|it| it.r#type() == MountType::Volume).map(|it| it.source).collect())
+}
+
 async fn prune(
     State(daemon): State<Daemon>,
     version: Version,
@@ -139,8 +150,10 @@ async fn prune(
     let filters = Filters::read(&query, &["all", "label", "label!"])?;
     let named_too = truth(&filters, "all")?.unwrap_or(version < PRUNE_KEEPS_NAMED);
     let (mut removed, mut reclaimed) = (Vec::new(), 0);
+    let in_history = in_history(&daemon).await?;
     for volume in all(&daemon, true).await? {
-        let is_spared = filters.has("label!") && filters.labels("label!", &volume.labels);
+        let is_spared = in_history.contains(&volume.name)
+            || (filters.has("label!") && filters.labels("label!", &volume.labels));
         let is_chosen = filters.labels("label", &volume.labels) && !is_spared;
         if volume.is_prunable(named_too) && is_chosen {
             let request = RemoveVolumeRequest { name: volume.name.clone() };

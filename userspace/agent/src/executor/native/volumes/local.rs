@@ -132,6 +132,9 @@ pub(super) fn unmount(path: &Path) -> Result<(), VolumeError> {
 
 /// By the mount table: a stat(2) would hang or fail where the server is gone.
 fn is_mount_point(path: &Path) -> bool {
+    // The table has no symlinks, and `volumes` may be one.
+    let Some((parent, name)) = path.parent().zip(path.file_name()) else { return false };
+    let path = parent.canonicalize().unwrap_or_else(|_| parent.to_owned()).join(name);
     let escaped = path.to_string_lossy().replace('\\', "\\134").replace(' ', "\\040");
     let table = std::fs::read("/proc/thread-self/mountinfo").unwrap_or_default();
     String::from_utf8_lossy(&table).lines().any(|line| line.split(' ').nth(4) == Some(&escaped))

@@ -46,8 +46,8 @@ const DATA: &str = "_data";
 const METADATA: &str = "volume.json";
 /// In a task's directory: the names of the volumes that it holds.
 const HELD: &str = "volumes.json";
-/// In the state directory: volumes whose files are being deleted.
-const TRASH: &str = "removed-volumes";
+/// Volumes whose files are being deleted; among the volumes, which may have a disk of their own.
+const TRASH: &str = ".removed";
 /// Longest name of a directory in common file systems.
 const NAME_MAX: usize = 255;
 
@@ -221,7 +221,7 @@ impl Store {
         if let Some(plugin) = self.plugin(metadata)? {
             plugin.remove(name).await?;
         }
-        let (dir, trash) = (self.dir(name), self.state_dir.join(TRASH));
+        let (dir, trash) = (self.dir(name), self.dir(TRASH));
         blocking(move || {
             // First, or the files of a server would be deleted.
             local::unmount(&dir.join(DATA))?;
@@ -235,7 +235,7 @@ impl Store {
 
     /// Deletes what a crash left of removed volumes.
     pub(crate) fn empty_trash(&self) -> io::Result<()> {
-        let trash = self.state_dir.join(TRASH);
+        let trash = self.dir(TRASH);
         entries(&trash).collect::<Vec<_>>().iter().try_for_each(|it| remove_tree(&trash.join(it)))
     }
 

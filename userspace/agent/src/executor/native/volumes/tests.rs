@@ -118,7 +118,12 @@ async fn removing_a_bound_volume_leaves_the_users_files() {
 fn a_file_system_is_mounted_once_and_until_its_last_task_has_ended() {
     shoal_tests::needs_root!();
     with_own_mounts(async || {
-        let (_dir, store) = store();
+        // The volumes have been moved to another disk.
+        let (dir, store) = store();
+        let disk = dir.path().join("disk");
+        fs::create_dir(&disk).and_then(|()| fs::create_dir(&store.state_dir)).unwrap();
+        mount(Some("tmpfs"), &disk, Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
+        std::os::unix::fs::symlink(&disk, store.state_dir.join(VOLUMES)).unwrap();
         let memory =
             volume("cache", "", &[("type", "tmpfs"), ("device", "tmpfs"), ("o", "size=1m")]);
         let file = store.mount("t1", 0, &memory).await.unwrap().path.join("file");
@@ -129,12 +134,15 @@ fn a_file_system_is_mounted_once_and_until_its_last_task_has_ended() {
         assert_eq!(fs::read_to_string(&file).unwrap(), "shared");
         store.release("t2").await.unwrap();
         assert!(!file.exists());
+        store.remove("cache").await.unwrap();
+        assert_eq!(store.list(false), []);
 
         let options = [("type", "nosuchfs"), ("device", "x"), ("o", "password=hidden")];
         let error = store.mount("t3", 0, &volume("wrong", "", &options)).await.unwrap_err();
         assert!(
             error.to_string().ends_with("x: this kernel lacks the file system; install its module")
         );
+        nix::mount::umount(&disk).unwrap();
     });
 }
 
