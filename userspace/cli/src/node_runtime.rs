@@ -1,7 +1,9 @@
 //! The runtimes of the cluster's nodes: this host's by its daemon, the others through the managers.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Result, bail};
-use futures::{StreamExt as _, stream};
+use futures::{FutureExt as _, StreamExt as _, stream};
 use shoal_api::runtime_client::RuntimeClient;
 use shoal_api::{
     CheckTasksRequest, CheckTasksResponse, Finding, ListVolumesRequest, ListVolumesResponse, Node,
@@ -57,7 +59,7 @@ impl<'a> NodeRuntime<'a> {
             Some(mut api) => api.runtime("ListVolumes", &request).await?,
             None => self.own().await?.list_volumes(request).await?.into_inner(),
         };
-        Ok(response.volumes)
+        Ok(response.volumes.into_iter().filter(|volume| is_word(&volume.name)).collect())
     }
 
     pub async fn remove_volume(&self, name: &str) -> Result<()> {
@@ -96,5 +98,44 @@ pub async fn for_each<T, R>(
     nodes: impl IntoIterator<Item = T>,
     ask: impl AsyncFn(T) -> R,
 ) -> Vec<R> {
-    stream::iter(nodes).map(|node| ask(node)).buffered(CONCURRENCY).collect().await
+    // Unordered, so that a silent node does not hold up those behind it.
+    let asked = stream::iter(nodes).enumerate().map(|(at, node)| ask(node).map(move |it| (at, it)));
+    let results: BTreeMap<_, _> = asked.buffer_unordered(CONCURRENCY).collect().await;
+    results.into_values().collect()
+}
+
+/// Whether a name from a node is one word in `volume rm $(shoal volume ls -q)`, and no flag.
+fn is_word(name: &str) -> bool {
+    let is_special = |c: char| c.is_whitespace() || matches!(c, '*' | '?' | '[');
+    !name.is_empty() && !name.starts_with('-') && !name.contains(is_special)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio::sync::Notify;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_slow_node_holds_up_no_other() {
+        let (last, asked) = (3 * CONCURRENCY, Notify::new());
+        let results = for_each(0..=last, async |node| {
+            match node {
+                0 => asked.notified().await,
+                _ if node == last => asked.notify_one(),
+                _ => {}
+            }
+            node
+        });
+        let results = tokio::time::timeout(Duration::from_secs(10), results).await.unwrap();
+        assert_eq!(results, (0..=last).collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn a_node_cannot_name_a_volume_like_a_flag_or_two_volumes() {
+        assert!(is_word("s_data") && is_word("bucket/a-b"));
+        assert!(!["--all-nodes", "a db", "*", ""].into_iter().any(is_word));
+    }
 }

@@ -8,8 +8,8 @@ use std::time::Duration;
 use anyhow::{Result, anyhow};
 use shoal_api::constraint::{abridged, matching};
 use shoal_api::{
-    ContainerSpec, Finding, InfoRequest, MountType, Node, NodeAvailability, NodeState, ServiceSpec,
-    Subject, TaskSpec, escape,
+    ContainerSpec, Finding, InfoRequest, Mount, MountType, Node, NodeAvailability, NodeState,
+    ServiceSpec, Subject, TaskSpec, escape,
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -19,6 +19,9 @@ use crate::sentence;
 
 /// For all nodes together. A deployment must not wait long for advice.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// Prefixes of the log options whose values a node checks. Others may be tokens.
+const CHECKED_LOG_OPTIONS: [&str; 8] =
+    ["cache-", "compress", "env", "labels", "max-", "mode", "syslog-", "tag"];
 
 /// What the nodes have said.
 #[derive(Debug, Default)]
@@ -78,7 +81,8 @@ pub async fn check(client: &Client, services: &[&ServiceSpec]) -> Result<Report>
     Ok(report)
 }
 
-/// The part of a task's spec that a node may reject, if any. It has no command, variable or login.
+/// The part of a task's spec that a node may reject, if any. Nodes that never get a task see it,
+/// so it has no command, variable or credential.
 fn node_dependent(service: &ServiceSpec) -> Option<TaskSpec> {
     let task = service.task.as_ref()?;
     let whole = task.container.clone()?;
@@ -99,13 +103,35 @@ fn node_dependent(service: &ServiceSpec) -> Option<TaskSpec> {
         }
         MountType::Tmpfs => false,
     });
-    let log_driver = task.log_driver.clone();
+    container.mounts.iter_mut().for_each(redact_mount);
+    let mut log_driver = task.log_driver.clone();
+    for (name, value) in log_driver.iter_mut().flat_map(|driver| &mut driver.options) {
+        if !CHECKED_LOG_OPTIONS.iter().any(|prefix| name.starts_with(prefix)) {
+            value.clear();
+        }
+    }
     if container == ContainerSpec::default() && log_driver.is_none() {
         return None;
     }
     (container.image, container.cap_drop) = (whole.image, whole.cap_drop);
     container.api_read_only = whole.api_read_only;
     Some(TaskSpec { container: Some(container), log_driver, ..TaskSpec::default() })
+}
+
+/// Keeps the names of a volume's options, and the values that tell a bind mount's source.
+fn redact_mount(mount: &mut Mount) {
+    let is_local = matches!(&*mount.driver, "" | "local");
+    mount.labels.clear();
+    for (name, value) in &mut mount.driver_options {
+        match name.as_str() {
+            "type" | "device" if is_local => {}
+            "o" if is_local => {
+                let binds = value.split(',').filter(|word| matches!(*word, "bind" | "rbind"));
+                *value = binds.collect::<Vec<_>>().join(",");
+            }
+            _ => value.clear(),
+        }
+    }
 }
 
 impl Report {
@@ -159,6 +185,35 @@ impl Report {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn nodes_get_no_credentials_with_the_check() {
+        let volume = |driver: &str, name: &str, value: &str| Mount {
+            r#type: MountType::Volume.into(),
+            driver: driver.into(),
+            driver_options: [(name.to_owned(), value.to_owned())].into(),
+            ..Mount::default()
+        };
+        let mounts = vec![
+            volume("", "o", "username=a,password=hidden"),
+            volume("rclone", "device", "hidden"),
+            volume("local", "o", "ro,bind"),
+            volume("", "device", "/srv"),
+        ];
+        let options = [("splunk-token", "hidden"), ("max-size", "1m")];
+        let options = options.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+        let task = TaskSpec {
+            container: Some(ContainerSpec { mounts, ..ContainerSpec::default() }),
+            log_driver: Some(shoal_api::LogDriver { name: String::new(), options }),
+            ..TaskSpec::default()
+        };
+        let service = ServiceSpec { task: Some(task.into()), ..ServiceSpec::default() };
+        let sent = format!("{:?}", node_dependent(&service).unwrap());
+        assert!(!sent.contains("hidden"), "{sent}");
+        for kept in [r#""o": "bind""#, r#""/srv""#, r#""max-size": "1m""#, "splunk-token"] {
+            assert!(sent.contains(kept), "{kept}: {sent}");
+        }
+    }
 
     #[test]
     fn equal_findings_share_a_line_and_a_service_without_any_node_is_hopeless() {
