@@ -4,7 +4,7 @@
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 use aya::maps::{Array, HashMap, Map, MapData};
@@ -18,7 +18,7 @@ const SETTLED: usize = 6;
 /// What grows in a host that forgets something.
 #[derive(Debug, PartialEq, Eq)]
 struct Held {
-    /// Of the daemon.
+    /// Of the daemon, without those of other labs, which come and go.
     mounts: usize,
     interfaces: usize,
     /// Programs and their attachments in the kernel.
@@ -64,6 +64,18 @@ fn disk_kib(directory: &Path) -> Result<u64> {
     Ok(kib)
 }
 
+/// Counts a process's mounts that are in a host's directory, or that the machine does not have.
+fn own_mounts(process: &Path, host_dir: &Path) -> Result<usize> {
+    let points = |process: &Path| -> Result<Vec<PathBuf>> {
+        let table = fs::read_to_string(process.join("mountinfo"))?;
+        Ok(table.lines().filter_map(|line| Some(line.split(' ').nth(4)?.into())).collect())
+    };
+    let machine = Path::new("/proc/self");
+    let (before, all, after) = (points(machine)?, points(process)?, points(machine)?);
+    let is_machines = |point| before.contains(point) || after.contains(point);
+    Ok(all.iter().filter(|point| point.starts_with(host_dir) || !is_machines(point)).count())
+}
+
 fn look(cluster: &Cluster, host: &str) -> Result<(Held, Moving)> {
     let count = |path: &Path| fs::read_dir(path).map(Iterator::count);
     let daemon = cluster.lab.daemon_pid(host).context("the daemon runs")?;
@@ -75,7 +87,7 @@ fn look(cluster: &Cluster, host: &str) -> Result<(Held, Moving)> {
     let state = cluster.lab.host_dir(host).join("state");
     let maps = process.join("root").join(&pins[1..]).join("maps");
     let held = Held {
-        mounts: fs::read_to_string(process.join("mountinfo"))?.lines().count(),
+        mounts: own_mounts(&process, &cluster.lab.host_dir(host))?,
         interfaces: cluster.lab.run(host, &["ip", "-oneline", "link"])?.lines().count(),
         pins: cluster.lab.run(host, &["find", &pins, "-type", "f"])?.lines().count(),
         task_directories: count(&state.join("tasks"))?,

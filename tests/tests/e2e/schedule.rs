@@ -31,8 +31,9 @@ fn a_scheduled_job_runs_when_it_is_due_or_forced_and_at_no_other_time() {
         cluster.must(deploy(cron, &[]));
     }
     cluster.shoal(&["service", "update", "--schedule-overlap", "queue", "s_rare"]);
-    let update = [DOCKER, "service", "update", "--detach", "--env-add", "A=1", "s_rare"];
-    cluster.must(cluster.lab.run("n1", &update));
+    let update = ["service", "update", "--detach", "--env-add", "A=1", "s_rare"];
+    let output = cluster.lab.command("n1", DOCKER).args(update).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
     assert_eq!(cluster.shoal(&["service", "ps", "--quiet", "s_rare"]), "");
     let shown = inspect("s_rare", "{{.Spec.Schedule.Overlap}} {{.JobStatus.NextExecution}}");
     assert!(shown.starts_with("queue ") && shown.contains("-02-29T00:00:00Z"), "{shown}");

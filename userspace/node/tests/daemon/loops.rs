@@ -11,7 +11,7 @@ use shoal_tests::needs_root;
 use crate::hosts::{Hosts, until};
 
 /// All that a manager with a task runs for as long as it lives.
-const LOOPS: [&str; 25] = [
+const LOOPS: [&str; 26] = [
     "address",
     "announcer",
     "attached-containers",
@@ -20,6 +20,7 @@ const LOOPS: [&str; 25] = [
     "compaction",
     "data-path",
     "engine-api",
+    "engine-api-tasks",
     "images",
     "keeper",
     "kernel",
