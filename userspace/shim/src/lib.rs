@@ -8,8 +8,8 @@
 
 mod attach;
 mod complaints;
-pub mod exec;
 mod devices;
+pub mod exec;
 mod executable;
 mod files;
 mod init;
