@@ -105,10 +105,11 @@ pub(super) fn put(taken: &Taken<'_>) -> Result<(), MountError> {
         };
         let stat = call("look at a mount", fstat(tree))?;
         let kind = SFlag::from_bits_truncate(stat.st_mode) & SFlag::S_IFMT;
-        mount_point(&mount.target, kind == SFlag::S_IFDIR)?;
         let copy = matches!(mount.source, Source::Volume { copy: true, .. });
         let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
+        // First: a mount point that the image lacks must not give the volume its owner and mode.
         let before = if copy { open(&mount.target, flags, Mode::empty()).ok() } else { None };
+        mount_point(&mount.target, kind == SFlag::S_IFDIR)?;
         attach(tree, &mount.target)?;
         if let Some(before) = before {
             let from = PathBuf::from(format!("/proc/self/fd/{}", before.as_raw_fd()));

@@ -232,6 +232,13 @@ async fn a_named_volume_begins_as_the_image_has_it_and_outlives_its_tasks() {
     .await;
     let state = node.dir.path().join("state");
     assert_eq!(fs::read_to_string(state.join("volumes/data/_data/mine")).unwrap(), "kept\n");
+
+    // The image lacks the path, so it has no owner or mode to give to the empty volume.
+    let empty = || vec![mount(MountType::Volume, "empty", "/not-in-the-image")];
+    let text = "chmod 750 /not-in-the-image; chown 7:8 /not-in-the-image; echo done";
+    check(bed, ("owner", text), |it| it.mounts = empty(), "done\n").await;
+    let text = "stat -c '%u:%g %a' /not-in-the-image";
+    check(bed, ("later", text), |it| it.mounts = empty(), "7:8 750\n").await;
 }
 
 #[tokio::test]
