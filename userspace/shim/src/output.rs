@@ -160,15 +160,21 @@ impl Output {
     /// Appends whole records: what a full disk took of them is taken back.
     fn try_write(&mut self, records: &[u8]) -> io::Result<()> {
         let length = u64::try_from(records.len()).expect("a length fits in 64 bits");
-        if self.file.is_some() && self.bytes > 0 && self.bytes + length > self.limits.max_bytes {
-            self.rotate()?;
+        let is_full = |bytes| bytes > 0 && bytes + length > self.limits.max_bytes;
+        if let Some(file) = self.file.as_ref().filter(|_| is_full(self.bytes)) {
+            // Another program may have truncated it.
+            self.bytes = file.metadata()?.len();
+            if is_full(self.bytes) {
+                self.rotate()?;
+            }
         }
         if self.file.is_none() {
             self.open_file()?;
         }
         let Some(file) = &mut self.file else { return Ok(()) };
         if let Err(error) = file.write_all(records) {
-            if file.set_len(self.bytes).is_err() {
+            let was_truncated = file.metadata().is_ok_and(|it| it.len() < self.bytes);
+            if was_truncated || file.set_len(self.bytes).is_err() {
                 // The next record must not be glued to a torn one.
                 self.file = None;
             }
@@ -265,6 +271,16 @@ mod tests {
         let text = text(dir.path(), 0);
         let lines: Vec<_> = text.lines().map(|line| (line.len(), &line[..6])).collect();
         assert_eq!(lines, [(PIECE + 6, "1 o P "), (PIECE + 6, "2 o P "), (5 + 6, "3 o F ")]);
+    }
+
+    #[test]
+    fn a_file_that_another_program_truncates_is_filled_again_before_it_rotates() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut output = open(dir.path(), 20, 2);
+        output.append(OUT, b"a\n", 1);
+        File::create(files::path(dir.path(), 0)).unwrap();
+        output.append(OUT, b"b\nc\n", 2);
+        assert_eq!([text(dir.path(), 0), text(dir.path(), 1)], ["2 o F b\n3 o F c\n", ""]);
     }
 
     #[test]

@@ -274,6 +274,26 @@ mod tests {
     }
 
     #[test]
+    fn a_reader_starts_again_when_another_program_truncates_the_file() {
+        let log = Log::new();
+        let truncate = || drop(File::create(files::path(log.dir(), 0)).unwrap());
+        log.write("1 o F a\n2 o F b\n");
+        let mut all = Reader::open(log.dir(), None, 0).unwrap();
+        let mut tail = Reader::open(log.dir(), Some(0), 0).unwrap();
+        check_next(&mut all, &["a", "b"]);
+        // Longer than before by the time that they look.
+        truncate();
+        log.write("3 o F cc\n4 o F d\n5 o F e\n");
+        check_next(&mut all, &["cc", "d", "e"]);
+        check_next(&mut tail, &["cc", "d", "e"]);
+        truncate();
+        check_next(&mut all, &[]);
+        log.write("6 o F f\n");
+        check_next(&mut all, &["f"]);
+        check_next(&mut tail, &["f"]);
+    }
+
+    #[test]
     fn a_reader_that_is_left_behind_goes_on_with_the_oldest() {
         let log = Log::new();
         log.write("1 o F a\n");

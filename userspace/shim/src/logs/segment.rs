@@ -5,7 +5,7 @@
 
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read, Seek as _, SeekFrom};
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::Path;
 
 use flate2::read::GzDecoder;
@@ -16,6 +16,8 @@ use super::record::RECORD_MAX;
 
 /// Bytes read at a time.
 const BLOCK: usize = 32 << 10;
+/// Bytes before an offset by which a truncation is noticed, until a line has been read.
+const LOOK_BEHIND: u64 = 256;
 
 /// An open file.
 #[derive(Debug)]
@@ -25,6 +27,8 @@ pub(super) struct Segment {
     /// The line that was given last, or as much of the next as there is.
     line: Vec<u8>,
     is_given: bool,
+    /// The bytes that end at `offset`. If the file has others there, it has been truncated.
+    previous: Vec<u8>,
     /// Of the next line, in the text.
     offset: u64,
 }
@@ -58,14 +62,16 @@ impl Segment {
 
     fn new(inode: u64, input: Input, offset: u64) -> Self {
         let input = BufReader::with_capacity(BLOCK, input);
-        Self { input, inode, line: Vec::new(), is_given: false, offset }
+        Self { input, inode, line: Vec::new(), is_given: false, previous: Vec::new(), offset }
     }
 
     /// The same file, to be read from an offset on.
     pub(super) fn at(self, offset: u64) -> io::Result<Self> {
+        let mut previous = Vec::new();
         let input = match self.input.into_inner() {
             Input::Plain(mut file) => {
-                file.seek(SeekFrom::Start(offset))?;
+                let start = file.seek(SeekFrom::Start(offset.saturating_sub(LOOK_BEHIND)))?;
+                file.by_ref().take(offset - start).read_to_end(&mut previous)?;
                 Input::Plain(file)
             }
             Input::Compressed(decoder) => {
@@ -76,7 +82,7 @@ impl Segment {
                 Input::Compressed(Box::new(decoder))
             }
         };
-        Ok(Self::new(self.inode, input, offset))
+        Ok(Self { previous, ..Self::new(self.inode, input, offset) })
     }
 
     /// Where the next line begins.
@@ -96,7 +102,11 @@ impl Segment {
     /// any record is an older release's line, and given in pieces.
     pub(super) fn line(&mut self) -> io::Result<Option<&[u8]>> {
         if std::mem::take(&mut self.is_given) {
+            std::mem::swap(&mut self.line, &mut self.previous);
             self.line.clear();
+        }
+        if self.input.buffer().is_empty() {
+            self.rewind_if_truncated()?;
         }
         while !self.line.ends_with(b"\n") {
             let is_json = self.line.starts_with(json::BEGINNING);
@@ -111,6 +121,21 @@ impl Segment {
         self.is_given = true;
         self.offset += self.line.len() as u64;
         Ok(Some(self.line.strip_suffix(b"\n").unwrap_or(&self.line)))
+    }
+
+    /// Users empty a log with `truncate`, and so does logrotate with `copytruncate`. The length
+    /// alone does not tell, because the file may have grown again.
+    fn rewind_if_truncated(&mut self) -> io::Result<()> {
+        let Input::Plain(file) = self.input.get_mut() else { return Ok(()) };
+        let mut found = vec![0; self.previous.len()];
+        let length = file.read_at(&mut found, self.offset - self.previous.len() as u64)?;
+        if found[..length] != self.previous || file.metadata()?.len() < self.offset {
+            file.rewind()?;
+            self.line.clear();
+            self.previous.clear();
+            self.offset = 0;
+        }
+        Ok(())
     }
 
     /// What the file ends with behind its last line feed, once [`Self::line`] has no more.
