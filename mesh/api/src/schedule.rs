@@ -146,15 +146,22 @@ fn parse_cron(text: &str) -> Result<Cron, InvalidSchedule> {
     if text.len() > CRON_BYTES || !text.is_ascii() {
         return Err(invalid(text, &format!("it may have {CRON_BYTES} ASCII characters at most")));
     }
-    let fields = text.split_whitespace().count();
+    let fields: Vec<_> = text.split_whitespace().collect();
     let is_macro = text.trim_start().starts_with('@');
-    if fields != 5 && !is_macro {
-        return Err(invalid(text, &format!("it needs 5 fields, not {fields}")));
-    }
+    let needs_both_days = match fields[..] {
+        [first, ..] if first.starts_with("CRON_TZ=") || first.starts_with("TZ=") => {
+            let why = "set the zone with --schedule-timezone or the label shoal.schedule-timezone";
+            return Err(invalid(text, why));
+        }
+        _ if is_macro => false,
+        // As in crontab(5), either day field is enough unless one begins with an asterisk.
+        [_, _, of_month, _, of_week] => of_month.starts_with('*') || of_week.starts_with('*'),
+        _ => return Err(invalid(text, &format!("it needs 5 fields, not {}", fields.len()))),
+    };
     let parse = |rule| {
         // `5/15` means `5-59/15`, as in Kubernetes.
-        let parser = CronParser::builder().sloppy_ranges(true).fixed_time_rule(rule).build();
-        parser.parse(text).map_err(|error| match error {
+        let parser = CronParser::builder().sloppy_ranges(true).dom_and_dow(needs_both_days);
+        parser.fixed_time_rule(rule).build().parse(text).map_err(|error| match error {
             _ if is_macro => invalid(text, "there is no such macro"),
             CronError::InvalidPattern(why)
             | CronError::IllegalCharacters(why)
@@ -214,6 +221,8 @@ mod tests {
         check_due("0 0 29 feb *", "", "2026-01-01T00:00", &["2028-02-29T00:00"]);
         // Either day field is enough.
         check_due("0 0 3 * MON", "", "2026-01-01T00:00", &["2026-01-03T00:00", "2026-01-05T00:00"]);
+        // Unless one begins with an asterisk: Mondays with an odd date.
+        check_due("0 0 */2 * 1", "", "2026-01-01T00:00", &["2026-01-05T00:00", "2026-01-19T00:00"]);
     }
 
     /// In Berlin 02:00 becomes 03:00 on 29 March 2026, at 01:00 UTC.
@@ -246,6 +255,7 @@ mod tests {
             ("0 0 3 * * *", "", 0, "it needs 5 fields, not 6; use minute, hour,"),
             ("61 * * * *", "", 0, "out of bounds; use minute, hour,"),
             ("0 0 30 2 *", "", 0, "no date matches it"),
+            ("CRON_TZ=UTC 0 3 * * *", "", 0, "set the zone with --schedule-timezone"),
             ("@reboot", "", 0, "no such macro"),
             ("@every 5m", "", 0, "no such macro"),
             ("0 3 * * \u{1b}", "", 0, "illegal character"),
