@@ -105,6 +105,14 @@ impl Filters {
         self.get(name).map(|word| parse(word).ok_or_else(|| invalid(word))).collect()
     }
 
+    /// Checks that a name has none but these values.
+    ///
+    /// # Errors
+    /// It has another.
+    pub fn check(&self, name: &str, words: &[&str]) -> Result<(), Error> {
+        self.parsed(name, |word| words.contains(&word).then_some(())).map(drop)
+    }
+
     /// The value of a name that says yes or no; `None` if it has none.
     ///
     /// # Errors
@@ -163,6 +171,9 @@ mod tests {
     #[test]
     fn what_means_nothing_is_refused() {
         assert_eq!(filters(r#"{"bad":["x"]}"#).unwrap_err(), "Invalid filter 'bad'");
+        let check = |words| filters(r#"{"name":["a"]}"#).unwrap().check("name", words);
+        assert!(check(&["a", "b"]).is_ok());
+        assert_eq!(check(&["b"]).unwrap_err().message, "invalid filter 'name=a'");
         for wrong in ["x", "[]", "1", r#"{"name":1}"#, r#"{"name":[1]}"#, r#"{"name":"web"}"#] {
             assert!(filters(wrong).unwrap_err().starts_with("invalid filters: "), "{wrong}");
         }

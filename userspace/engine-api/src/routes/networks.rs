@@ -78,6 +78,7 @@ async fn list(
     request: Request,
 ) -> Result<Response, Error> {
     let filters = Filters::read(&query, &FILTERS)?;
+    filters.check("type", &["builtin", "custom"])?;
     let path = request.uri().to_string();
     let others = match &daemon.engine {
         Some(engine) => engine.read(&path, version).await,

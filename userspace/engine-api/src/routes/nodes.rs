@@ -40,6 +40,8 @@ fn is_wanted(node: &Node, filters: &Filters) -> bool {
 
 async fn list(State(daemon): State<Daemon>, query: Query) -> Result<Response, Error> {
     let filters = Filters::read(&query, &FILTERS)?;
+    filters.check("role", &["manager", "worker"])?;
+    filters.check("membership", &["accepted", "pending"])?;
     let (cluster, listed) = tokio::try_join!(daemon.cluster(), daemon.nodes())?;
     let (managers, roots) = (Managers::of(&listed), Roots::of(&cluster));
     let nodes = listed.nodes.iter().filter(|node| is_wanted(node, &filters));
