@@ -24,7 +24,9 @@ use super::present::Present;
 /// Two services would publish one port, and not both in host mode.
 pub fn ports(stack: &Stack, present: &Present, pruned: Option<&str>) -> Result<()> {
     let mut replaced: BTreeSet<&str> = stack.services.iter().map(|it| &*it.spec.name).collect();
-    replaced.extend(pruned.into_iter().flat_map(|it| present.services_of(it)).map(|it| it.name()));
+    replaced.extend(
+        pruned.into_iter().flat_map(|it| present.services_of(it)).map(shoal_api::Service::name),
+    );
     let mut holders = BTreeMap::new();
     for other in &present.services {
         if !other.pending_delete && !replaced.contains(other.name()) {
@@ -108,7 +110,7 @@ pub fn templates(stack: &Stack) -> Vec<String> {
         let (service_labels, node) = (spec.labels.clone(), NodeFacts::default());
         let task = Task { spec: spec.task.clone(), service_labels, ..Task::default() };
         let container = spec.task.iter().filter_map(|task| task.container.as_ref());
-        for (kind, reference) in container.flat_map(|container| container.files()) {
+        for (kind, reference) in container.flat_map(shoal_api::ContainerSpec::files) {
             let Some(file) = find(kind, &reference.id) else { continue };
             let read = |kind, id: &str| find(kind, id).map(|other| &other.spec);
             if let Err(error) = expand_file((kind, &file.spec), &task, &node, read) {

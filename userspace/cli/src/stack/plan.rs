@@ -107,7 +107,9 @@ impl Plan {
         {
             // As in Docker, an external one that no service uses need not exist.
             let specs = stack.services.iter().filter_map(|it| it.spec.task.as_ref());
-            let references = specs.filter_map(|it| it.container.as_ref()).flat_map(|it| it.files());
+            let references = specs
+                .filter_map(|it| it.container.as_ref())
+                .flat_map(shoal_api::ContainerSpec::files);
             let used: BTreeSet<&str> =
                 references.filter(|(of, _)| *of == kind).map(|(_, it)| &*it.name).collect();
             let counts = |it: &File| it.origin != Origin::External || used.contains(&*it.spec.name);
