@@ -154,6 +154,12 @@ pub fn rlimit(name: &str) -> Option<u32> {
     numbered(RLIMITS.iter().position(|known| *known == Some(name)))
 }
 
+/// The name of the resource limit with that number.
+#[must_use]
+pub fn rlimit_name(number: u32) -> Option<&'static str> {
+    *RLIMITS.get(usize::try_from(number).ok()?)?
+}
+
 /// Whether a task can have its own value of a kernel parameter, without changing the host's.
 #[must_use]
 pub fn is_namespaced_sysctl(name: &str) -> bool {

@@ -67,7 +67,7 @@ pub fn check(cluster: &Cluster, image: &str) {
     };
     let file = dir.join("stack.yml");
     let stack = STACK.replace("IMAGE", image).replace("DIR", dir.to_str().unwrap());
-    fs::write(&file, stack).unwrap();
+    fs::write(&file, &stack).unwrap();
     fs::create_dir(dir.join("share")).unwrap();
     fs::write(dir.join("share/note"), "shared").unwrap();
     let deploy = ["stack", "deploy", "--resolve-image=never", "-c", file.to_str().unwrap(), "s"];
@@ -84,7 +84,19 @@ pub fn check(cluster: &Cluster, image: &str) {
     let (succeeded, said) = run(&dry_run);
     assert!(succeeded && !said.contains("rejected"), "{said}");
 
+    let kernel = "    sysctls: {net.core.netdev_max_backlog: 1}\n    ulimits: {nofile: -1}\n";
+    fs::write(&file, stack.replace("    volumes:\n", &format!("{kernel}    volumes:\n"))).unwrap();
+    refused(&dry_run, "stack.yml:7:");
+    refused(&dry_run, "sysctl net.core.netdev_max_backlog is unknown to this kernel");
+    refused(&dry_run, "ulimit nofile exceeds fs.nr_open");
+    fs::write(&file, &stack).unwrap();
+
     cluster.shoal(&deploy);
+    assert!(!run(&dry_run).1.contains("volume options"));
+    fs::write(&file, stack.replace("o: bind", "o: rbind")).unwrap();
+    let (succeeded, said) = run(&dry_run);
+    let ignored = "would ignore volume options on n1, n2: the volume s_share exists with other";
+    assert!(succeeded && said.contains(ignored), "{said}");
     let script = "cat /mnt/note; echo; head -c 3 /dev/given/zero | wc -c; echo kept >/var/opt/file; \
                   grep NoNewPrivs /proc/1/status";
     let tasks = lab.tasks();

@@ -1,6 +1,6 @@
 //! Preflight check: asks the nodes that may get a service's tasks what they would reject.
 //!
-//! Only a node knows its bind sources, devices, drivers and plugins.
+//! Only a node knows its bind sources, devices, drivers, plugins and kernel.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use anyhow::{Result, anyhow};
 use shoal_api::constraint::{abridged, matching};
 use shoal_api::{
     ContainerSpec, Finding, InfoRequest, Mount, MountType, Node, NodeAvailability, NodeState,
-    ServiceSpec, Subject, TaskSpec, escape,
+    Predefined, ServiceSpec, Subject, TaskSpec, Volume, escape,
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -62,13 +62,10 @@ pub async fn check(client: &Client, services: &[&ServiceSpec]) -> Result<Report>
     let ask = async |node: &Node| {
         let fits = |spec: &ServiceSpec| spec.placement().is_none_or(|it| matching(it)(node));
         let own = asked.iter().filter(|(spec, _)| fits(spec));
-        let (names, specs): (Vec<_>, Vec<_>) =
-            own.map(|(spec, task)| (spec.name.clone(), task.clone())).unzip();
+        let (services, specs): (Vec<_>, Vec<_>) = own.cloned().unzip();
+        let names: Vec<_> = services.iter().map(|service| service.name.clone()).collect();
         let runtime = NodeRuntime::of(client, node, &own_id);
-        let findings = match specs.is_empty() {
-            true => Ok(Ok(Vec::new())),
-            false => timeout_at(deadline, runtime.check(specs)).await,
-        };
+        let findings = timeout_at(deadline, findings_of(&runtime, &services, specs)).await;
         let late = |_| Err(anyhow!("it did not respond within {} s", TIMEOUT.as_secs()));
         (runtime.name, names, findings.unwrap_or_else(late))
     };
@@ -79,6 +76,53 @@ pub async fn check(client: &Client, services: &[&ServiceSpec]) -> Result<Report>
         }
     }
     Ok(report)
+}
+
+/// * `specs` - what the node may see of each service.
+async fn findings_of(
+    node: &NodeRuntime<'_>,
+    services: &[&ServiceSpec],
+    specs: Vec<TaskSpec>,
+) -> Result<Vec<Finding>> {
+    if specs.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut findings = node.check(specs).await?;
+    // Compared here, because options may hold a password. An engine that is down lists nothing.
+    if volumes_with_options(services).next().is_some() {
+        let existing = node.volumes(false).await.unwrap_or_default();
+        findings.extend(ignored_options(services, &existing));
+    }
+    Ok(findings)
+}
+
+/// Each with the index of its service.
+fn volumes_with_options<'a>(
+    services: &'a [&'a ServiceSpec],
+) -> impl Iterator<Item = (u32, &'a Mount)> {
+    let mounts = (0..).zip(services).flat_map(|(index, service)| {
+        let container = service.task.iter().flat_map(|task| &task.container);
+        container.flat_map(|it| &it.mounts).map(move |mount| (index, mount))
+    });
+    mounts.filter(|(_, it)| it.r#type() == MountType::Volume && !it.driver_options.is_empty())
+}
+
+/// As in Docker, a volume that exists keeps its options.
+fn ignored_options(services: &[&ServiceSpec], existing: &[Volume]) -> Vec<Finding> {
+    let differs = |mount: &Mount| {
+        existing.iter().any(|it| it.name == mount.source && it.options != mount.driver_options)
+    };
+    let finding = |(spec, mount): (u32, &Mount)| Finding {
+        spec,
+        subject: Subject::Mount.into(),
+        key: mount.target.clone(),
+        message: format!(
+            "the volume {} exists with other options; remove it to change them",
+            mount.source
+        ),
+        rejects: false,
+    };
+    volumes_with_options(services).filter(|(_, mount)| differs(mount)).map(finding).collect()
 }
 
 /// The part of a task's spec that a node may reject, if any. Nodes that never get a task see it,
@@ -92,6 +136,8 @@ fn node_dependent(service: &ServiceSpec) -> Option<TaskSpec> {
         privileges: whole.privileges,
         init: whole.init.filter(|_| !whole.cap_add.is_empty()),
         cap_add: whole.cap_add,
+        sysctls: whole.sysctls,
+        ulimits: whole.ulimits,
         ..ContainerSpec::default()
     };
     container.mounts.retain(|mount| match mount.r#type() {
@@ -110,12 +156,16 @@ fn node_dependent(service: &ServiceSpec) -> Option<TaskSpec> {
             value.clear();
         }
     }
-    if container == ContainerSpec::default() && log_driver.is_none() {
+    let is_plain = container == ContainerSpec::default() && log_driver.is_none();
+    let may_lack_root = whole.image.strip_prefix("rootfs:").is_some_and(|dir| dir != "/");
+    if is_plain && !may_lack_root {
         return None;
     }
     (container.image, container.cap_drop) = (whole.image, whole.cap_drop);
     container.api_read_only = whole.api_read_only;
-    Some(TaskSpec { container: Some(container), log_driver, ..TaskSpec::default() })
+    let mut networks = task.networks.clone();
+    networks.retain(|network| Predefined::of(&network.target).is_some());
+    Some(TaskSpec { container: Some(container), log_driver, networks, ..TaskSpec::default() })
 }
 
 /// Keeps the names of a volume's options, and the values that tell a bind mount's source.
@@ -158,7 +208,7 @@ impl Report {
     pub fn warnings(&self, position: impl Fn(&str, &[&str]) -> Option<String>) -> Vec<String> {
         let warning = |((service, problem), nodes): (&(String, Problem), &Vec<String>)| {
             let path: &[&str] = match problem.subject {
-                Subject::Container => &[],
+                Subject::Container => &[&problem.key],
                 Subject::Mount => &["volumes", &problem.key],
                 Subject::Device => &["devices", &problem.key],
                 Subject::Logging => &["logging"],
@@ -166,9 +216,10 @@ impl Report {
             };
             let place = position(service, path).unwrap_or_else(|| "WARNING".to_owned());
             let nodes = abridged(nodes.iter().cloned());
-            let effect = match problem.rejects {
-                true => format!("would be rejected on {nodes}"),
-                false => format!("would run without a device on {nodes}"),
+            let effect = match (problem.rejects, problem.subject) {
+                (true, _) => format!("would be rejected on {nodes}"),
+                (false, Subject::Mount) => format!("would ignore volume options on {nodes}"),
+                (false, _) => format!("would run without a device on {nodes}"),
             };
             format!("{place}: tasks of {service} {effect}: {}", escape::terminal(&problem.message))
         };

@@ -51,8 +51,9 @@ pub(super) fn set_limits(config: &Config) -> Result<(), String> {
         return Err(format!("set oom_score_adj to {}: {error}", config.oom_score_adj));
     }
     for limit in &config.rlimits {
+        let name = shoal_api::linux::rlimit_name(limit.resource).unwrap_or_default();
         sys::set_limit(limit.resource, limit.soft, limit.hard)
-            .map_err(|error| format!("set resource limit {}: {error}", limit.resource))?;
+            .map_err(|error| format!("set ulimit {name}: {error}"))?;
     }
     Ok(())
 }

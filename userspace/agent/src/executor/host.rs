@@ -10,9 +10,9 @@ use tokio::task::spawn_blocking;
 use super::docker::host::EngineHost;
 use super::findings::Findings;
 use super::mixed::{Runtime, runtime_for};
-use super::native;
 use super::native::volumes::Store;
 pub use super::native::volumes::VolumeError;
+use super::{kernel_settings, native};
 
 /// One host's runtimes.
 #[derive(Clone, Debug)]
@@ -89,6 +89,7 @@ impl Runtimes {
                 }
                 _ => native::check(&spec, &state_dir, &mut findings),
             }
+            kernel_settings::check(&spec, &mut findings);
             findings.0.into_iter().map(move |finding| Finding { spec: index, ..finding })
         };
         // A path may lead to a file server.

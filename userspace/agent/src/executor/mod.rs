@@ -10,6 +10,7 @@ pub mod docker;
 mod findings;
 pub(crate) mod health;
 pub mod host;
+mod kernel_settings;
 pub(crate) mod mixed;
 pub mod native;
 pub mod simulated;
