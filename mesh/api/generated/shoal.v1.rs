@@ -1439,7 +1439,7 @@ pub struct Task {
     /// Generic resources of the node that the scheduler reserved for the task.
     #[prost(message, repeated, tag = "16")]
     pub generic: ::prost::alloc::vec::Vec<GenericResource>,
-    /// The service's labels, if a placeholder of the spec needs them.
+    /// The service's labels: all if a placeholder needs them, else Traefik's ports and `shoal.api`.
     #[prost(btree_map = "string, string", tag = "17")]
     pub service_labels: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
