@@ -25,11 +25,15 @@ fn allowed(cluster: &Cluster) -> Duration {
     if is_release { PROMISED } else { SOON }
 }
 
-/// The most that a process has ever held, in kilobytes.
+/// The most that a process has ever held, in kilobytes, without the pages of its executable: a
+/// debug build maps megabytes of them while it starts and for its first request.
 fn peak(pid: i32) -> Result<u64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).context("no peak")?;
-    Ok(line.trim().trim_end_matches(" kB").parse()?)
+    let field = |name| -> Result<u64> {
+        let line = status.lines().find_map(|line| line.strip_prefix(name)).context(name)?;
+        Ok(line.trim().trim_end_matches(" kB").parse()?)
+    };
+    Ok(field("VmHWM:")? - field("RssFile:")?)
 }
 
 /// Sends a head and a hundred megabytes, and gives what comes back.
@@ -70,7 +74,7 @@ fn what_is_far_too_large_is_refused_at_once_and_held_by_nobody() {
         println!("{head}: refused after {:?}", started.elapsed());
         assert!(started.elapsed() < allowed(&cluster), "{head}: {:?}", started.elapsed());
     }
-    let grown = cluster.must(peak(pid)) - before;
+    let grown = cluster.must(peak(pid)).saturating_sub(before);
     assert!(grown < DAEMON_MAX, "the daemon grew by {grown} kB");
 
     let services = (0..10_000).map(|number| format!("  s{number}: {{image: a}}\n"));
@@ -119,7 +123,7 @@ fn thousands_of_idle_clients_hold_up_nobody_and_take_little_memory() {
     let mut answer = String::new();
     client.read_to_string(&mut answer).unwrap();
     assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
-    let grown = cluster.must(peak(pid)) - before;
+    let grown = cluster.must(peak(pid)).saturating_sub(before);
     println!("{CLIENTS} idle clients: {grown} kB");
     assert!(grown < 4 * DAEMON_MAX, "the daemon grew by {grown} kB");
 }
