@@ -294,6 +294,20 @@ mod tests {
     }
 
     #[test]
+    fn a_reader_with_a_backlog_notices_a_truncation_too() {
+        let log = Log::new();
+        log.write(&"1 o F old line\n".repeat(20_000));
+        let mut reader = Reader::open(log.dir(), None, 0).unwrap();
+        assert!(!reader.read().unwrap().is_empty());
+        File::create(files::path(log.dir(), 0)).unwrap();
+        log.write(&"2 o F new\n".repeat(20_000));
+        let blocks =
+            std::iter::from_fn(|| Some(reader.read().unwrap()).filter(|it| !it.is_empty()));
+        let new: Vec<_> = blocks.flatten().filter(|it| it.text != b"old line").collect();
+        assert!(new.len() == 20_000 && new.iter().all(|it| it.text == b"new"), "{}", new.len());
+    }
+
+    #[test]
     fn a_reader_that_is_left_behind_goes_on_with_the_oldest() {
         let log = Log::new();
         log.write("1 o F a\n");

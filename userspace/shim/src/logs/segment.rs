@@ -105,16 +105,18 @@ impl Segment {
             std::mem::swap(&mut self.line, &mut self.previous);
             self.line.clear();
         }
-        if self.input.buffer().is_empty() {
-            self.rewind_if_truncated()?;
-        }
         while !self.line.ends_with(b"\n") {
+            if self.input.buffer().is_empty() {
+                self.rewind_if_truncated()?;
+            }
             let is_json = self.line.starts_with(json::BEGINNING);
             let room = if is_json { json::LINE_MAX } else { RECORD_MAX } - self.line.len();
             if room == 0 {
                 break;
             }
-            if self.input.by_ref().take(room as u64).read_until(b'\n', &mut self.line)? == 0 {
+            // No further than the buffer, so that each refill is checked.
+            let most = room.min(self.input.fill_buf()?.len()) as u64;
+            if self.input.by_ref().take(most).read_until(b'\n', &mut self.line)? == 0 {
                 return Ok(None);
             }
         }
