@@ -32,6 +32,10 @@ pub struct Exec {
     pub size: Option<[u16; 2]>,
     /// Whether it hears what the client says.
     pub stdin: bool,
+    /// The client does not want its standard output.
+    pub mutes_stdout: bool,
+    /// The client does not want its standard error.
+    pub mutes_stderr: bool,
 }
 
 /// Makes the process that runs a command in a task.

@@ -50,6 +50,8 @@ object! {
         terminal: bool = "Tty",
         size: Option<[u16; 2]> = "ConsoleSize",
         stdin: bool = "AttachStdin",
+        stdout: Option<bool> = "AttachStdout",
+        stderr: Option<bool> = "AttachStderr",
     }
 
     /// How a client wants to run it.
@@ -83,6 +85,9 @@ pub async fn create(
         terminal: config.terminal,
         size: config.size,
         stdin: config.stdin,
+        // Unlike Docker, earlier releases send the streams that a client does not mention.
+        mutes_stdout: config.stdout == Some(false),
+        mutes_stderr: config.stderr == Some(false),
     };
     let id = daemon.execs.add(Kept::Here(Here { container, exec, ..Here::default() }));
     Ok(json(StatusCode::CREATED, &json!({ "Id": id })))
@@ -104,14 +109,19 @@ pub async fn start(
     let version = request.extensions().get().copied().unwrap_or(NEWEST);
     let protocol = request.headers().get(UPGRADE).cloned();
     let Json(start) = Json::<Start>::from_request(request, &()).await?;
+    let hears = exec.stdin && !start.detach;
+    if hears && protocol.is_none() {
+        return Err(Error::bad(
+            "standard input needs an upgraded connection: send the headers Connection: Upgrade and \
+             Upgrade: tcp, or create the exec without AttachStdin",
+        ));
+    }
     daemon.execs.begin(&id)?;
     let (execs, own_id) = (daemon.execs.clone(), id.clone());
     let ended = move |code| {
         execs.note(&own_id, |here| (here.terminal, here.stage) = (None, Stage::Ended(code)));
         drop(lease);
     };
-    // Without an upgrade, nothing more comes from the client.
-    let hears = exec.stdin && !start.detach && protocol.is_some();
     let size = exec.terminal.then(|| start.size.or(exec.size).unwrap_or_default());
     let (command, terminal) = match run((daemon.enter)(&exec), size, hears) {
         Ok(started) => started,
@@ -122,6 +132,7 @@ pub async fn start(
     };
     daemon.execs.note(&id, |here| here.terminal = terminal);
     let is_raw = start.terminal.unwrap_or(exec.terminal);
+    let output = Output { is_raw, stdout: !exec.mutes_stdout, stderr: !exec.mutes_stderr };
     let (client, mut response) = match protocol {
         _ if start.detach => (None, StatusCode::OK.into_response()),
         Some(protocol) => {
@@ -140,7 +151,7 @@ pub async fn start(
             (Some(Client::Body(says)), (kind, body).into_response())
         }
     };
-    tokio::spawn(serve(command, is_raw, client, gone, ended));
+    tokio::spawn(serve(command, output, client, gone, ended));
     response.extensions_mut().insert(IsStream);
     Ok(response)
 }
@@ -167,6 +178,15 @@ impl Client {
             Self::Body(says) => Some((Box::new(tokio::io::empty()), Box::new(says))),
         }
     }
+}
+
+/// Which of a command's output its client gets, and in what form.
+#[derive(Clone, Copy)]
+struct Output {
+    /// Without frames.
+    is_raw: bool,
+    stdout: bool,
+    stderr: bool,
 }
 
 /// A command that runs, and the ends of its streams.
@@ -206,12 +226,11 @@ fn run(
 
 /// Passes on what a command says and hears until it has ended.
 ///
-/// * `is_raw` - its output has no frames.
 /// * `gone` - is cancelled when the client has gone away.
 /// * `ended` - is told the exit code before the client sees the end, and asks for it.
 async fn serve(
     command: Running,
-    is_raw: bool,
+    output: Output,
     client: Option<Client>,
     gone: CancellationToken,
     ended: impl FnOnce(i32),
@@ -224,7 +243,7 @@ async fn serve(
     let (mut hears, mut says) = client.unzip();
     let Running { mut child, stdin, stdout, stderr } = command;
     let broke_off = tokio::select! {
-        () = speak(stdout, stderr, is_raw, &mut says) => says.is_none(),
+        () = speak(stdout, stderr, output, &mut says) => says.is_none(),
         () = hear(&mut hears, stdin) => true,
         () = gone.cancelled(), if !is_detached => true,
     };
@@ -261,21 +280,22 @@ async fn hear(client: &mut Option<impl AsyncRead + Unpin>, mut command: Option<W
 async fn speak(
     mut stdout: Option<impl AsyncRead + Unpin>,
     mut stderr: Option<impl AsyncRead + Unpin>,
-    is_raw: bool,
+    output: Output,
     client: &mut Option<impl AsyncWrite + Unpin>,
 ) {
     let (mut out, mut err) = (vec![0; PIECE], vec![0; PIECE]);
     while stdout.is_some() || stderr.is_some() {
-        let (stream, piece) = tokio::select! {
-            read = heard(&mut stdout, &mut out) => (1, &out[..read]),
-            read = heard(&mut stderr, &mut err) => (2, &err[..read]),
+        let (stream, is_attached, piece) = tokio::select! {
+            read = heard(&mut stdout, &mut out) => (1, output.stdout, &out[..read]),
+            read = heard(&mut stderr, &mut err) => (2, output.stderr, &err[..read]),
         };
         let mut message = Vec::with_capacity(piece.len() + 8);
-        match is_raw {
+        match output.is_raw {
             true => message.extend_from_slice(piece),
             false => frame(stream, &[piece], &mut message),
         }
-        if !piece.is_empty()
+        if is_attached
+            && !piece.is_empty()
             && let Some(writer) = client
             && writer.write_all(&message).await.is_err()
         {
@@ -309,8 +329,8 @@ pub fn inspect(id: &str, here: &Here) -> Response {
             "tty": exec.terminal, "entrypoint": entrypoint, "arguments": arguments, "user": exec.user,
         },
         "OpenStdin": exec.stdin,
-        "OpenStdout": true,
-        "OpenStderr": true,
+        "OpenStdout": !exec.mutes_stdout,
+        "OpenStderr": !exec.mutes_stderr,
         "ContainerID": container,
         "Pid": 0,
     }))

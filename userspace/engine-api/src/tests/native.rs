@@ -162,6 +162,18 @@ async fn a_command_in_a_task_hears_and_speaks_and_its_code_is_kept() {
 }
 
 #[tokio::test]
+async fn a_detached_stream_is_discarded_and_input_without_an_upgrade_is_refused() {
+    let (_fake, _dir, client) = with_a_task().await;
+    let script = "cat; echo diagnostics >&2";
+    let wish = json!({ "AttachStdin": true, "AttachStderr": false, "Cmd": ["sh", "-c", script] });
+    let start = format!("/exec/{}/start", client.make(&wish).await);
+    let refusal = client.talk(post(&start, "{}", CLOSE), "").await;
+    assert!(refusal.starts_with("HTTP/1.1 400 ") && refusal.contains("Upgrade: tcp"), "{refusal}");
+    let said = client.talk(post(&start, "{}", UPGRADE), "dump").await;
+    assert!(said.ends_with("\r\n\r\n\u{1}\0\0\0\0\0\0\u{4}dump"), "{said:?}");
+}
+
+#[tokio::test]
 async fn a_command_runs_once_and_needs_no_upgrade() {
     let (_fake, dir, client) = with_a_task().await;
     // It says that it runs, and ends when this file is there.
