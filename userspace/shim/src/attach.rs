@@ -97,7 +97,9 @@ pub(super) fn put(taken: &Taken<'_>) -> Result<(), MountError> {
         mount_point(target, false)?;
         attach(tree, target)?;
     }
-    for (mount, tree) in &taken.mounts {
+    // First, or an outer mount or a new mount point would be taken for the image's directory.
+    let originals: Vec<_> = taken.mounts.iter().map(|(mount, _)| original(mount)).collect();
+    for ((mount, tree), original) in taken.mounts.iter().zip(originals) {
         let Some(tree) = tree else {
             mount_point(&mount.target, true)?;
             tmpfs(mount)?;
@@ -105,14 +107,10 @@ pub(super) fn put(taken: &Taken<'_>) -> Result<(), MountError> {
         };
         let stat = call("look at a mount", fstat(tree))?;
         let kind = SFlag::from_bits_truncate(stat.st_mode) & SFlag::S_IFMT;
-        let copy = matches!(mount.source, Source::Volume { copy: true, .. });
-        let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
-        // First: a mount point that the image lacks must not give the volume its owner and mode.
-        let before = if copy { open(&mount.target, flags, Mode::empty()).ok() } else { None };
         mount_point(&mount.target, kind == SFlag::S_IFDIR)?;
         attach(tree, &mount.target)?;
-        if let Some(before) = before {
-            let from = PathBuf::from(format!("/proc/self/fd/{}", before.as_raw_fd()));
+        if let Some(original) = original {
+            let from = PathBuf::from(format!("/proc/self/fd/{}", original.as_raw_fd()));
             let what = format!("copy {} to its volume", mount.target.display());
             done(&what, populate_empty(&from, &mount.target))?;
         }
@@ -122,7 +120,7 @@ pub(super) fn put(taken: &Taken<'_>) -> Result<(), MountError> {
     }
     for (target, tree) in &taken.files {
         // Managers refuse it by its name. A link of the image may lead there all the same.
-        if let Some(mount) = shared_around(target, &taken.mounts) {
+        if let Some(mount) = taken.shared_around(target) {
             return Err(MountError::Shared {
                 path: target.display().to_string(),
                 mount: mount.target.display().to_string(),
@@ -134,14 +132,24 @@ pub(super) fn put(taken: &Taken<'_>) -> Result<(), MountError> {
     Ok(())
 }
 
-/// The mount that a path lies in, if the host would see what is mounted there.
-fn shared_around<'a>(path: &Path, mounts: &[(&'a Mount, Option<OwnedFd>)]) -> Option<&'a Mount> {
-    let existing = path.ancestors().find_map(|directory| fs::canonicalize(directory).ok())?;
-    let is_around = |mount: &Mount| {
-        matches!(mount.source, Source::Bind { propagation: Propagation::Shared, .. })
-            && fs::canonicalize(&mount.target).is_ok_and(|target| existing.starts_with(target))
-    };
-    mounts.iter().map(|(mount, _)| *mount).find(|mount| is_around(mount))
+/// The image's directory from which an empty volume is populated, if there is one.
+fn original(mount: &Mount) -> Option<OwnedFd> {
+    let Source::Volume { copy: true, .. } = mount.source else { return None };
+    let how = OpenHow::new().flags(OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC);
+    // See `stays_inside`.
+    openat2(AT_FDCWD, &mount.target, how.resolve(ResolveFlag::RESOLVE_NO_MAGICLINKS)).ok()
+}
+
+impl Taken<'_> {
+    /// The mount that a path lies in, if the host would see what is mounted there.
+    pub(super) fn shared_around(&self, path: &Path) -> Option<&Mount> {
+        let existing = path.ancestors().find_map(|directory| fs::canonicalize(directory).ok())?;
+        let is_around = |mount: &&Mount| {
+            matches!(mount.source, Source::Bind { propagation: Propagation::Shared, .. })
+                && fs::canonicalize(&mount.target).is_ok_and(|target| existing.starts_with(target))
+        };
+        self.mounts.iter().map(|(mount, _)| *mount).find(is_around)
+    }
 }
 
 /// A copy of the mount at `path`.

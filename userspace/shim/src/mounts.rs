@@ -130,7 +130,7 @@ fn populate_root(config: &Config, taken: &Taken<'_>) -> Result<OwnedFd, MountErr
     let parameters = own_file_systems(config)?;
     let covered = devices::covered(config)?;
     attach::put(taken)?;
-    devices::restore(&covered)?;
+    devices::restore(&covered, taken)?;
     // What programs know a container by, and where they look for its mounts. An image that has its
     // own keeps it.
     let _ = OpenOptions::new().write(true).create_new(true).mode(0o755).open("/.dockerenv");

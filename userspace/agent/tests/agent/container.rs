@@ -10,7 +10,7 @@ use crate::common::{eventually, root};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::Signal;
 use shoal_api::{
-    BindPropagation, ContainerSpec, DnsConfig, HealthConfig, Mount, MountType, Obstacle,
+    BindPropagation, ContainerSpec, Device, DnsConfig, HealthConfig, Mount, MountType, Obstacle,
     ResourceLimits, ResourceRequirements, Task, TaskState, TaskStatus, Ulimit,
 };
 
@@ -145,6 +145,15 @@ async fn what_is_mounted_is_there_as_its_options_say() {
     let devices = [("/dev", "/dev"), ("/dev/zero", "/zero")]
         .map(|(from, to)| Mount { read_only: true, ..mount(MountType::Bind, from, to) });
     check(bed, ("dev", text), |it| it.mounts = devices.into(), "3\nlisted\nclosed\n").await;
+    let text = "(true < /dev/kmsg) && echo open";
+    for (id, bound, given) in [("node", "/dev/kmsg", "/dev/kmsg"), ("all", "/dev", "/dev")] {
+        let change = |it: &mut ContainerSpec| {
+            it.mounts = vec![Mount { read_only: true, ..mount(MountType::Bind, bound, bound) }];
+            it.devices = vec![Device { source: given.into(), ..Device::default() }];
+            it.cap_add = vec!["SYSLOG".into()];
+        };
+        check(bed, (id, text), change, "open\n").await;
+    }
     let missing =
         "invalid mount config for type \"bind\": bind source path does not exist: /no/such";
     let bind = mount(MountType::Bind, "/no/such", "/in");
@@ -239,6 +248,12 @@ async fn a_named_volume_begins_as_the_image_has_it_and_outlives_its_tasks() {
     check(bed, ("owner", text), |it| it.mounts = empty(), "done\n").await;
     let text = "stat -c '%u:%g %a' /not-in-the-image";
     check(bed, ("later", text), |it| it.mounts = empty(), "7:8 750\n").await;
+
+    // An inner volume is populated from the image, not from the outer mount.
+    let outer = mount(MountType::Tmpfs, "", "/etc/apt");
+    let nested = vec![outer, mount(MountType::Volume, "inner", "/etc/apt/apt.conf.d")];
+    let text = "ls /etc/apt; test -n \"$(ls /etc/apt/apt.conf.d)\" && echo populated";
+    check(bed, ("nested", text), |it| it.mounts = nested, "apt.conf.d\npopulated\n").await;
 }
 
 #[tokio::test]

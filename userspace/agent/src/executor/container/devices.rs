@@ -10,6 +10,9 @@ use shoal_shim::protocol;
 
 use crate::executor::ExecutorError;
 
+/// Each task has its own of these, so a directory of devices does not bring the host's.
+const OWN: [&str; 5] = ["/dev/console", "/dev/mqueue", "/dev/ptmx", "/dev/pts", "/dev/shm"];
+
 /// Resolves each device. An optional one that cannot be had is left out, with a warning.
 pub(in crate::executor) fn available<T>(
     task_id: &str,
@@ -62,7 +65,10 @@ fn collect(
     } else if kind.is_dir() {
         for entry in fs::read_dir(source)? {
             let entry = entry?;
-            collect(&entry.path(), &target.join(entry.file_name()), &entry.metadata()?, found)?;
+            let path = entry.path();
+            if !OWN.iter().any(|own| path == Path::new(own)) {
+                collect(&path, &target.join(entry.file_name()), &entry.metadata()?, found)?;
+            }
         }
     }
     Ok(())
@@ -90,5 +96,12 @@ mod tests {
         let refused = |source| find(&[device(source, false)]).unwrap_err().0;
         assert_eq!(refused("/dev/none"), "device /dev/none: no such device");
         assert_eq!(refused("/proc/version"), "device /proc/version: not a device node");
+    }
+
+    #[test]
+    fn all_of_dev_leaves_out_the_terminals_of_the_host() {
+        let found = nodes("/dev".as_ref(), "/dev".as_ref()).unwrap();
+        let has = |path: &str| found.iter().any(|device| device.target.starts_with(path));
+        assert!(has("/dev/null") && !has("/dev/pts") && !has("/dev/ptmx"), "{found:?}");
     }
 }
