@@ -143,6 +143,8 @@ fn datagrams_find_a_task_and_their_answers_the_way_back() {
     let ways = hosts
         .iter()
         .flat_map(|host| cluster.lab.addrs(host).into_iter().zip(cluster.lab.addrs(CLIENT)));
+    // All stay open: a source port that is used for a second node would get an alternate one.
+    let mut sockets = Vec::new();
     for (host, client) in ways {
         let addr = SocketAddr::new(host, 5353);
         let answers = cluster.lab.inside(CLIENT, || -> Result<BTreeSet<String>> {
@@ -158,6 +160,7 @@ fn datagrams_find_a_task_and_their_answers_the_way_back() {
                 ensure!(answer.client.ip() == client, "seen as {}", answer.client);
                 ensure!(answer.client.port() == socket.local_addr()?.port(), "another port");
                 tasks.insert(answer.task);
+                sockets.push(socket);
             }
             Ok(tasks)
         });
