@@ -39,7 +39,7 @@ impl Lab {
     /// # Errors
     /// A daemon does not start or a step of the cluster's making fails.
     pub fn form_among(&self, hosts: &[String], managers: usize) -> Result<()> {
-        at_once(hosts, |_, host| self.start(host))?;
+        at_once(hosts, |host| self.start(host))?;
         let mut init = vec!["init"];
         let address = self.cluster_addr(&hosts[0]).to_string();
         // The first node cannot know which of its networks the others will come by.
@@ -47,11 +47,18 @@ impl Lab {
             init.extend(["--advertise-addr", &address]);
         }
         self.shoal(&hosts[0], &init)?;
-        // Each loads its programs first, which takes most of the time.
-        at_once(&hosts[1..], |number, host| {
-            let role = if number + 1 < managers { "manager" } else { "worker" };
-            self.join_among(hosts, host, role)
-        })?;
+        // Each loads its programs first, for a CPU second or two: too many at once would time out.
+        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+        for batch in hosts[1..].chunks(3 * cpus) {
+            at_once(batch, |host| {
+                let role = if hosts[..managers].iter().any(|it| it == host) {
+                    "manager"
+                } else {
+                    "worker"
+                };
+                self.join_among(hosts, host, role)
+            })?;
+        }
         wait_for("all nodes to be ready", Duration::from_secs(20), || {
             let listed = self.shoal_json(&hosts[0], &["node", "ls", "--format", "json"])?;
             let ready = listed.iter().filter(|node| node["Status"] == "Ready").count();
@@ -104,12 +111,10 @@ impl Lab {
 }
 
 /// Does the same for several hosts, by their places among them.
-fn at_once(hosts: &[String], work: impl Fn(usize, &str) -> Result<()> + Sync) -> Result<()> {
+fn at_once(hosts: &[String], work: impl Fn(&str) -> Result<()> + Sync) -> Result<()> {
     std::thread::scope(|scope| {
         let work = &work;
-        let begun = hosts.iter().enumerate();
-        let begun: Vec<_> =
-            begun.map(|(number, host)| scope.spawn(move || work(number, host))).collect();
+        let begun: Vec<_> = hosts.iter().map(|host| scope.spawn(move || work(host))).collect();
         begun.into_iter().try_for_each(|thread| {
             thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         })
