@@ -27,7 +27,7 @@ const CHECKED_LOG_OPTIONS: [&str; 8] =
 #[derive(Debug, Default)]
 pub struct Report {
     /// The nodes that have each finding, by service and finding.
-    findings: BTreeMap<(String, Problem), Vec<String>>,
+    findings: BTreeMap<(String, Problem), BTreeSet<String>>,
     /// For each service: the nodes that were checked, and how many of them reject its tasks.
     checked: BTreeMap<String, (usize, usize)>,
     /// Nodes that did not respond, each with the cause.
@@ -193,7 +193,7 @@ impl Report {
             let (subject, Finding { key, message, rejects, .. }) = (finding.subject(), finding);
             rejected.extend(rejects.then_some(service));
             let problem = Problem { subject, key, message, rejects };
-            self.findings.entry((service.clone(), problem)).or_default().push(node.to_owned());
+            self.findings.entry((service.clone(), problem)).or_default().insert(node.to_owned());
         }
         for service in services {
             let (checked, rejecting) = self.checked.entry(service.clone()).or_default();
@@ -206,7 +206,7 @@ impl Report {
     ///
     /// * `position` - `FILE:LINE` of a service's key, by its path in a Compose file.
     pub fn warnings(&self, position: impl Fn(&str, &[&str]) -> Option<String>) -> Vec<String> {
-        let warning = |((service, problem), nodes): (&(String, Problem), &Vec<String>)| {
+        let warning = |((service, problem), nodes): (&(String, Problem), &BTreeSet<String>)| {
             let path: &[&str] = match problem.subject {
                 Subject::Container => &[&problem.key],
                 Subject::Mount => &["volumes", &problem.key],
