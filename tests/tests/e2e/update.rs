@@ -6,9 +6,11 @@ mod crowd;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use shoal_tests::cluster::Cluster;
+use shoal_tests::lab::asker::Asker;
 use shoal_tests::lab::wrk::Loads;
 use shoal_tests::needs_root;
 
@@ -105,6 +107,22 @@ fn no_request_fails_in_a_start_first_update_a_drain_and_a_paused_update() {
 fn no_request_fails_in_a_stop_first_update_a_drain_and_a_paused_update() {
     needs_root!();
     update_drain_and_pause("sp", "stop-first");
+}
+
+#[test]
+fn handshakes_of_distant_clients_complete_before_their_task_stops() {
+    needs_root!();
+    let cluster = Cluster::up_with("hs", 1, 1);
+    let flags = "--constraint node.hostname==n1 -p 8080:80 --update-order start-first";
+    cluster.responders("web", &flags.split(' ').collect::<Vec<_>>());
+    let _latency = cluster.must(cluster.lab.delay(&["n1", "n2"], Duration::from_millis(100)));
+    let asker = Asker::patient(&cluster.lab, &["n2".to_owned()], PORT, Duration::from_millis(20));
+    for _ in 0..2 {
+        cluster.shoal(&["service", "update", "--quiet", "--force", "web"]);
+    }
+    let asks = cluster.must(asker.stop());
+    let failed: Vec<_> = asks.iter().filter(|ask| ask.outcome.is_err()).collect();
+    assert!(failed.is_empty() && asks.len() > 20, "{failed:?} of {}", asks.len());
 }
 
 /// The `shoal` of a former release. `cargo xtask test --suites upgrade` builds each, and says

@@ -7,16 +7,14 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
-use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use ipnetwork::IpNetwork;
-use nix::sched::{CloneFlags, setns};
-use nix::sys::socket::{
-    AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, send, socket,
-};
 use shoal_api::{Protocol, Task};
 use shoal_routing::Condition;
+
+use crate::sock_diag::{Queue, SockDiag};
 
 /// Looks in a row at an accept queue that does not shrink, before the task counts as stuck.
 const STUCK_LOOKS: u32 = 20;
@@ -26,19 +24,6 @@ const BACKLOG_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const PORTS_MAX: usize = 8;
 
 const COMPLAINT: &str = "the task does not accept connections on port ";
-
-const SOCK_DIAG_BY_FAMILY: u16 = 20;
-/// Bytes of `nlmsghdr` and `inet_diag_req_v2`.
-const REQUEST: u32 = 72;
-/// Offset of `idiag_rqueue` in a response. `idiag_wqueue` follows it.
-const QUEUE_AT: usize = 72;
-
-/// A listening socket's accept queue.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Queue {
-    waiting: u32,
-    backlog: u32,
-}
 
 /// One port, and what the last looks found there.
 #[derive(Debug, Default)]
@@ -63,7 +48,7 @@ pub(crate) struct Refusal {
 #[derive(Debug)]
 pub(crate) struct AcceptMonitor {
     /// In the task's network namespace, which it keeps alive.
-    socket: OwnedFd,
+    socket: SockDiag,
     address: Ipv4Addr,
     ports: Vec<Port>,
 }
@@ -80,17 +65,7 @@ impl AcceptMonitor {
         netns: &OwnedFd,
         refusing: Option<Refusal>,
     ) -> io::Result<Self> {
-        // A thread of its own: it ends in the other namespace.
-        let open = || {
-            setns(netns.as_fd(), CloneFlags::CLONE_NEWNET)?;
-            let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
-            socket(AddressFamily::Netlink, SockType::Datagram, flags, SockProtocol::NetlinkSockDiag)
-        };
-        let socket = std::thread::scope(|scope| {
-            let thread = std::thread::Builder::new().spawn_scoped(scope, open)?;
-            let opened = thread.join().map_err(|_| io::Error::other("a thread ended early"))?;
-            opened.map_err(io::Error::from)
-        })?;
+        let socket = SockDiag::open(netns)?;
         let known = refusing.map(|it| it.port);
         let port = |number| Port { number, was_open: known == Some(number), ..Port::default() };
         let ports = ports(task).map(port).collect();
@@ -120,7 +95,7 @@ impl AcceptMonitor {
         let mut refusing = None;
         for port in &mut self.ports {
             // An error says nothing about the task.
-            let Ok(queue) = listener(&self.socket, self.address, port.number) else { continue };
+            let Ok(queue) = self.socket.listener(self.address, port.number) else { continue };
             if !port.accepts(queue) {
                 let refusal = Refusal { port: port.number, is_closed: queue.is_none() };
                 refusing.get_or_insert(refusal);
@@ -179,63 +154,9 @@ fn ports(task: &Task) -> impl Iterator<Item = u16> {
     ports.filter_map(|port| u16::try_from(port.target_port).ok()).take(PORTS_MAX)
 }
 
-/// The queue of the socket that would get a connection to an address and port, if there is one.
-fn listener(socket: &OwnedFd, address: Ipv4Addr, port: u16) -> io::Result<Option<Queue>> {
-    let byte = |number: libc::c_int| u8::try_from(number).expect("a family or a protocol");
-    let mut request = Vec::new();
-    request.extend(REQUEST.to_ne_bytes());
-    request.extend(SOCK_DIAG_BY_FAMILY.to_ne_bytes());
-    // `NLM_F_REQUEST`, then sequence number and sender.
-    request.extend(1_u16.to_ne_bytes());
-    request.extend([0; 8]);
-    // No extensions, sockets in any state.
-    request.extend([byte(libc::AF_INET), byte(libc::IPPROTO_TCP), 0, 0, 0xff, 0xff, 0xff, 0xff]);
-    request.extend(port.to_be_bytes());
-    request.extend([0; 2]);
-    request.extend(address.octets());
-    // The rest of that address, the remote one, any interface; then `INET_DIAG_NOCOOKIE`.
-    request.extend([0; 32]);
-    request.extend([0xff; 8]);
-    send(socket.as_raw_fd(), &request, MsgFlags::empty())?;
-    // The kernel has responded when the call returns.
-    let mut response = [0; 256];
-    let length = recv(socket.as_raw_fd(), &mut response, MsgFlags::empty())?;
-    let word = |at: usize| response[..length].get(at..)?.first_chunk::<4>().copied();
-    if response[4..6] == SOCK_DIAG_BY_FAMILY.to_ne_bytes()
-        && let Some((waiting, backlog)) = word(QUEUE_AT).zip(word(QUEUE_AT + 4))
-    {
-        let (waiting, backlog) = (u32::from_ne_bytes(waiting), u32::from_ne_bytes(backlog));
-        return Ok(Some(Queue { waiting, backlog }));
-    }
-    match word(16).map_or(libc::EPROTO, |error| -i32::from_ne_bytes(error)) {
-        libc::ENOENT => Ok(None),
-        error => Err(io::Error::from_raw_os_error(error)),
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use std::net::{TcpListener, TcpStream};
-
     use super::*;
-
-    #[test]
-    fn the_kernel_tells_of_a_listener_and_its_queue() {
-        let (kind, diag) = (SockType::Datagram, SockProtocol::NetlinkSockDiag);
-        let socket = socket(AddressFamily::Netlink, kind, SockFlag::empty(), diag).unwrap();
-        for any in ["0.0.0.0:0", "[::]:0"] {
-            let server = TcpListener::bind(any).unwrap();
-            let port = server.local_addr().unwrap().port();
-            let waiting =
-                || listener(&socket, Ipv4Addr::LOCALHOST, port).unwrap().map(|it| it.waiting);
-            assert_eq!(waiting(), Some(0));
-            let _clients = [(); 2].map(|()| TcpStream::connect(("127.0.0.1", port)).unwrap());
-            let _accepted = server.accept().unwrap();
-            assert!(waiting().is_some_and(|waiting| waiting <= 1));
-            drop(server);
-            assert_eq!(waiting(), None);
-        }
-    }
 
     #[test]
     fn a_port_is_refusing_when_it_was_closed_or_its_queue_only_grows() {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_api::template::TemplateError;
-use shoal_api::{Obstacle, Task, TaskState, TaskStatus};
+use shoal_api::{Obstacle, Predefined, Task, TaskState, TaskStatus};
 use shoal_routing::Condition;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -24,6 +24,7 @@ use crate::disk::TaskFiles;
 use crate::eviction::{DiskMonitor, DiskPressure, Writer};
 use crate::executor::health::{Monitor, Unhealthy};
 use crate::executor::{Controller, Executor, ExecutorError, Exit, RunState};
+use crate::handshakes;
 use crate::kernel::{Kernel, KernelError};
 use crate::network::{self, NetworkError};
 use crate::observations::{Observations, now_ns};
@@ -270,7 +271,10 @@ impl TaskLoop {
                     refusing = refusal;
                     self.refuses(refusal);
                 }
-                () = reached(&mut desired, DesiredState::Stop) => return self.stop().await,
+                () = reached(&mut desired, DesiredState::Stop) => {
+                    self.finish_handshakes().await;
+                    return self.stop().await;
+                }
                 unhealthy = &mut unhealthy => return self.stop_unhealthy(unhealthy).await,
                 (pressure, writer) = &mut evicted => {
                     return self.evict(pressure, writer).await;
@@ -318,6 +322,19 @@ impl TaskLoop {
             None => tracing::info!("task {name} accepts connections again"),
         }
         self.observe(TaskStatus { err: err.unwrap_or_default(), ..self.status.clone() });
+    }
+
+    /// No node sends the task new connections any more, but some may be half-open.
+    async fn finish_handshakes(&mut self) {
+        let is_on_host = self.task.predefined_network() == Some(Predefined::Host);
+        if is_on_host || self.task.attachments.is_empty() {
+            return;
+        }
+        if let Ok(netns) = self.controller.netns().await
+            && let Err(error) = handshakes::completed(netns).await
+        {
+            tracing::debug!(task.id = %self.task.id, %error, "cannot wait for handshakes");
+        }
     }
 
     /// Asks the task to stop, and makes it when it has not within its grace period.
