@@ -37,21 +37,29 @@ pub fn hold_session(config: &Config) -> impl Future<Output = ()> + use<> {
     };
     let marker = config.state_dir.join(STARTING);
     let managers = Managers::open(config.state_dir.join(MANAGERS), config.managers.clone());
-    let credentials = config.credentials.clone();
+    let (credentials, own) = (config.credentials.clone(), config.addr.clone());
     let is_first = File::create_new(marker).is_ok();
     async move {
         if is_first && let Ok(managers) = managers {
-            let _ = timeout(START_TIMEOUT, keep(&credentials, managers, request)).await;
+            let _ = timeout(START_TIMEOUT, keep(&credentials, managers, &own, request)).await;
         }
     }
 }
 
-async fn keep(credentials: &Credentials, mut managers: Managers, request: SessionRequest) {
+/// * `own` - this node's address, which followers name until they have elected another leader. Its
+///   port is bound but not served yet, so a handshake there would only time out.
+async fn keep(
+    credentials: &Credentials,
+    mut managers: Managers,
+    own: &str,
+    request: SessionRequest,
+) {
     loop {
         sleep(RETRY_INTERVAL).await;
         for _ in 0..2 {
-            let connected = connect_any(credentials, managers.next(&[])).await;
-            let Some((_, Ok(channel))) = connected else { break };
+            let mut addrs = managers.next(&[]);
+            addrs.retain(|addr| addr != own);
+            let Some((_, Ok(channel))) = connect_any(credentials, addrs).await else { break };
             let Err(Ended::Redirected(leader)) = hold(channel, request.clone()).await else {
                 break;
             };
