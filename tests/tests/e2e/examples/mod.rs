@@ -1,7 +1,7 @@
 //! The stacks of `examples/`, deployed unchanged as their README says.
 //!
-//! The public images are stand-ins around the real programs, served by a mirror in the lab. The lab
-//! has no route to the outside.
+//! Test images with the real programs replace the public ones, and a registry mirror in the lab
+//! serves them. The lab has no internet access.
 
 mod postgres;
 mod traefik;
@@ -28,7 +28,7 @@ fn mirror(cluster: &mut Cluster) -> Result<Registry> {
 
 /// Gives the mirror an image. Its layers stay uncompressed: a debug build inflates slowly.
 fn push(cluster: &Cluster, name: &str, config: &Value, layers: &[Vec<u8>]) -> Result<()> {
-    let archive = cluster.lab.dir().join("stand-in.tar");
+    let archive = cluster.lab.dir().join("example.tar");
     fs::write(&archive, saved(name, config, layers))?;
     let from = format!("docker-archive:{}", archive.display());
     let to = format!("docker://{}:5000/{name}", cluster.lab.addr(CLIENT));

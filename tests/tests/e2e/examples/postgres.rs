@@ -31,7 +31,7 @@ exec $as postgres -c listen_addresses='*'
 const RESTORE: &str = "PGPASSWORD=$(cat /run/secrets/postgres-password) pg_restore --host=db \
                        --username=postgres --dbname=app --clean --if-exists --single-transaction";
 
-/// Pushes the stand-in, and gives the directory of its programs.
+/// Pushes the test image, and gives the directory of its programs.
 fn push_image(cluster: &Cluster) -> Result<PathBuf> {
     let home = crate::programs::postgres()?;
     let bin = home.join("bin");
