@@ -38,7 +38,7 @@ const TASK_BOUND: Duration = Duration::from_secs(2);
 const HOST_BOUND: Duration = Duration::from_millis(500);
 /// How long a replacement may take: the restart delay is five seconds.
 const REPLACED: Duration = Duration::from_secs(30);
-/// How long everything must have been well before the next kill.
+/// How long requests go on before a kill, and after a task's replacement.
 const QUIET: Duration = Duration::from_secs(1);
 
 /// What to show.
@@ -102,30 +102,46 @@ impl Demo {
 
         let hosts = self.lab.nodes();
         self.ask_each("each host is asked", &hosts)?;
-        self.kills(victim)?;
+        self.kill_a_task()?;
+        self.kill_a_host(victim)?;
         let checksums = self.lab.check_checksums();
         let seen = checksums.as_ref().map_or_else(ToString::to_string, |()| "none".to_owned());
         self.promise("no host or task sees a bad checksum", &seen, checksums.is_ok());
         Ok(())
     }
 
-    /// The two kills, under steady requests.
-    fn kills(&mut self, victim: &str) -> Result<()> {
-        let hosts = self.lab.nodes();
-        let asker = Asker::patient(&self.lab, &hosts, PORT, EVERY);
+    /// Kills a task under steady requests. They all end before the next kill, so that each failure
+    /// has one cause.
+    fn kill_a_task(&mut self) -> Result<()> {
+        let asker = Asker::patient(&self.lab, &self.lab.nodes(), PORT, EVERY);
         std::thread::sleep(QUIET);
 
         let task = self.lab.tasks().into_iter().next().context("no task is running")?;
-        let task_killed = Instant::now();
+        let killed = Instant::now();
         self.lab.kill_task(&task)?;
         self.say(&format!("{} on {} is killed", task.name, task.host));
         let replaced = self.wait_for_tasks(|other| other.pid != task.pid)?;
         self.say(&format!("{} is replaced after {}", task.name, seconds(replaced)));
         std::thread::sleep(QUIET);
+        let asks = asker.stop()?;
 
+        let calm: Vec<Ask> =
+            asks.iter().filter(|ask| ask.sent + ask.took < killed).cloned().collect();
+        self.no_failures("while nothing is broken, no request fails", &calm);
+        self.failures(&format!("after the kill of {}", task.name), &asks, killed, TASK_BOUND);
+        Ok(())
+    }
+
+    /// Kills a host under steady requests to the others.
+    fn kill_a_host(&mut self, victim: &str) -> Result<()> {
         let victim = self.victim(victim)?;
+        let rest: Vec<String> =
+            self.lab.nodes().into_iter().filter(|host| *host != victim).collect();
+        let asker = Asker::patient(&self.lab, &rest, PORT, EVERY);
+        std::thread::sleep(QUIET);
+
         self.lab.cut(&victim)?;
-        let host_killed = Instant::now();
+        let killed = Instant::now();
         self.lab.kill_host(&victim)?;
         self.say(&format!("host {victim} is killed: its link and every process on it"));
         let replaced = self.wait_for_tasks(|task| task.host != victim)?;
@@ -134,17 +150,8 @@ impl Demo {
         std::thread::sleep(RETRY_TIMEOUT);
         let asks = asker.stop()?;
 
-        let rest: Vec<String> = hosts.into_iter().filter(|host| *host != victim).collect();
-        self.ask_each(&format!("without {victim}"), &rest)?;
-
-        let before = &asks[..asks.partition_point(|ask| ask.sent < host_killed)];
-        let calm: Vec<Ask> =
-            before.iter().filter(|ask| ask.sent + ask.took < task_killed).cloned().collect();
-        self.no_failures("while nothing is broken, no request fails", &calm);
-        self.failures(&format!("after the kill of {}", task.name), before, task_killed, TASK_BOUND);
-        let others: Vec<Ask> = asks.into_iter().filter(|ask| ask.host != victim).collect();
-        self.failover(&format!("after the kill of {victim}"), &others, host_killed);
-        Ok(())
+        self.failover(&format!("after the kill of {victim}"), &asks, killed);
+        self.ask_each(&format!("without {victim}"), &rest)
     }
 
     /// Requests that the dead host had accepted are lost. No other one is.
