@@ -77,6 +77,7 @@ impl Lab {
         for file in ["pid", CONTAINERD] {
             let _ = fs::remove_file(dir.join(file));
         }
+        let ports = self.sh(host, "ip -brief link show master docker0 2>/dev/null || true")?;
         let mut command = self.enter_mounts(host);
         command.args(["sh", "-c", BEGIN, "sh"]);
         if let Some(cgroup) = self.engine_cgroup(host) {
@@ -100,7 +101,11 @@ impl Lab {
         })
         .map_err(|error| error.context(super::daemon::tail(&log)))?;
         // An engine without a bridge deletes that one.
-        self.sh(host, DOCKER0).map(drop)
+        self.sh(host, DOCKER0)?;
+        for port in ports.lines().filter_map(|line| line.split(['@', ' ']).next()) {
+            self.sh(host, &format!("ip link set {port} master docker0"))?;
+        }
+        Ok(())
     }
 
     /// Ends a host's engine and waits until it is gone. What becomes of its containers is its own
