@@ -40,12 +40,10 @@ networks:
         let answering = found.iter().flat_map(|address| cluster.must(at(front, *address, 1)));
         assert_eq!(answering.collect::<Vec<_>>(), [format!("{name}_api.1")]);
     }
+    std::thread::spawn(move || host.incoming().take(2).for_each(drop));
     for task in [&fronts[0], &flagged] {
-        cluster.must(lab.run_in(
-            task,
-            &["timeout", "3", "bash", "-c", ": </dev/tcp/host.docker.internal/9000"],
-        ));
-        host.accept().unwrap();
+        let connect = ["curl", "-sS", "--max-time", "3", "telnet://host.docker.internal:9000"];
+        cluster.must(lab.run_in(task, &connect));
     }
 }
 
