@@ -63,14 +63,14 @@ fn a_worker_whose_disk_stalls_stays_ready() {
     nix::unistd::mkfifo(&file, nix::sys::stat::Mode::S_IRWXU).unwrap();
     cluster.shoal(&["service", "update", "--detach", "--force", "other"]);
     let asker = Asker::start(&cluster.lab, &hosts(&["n1"]), PORT, EVERY);
+    let web = tasks.iter().find(|task| task.name == "web.1").unwrap();
     let end = Instant::now() + A_WHILE * 2;
     while Instant::now() < end {
         assert_eq!(cluster.must(super::state(&cluster, "n1", "n2")), "Ready");
-        tasks_stay(&cluster, &cluster.lab.tasks(), EVERY);
+        assert!(cluster.lab.tasks().contains(web));
     }
     none_failed(&cluster.must(asker.stop()));
     assert!(!std::fs::read(&file).unwrap().is_empty(), "the daemon was waiting to write");
-    let web = tasks.iter().find(|task| task.name == "web.1").unwrap();
     assert!(cluster.lab.tasks().contains(web));
 }
 
