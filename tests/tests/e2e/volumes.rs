@@ -43,7 +43,10 @@ fn a_dry_run_names_what_is_missing_and_volumes_are_managed_from_a_manager() {
     let prune = ["curl", "-sSf", "-X", "POST", "http://api/v1.41/volumes/prune", "--unix-socket"];
     let prune = || cluster.lab.run("n1", &[&prune[..], &[socket.to_str().unwrap()]].concat());
     cluster.wait("the job to release its volume", 30, || {
-        ensure!(cluster.lab.shoal("n1", &["volume", "ls"])?.contains("unused"));
+        // An engine counts the container of a completed task as a user.
+        let status = if cluster.lab.has_engines() { "in use" } else { "unused" };
+        let listed = cluster.lab.shoal("n1", &["volume", "ls"])?;
+        ensure!(listed.lines().any(|it| it.contains("dumps") && it.contains(status)), "{listed}");
         Ok(())
     });
     assert!(!cluster.must(prune()).contains("dumps"), "the job's next run needs it");
