@@ -29,6 +29,20 @@ use super::host::SEGMENT;
 use super::world::{NOW, World};
 use super::{Case, Hook, Outcome};
 
+/// Hash maps that are small where the flow table is. Each case lists their keys, and the kernel
+/// walks through every empty bucket for that.
+const SHRUNK: [&str; 8] = [
+    maps::PEERS,
+    maps::PUBLISHED,
+    maps::FLOWS_UNCONFIRMED,
+    maps::FRAGMENTS,
+    maps::SNAT,
+    maps::SNAT_UNANSWERED,
+    maps::SNAT_PORTS,
+    maps::ENDPOINTS,
+];
+const SHRUNK_ENTRIES: u32 = 1_024;
+
 /// Where an object is.
 pub fn object(name: &str) -> PathBuf {
     crate::root().join("ebpf/objects").join(name).with_extension("o")
@@ -132,8 +146,12 @@ impl Loaded {
     }
 
     fn of(name: &str, test: bool, flows: u32) -> Result<Self> {
+        let mut loader = EbpfLoader::new();
+        for map in SHRUNK.into_iter().filter(|_| flows <= SHRUNK_ENTRIES) {
+            loader.map_max_entries(map, SHRUNK_ENTRIES);
+        }
         let test = u32::from(test);
-        let ebpf = EbpfLoader::new()
+        let ebpf = loader
             .override_global("TEST", &test, true)
             .override_global("NOW", &NOW, true)
             .map_max_entries(maps::FLOWS, flows)
