@@ -29,8 +29,8 @@ use super::host::SEGMENT;
 use super::world::{NOW, World};
 use super::{Case, Hook, Outcome};
 
-/// Hash maps that are small where the flow table is. Each case lists their keys, and the kernel
-/// walks through every empty bucket for that.
+/// Hash maps that get [`SHRUNK_ENTRIES`] when the flow table has no more than that. Each case
+/// iterates over their keys, which makes the kernel scan every empty bucket.
 const SHRUNK: [&str; 8] = [
     maps::PEERS,
     maps::PUBLISHED,
@@ -101,7 +101,7 @@ impl Loaded {
     ///
     /// * `test` - whether the accessors take and note in the control block what
     ///   `BPF_PROG_TEST_RUN` has no other place for.
-    /// * `flows` - room for so many.
+    /// * `flows` - the flow table's capacity. Up to 1,024, other hash maps are small, too.
     ///
     /// # Errors
     /// No object, or no right to create maps.
@@ -109,7 +109,7 @@ impl Loaded {
         Self::of("shoal", test, flows)
     }
 
-    /// The programs of an object as the daemon loads them.
+    /// The programs of an object as the daemon loads them, but with small hash maps.
     ///
     /// # Errors
     /// As [`Self::new`].
