@@ -7,6 +7,7 @@ use std::time::Duration;
 use shoal_datapath::abi::Stage;
 use shoal_datapath::{Reason, Verdict};
 use shoal_tests::qemu::{self, Guest};
+use shoal_tests::testbed::flow_maps::Placement;
 use shoal_tests::testbed::{Case, Hook, cases, check, kernel, sizes};
 
 /// The verifier gives up at a million, and older ones need several times as many.
@@ -33,10 +34,25 @@ fn check_hook(hook: Hook) {
         .map(kernel::here)
         .partition(kernel::takes);
     let mut loaded = kernel::Loaded::new(true, 1024).expect("the maps can be created");
-    check(&cases, |case| match kernel::run(&mut loaded, case) {
-        Ok(outcome) => outcome,
-        Err(error) => panic!("{:?}: {}: {error:?}", case.hook, case.name),
-    });
+    let mut run = |cases: &[Case], placement| {
+        loaded.placement = placement;
+        check(cases, |case| match kernel::run(&mut loaded, case) {
+            Ok(outcome) => outcome,
+            Err(error) => panic!("{:?}, {placement:?}: {}: {error:?}", case.hook, case.name),
+        });
+    };
+    run(&cases, Placement::Sets);
+    let with_flows = cases.iter().filter(|case| !case.expected.flows.is_empty());
+    let with_flows: Vec<Case> = with_flows.cloned().collect();
+    for (nth, placement) in
+        [Placement::Overflow, Placement::Disabled, Placement::Inherited].into_iter().enumerate()
+    {
+        // A third of them each, because emulated kernels are slow.
+        let share: Vec<Case> = with_flows.iter().skip(nth).step_by(3).cloned().collect();
+        if !share.is_empty() {
+            run(&share, placement);
+        }
+    }
     tell_size(&mut loaded, hook, &format!("{} cases ran", cases.len()));
     tell_stages(&mut loaded, kernel::stages_of(hook), "a stage of it");
     for case in refused {

@@ -7,6 +7,7 @@
 //! `tidy` keeps a hash of this module beside [`ABI_VERSION`]: whoever edits one looks at the other.
 
 mod destinations;
+mod flow_sets;
 mod flows;
 mod frontends;
 mod names;
@@ -17,13 +18,13 @@ mod stages;
 mod wire;
 
 pub use self::{
-    destinations::*, flows::*, frontends::*, names::*, own_node::*, rings::*, sizes::*, stages::*,
-    wire::*,
+    destinations::*, flow_sets::*, flows::*, frontends::*, names::*, own_node::*, rings::*,
+    sizes::*, stages::*, wire::*,
 };
 
 /// Grows with every change to this module; kept in [`Config::abi`] so that a daemon recognises the
 /// maps of another release.
-pub const ABI_VERSION: u32 = 33;
+pub const ABI_VERSION: u32 = 34;
 
 const _: () = {
     assert!(size_of::<Frontend>() == 12);
@@ -39,6 +40,9 @@ const _: () = {
     assert!(size_of::<EndpointKey>() == 8);
     assert!(size_of::<FlowKey>() == 40);
     assert!(size_of::<Flow>() == 24);
+    assert!(size_of::<FlowEntry>() == 64);
+    assert!(size_of::<FlowSet>() == 1_024);
+    assert!(size_of::<FlowShape>() == 88);
     assert!(size_of::<FragmentKey>() == 40);
     assert!(size_of::<SnatKey>() == 24);
     assert!(size_of::<SnatEntry>() == 32);

@@ -32,6 +32,12 @@ impl ClientPort {
         Self(marks | u32::from(key.client_port))
     }
 
+    /// A port that another open flow has.
+    #[inline(always)]
+    pub(crate) const fn taken(port: u16) -> Self {
+        Self(Self::OPEN | port as u32)
+    }
+
     /// Network order.
     #[inline(always)]
     pub(crate) const fn port(self) -> u16 {

@@ -24,8 +24,8 @@
 //!
 //! # Floods
 //! Who sends one packet under each of a million addresses must not push out the flows of others. So
-//! a new flow is unconfirmed and kept apart from the others until its second packet, which of a
-//! connection is the client's first acknowledgement.
+//! a new flow is unconfirmed until its second packet, which of a connection is the client's first
+//! acknowledgement, and evicts no flow that is confirmed.
 
 use crate::{
     Skb, Tables, Tunnel,
@@ -273,8 +273,12 @@ fn named_task<'t, F: Family, T: Tables>(
         }
         known => known.is_some(),
     };
+    let may_be_others = protocol == Protocol::Tcp && flags & SYN == 0;
+    if within == Within::Hook && may_be_others && !takes {
+        return Ok(Named { target: None, candidates: Candidates::EMPTY, open_only });
+    }
     let mut candidates = Candidates::EMPTY;
-    if protocol == Protocol::Tcp && flags & SYN == 0 {
+    if within == Within::Stage && may_be_others {
         candidates = candidates_of(request, endpoint);
     }
     let is_previous_owner = takes && !request.is_first_hop;
@@ -426,7 +430,7 @@ fn track<T: Tables>(
             if moved { Reason::FlowMoved } else { Reason::FlowNew }
         }
         None => {
-            // Over another one not apart: that one would be found first.
+            // Confirmed over another one: in the overflow maps, that one would be found first.
             if !entry.is_taken {
                 flow.client_end |= UNCONFIRMED;
             }

@@ -33,7 +33,7 @@ pub(crate) const fn flow_protocol(vni: u32, protocol: Protocol) -> u32 {
 }
 
 /// A port by which the task may know the client instead of its own, network order.
-#[inline(always)]
+#[inline(never)] // rare, and the search has little stack space
 pub(crate) fn alternate_port(flow: &Flow, turn: u8) -> u16 {
     let (port, frontend_port) = (u16::from_be(flow.client_port), u16::from_be(flow.frontend_port));
     hash::alternate_port(port, &flow.frontend, frontend_port, turn).to_be()

@@ -45,6 +45,7 @@ mod dnat;
 mod echo;
 mod egress_tc;
 mod flow;
+pub mod flow_table;
 mod former_task;
 pub mod hash;
 mod headers;

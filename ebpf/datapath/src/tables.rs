@@ -143,8 +143,7 @@ pub trait Tables {
         is_ipv6: bool,
     ) -> Candidates;
 
-    /// Remembers a flow, an [unconfirmed](crate::abi::UNCONFIRMED) one apart from the others; false
-    /// when there is no room.
+    /// Stores a flow in the [flow table](crate::flow_table); false when there is no room.
     fn remember(&self, key: &FlowKey, flow: &Flow) -> bool;
 
     /// Notes in a remembered flow how one end ended it, and leaves the rest as it is.

@@ -2,8 +2,8 @@
 #![allow(unsafe_code, reason = "aya's marker for plain bytes is an unsafe trait")]
 
 use crate::abi::{
-    Backend, Client, Config, Counter, Endpoint, EndpointKey, Flow, FlowKey, FragmentKey, Frontend,
-    Node, Peer, PeerKey, Ring, Slot, SnatEntry, SnatFlow, SnatKey, Uplink,
+    Backend, Client, Config, Counter, Endpoint, EndpointKey, Flow, FlowKey, FlowSet, FlowShape,
+    FragmentKey, Frontend, Node, Peer, PeerKey, Ring, Slot, SnatEntry, SnatFlow, SnatKey, Uplink,
 };
 use crate::trace::Filter;
 
@@ -30,6 +30,8 @@ plain_bytes!(
     Filter,
     Flow,
     FlowKey,
+    FlowSet,
+    FlowShape,
     FragmentKey,
     Frontend,
     Node,

@@ -4,10 +4,12 @@
 //! A stage finds the headers readable, and ends the trace that its hook began.
 #![no_std]
 #![no_main]
+#![feature(asm_experimental_arch)]
 
 mod maps;
 #[cfg_attr(not(feature = "traced"), path = "untraced/notes.rs")]
 mod notes;
+mod opaque;
 mod routes;
 mod skb;
 mod stages;

@@ -1,10 +1,11 @@
 //! The maps, and the datapath's tables in them.
 //!
-//! References into arrays stay valid as long as a program runs. An entry of a hash map may be
-//! reused for another key while a program looks at it; the packets of that moment are lost
-//! with the entry that went, and nothing else. The end of a flow may be noted in such an entry: a
-//! newcomer then finds a port free that is not, and costs one connection.
+//! References into arrays stay valid as long as a program runs. An entry of a hash map or of the
+//! flow table may be reused for another key while a program looks at it; the packets of that moment
+//! are lost with the entry that went, and nothing else. The end of a flow may be noted in such an
+//! entry of a hash map: a newcomer then finds a port free that is not, and costs one connection.
 
+mod flows;
 mod global_functions;
 
 use core::ptr;
@@ -20,11 +21,11 @@ use shoal_datapath::{
     Candidates, ClientPort, MacWords, Reason, Side, SnatEvent, Tables,
     abi::{
         ADDRESSES_MAX, ALLOWED_MAX, Address, BACKENDS_MAX, BIG_RING_SIZE, Backend, COUNTERS_MAX,
-        Client, Config, Counter, ENDPOINTS_MAX, Endpoint, EndpointKey, FLOWS_MAX, FRAGMENTS_MAX,
+        Client, Config, Counter, ENDPOINTS_MAX, Endpoint, EndpointKey, FRAGMENTS_MAX,
         FRONTENDS_MAX, Flow, FlowKey, FragmentKey, Frontend, Mark, NODES_MAX, Node, PEERS_MAX,
         PUBLISHED_MAX, Peer, PeerKey, RING_SIZE, Rejection, Request, Ring, SERVICES_MAX,
         SLOW_PATHS_MAX, SNAT_MAX, SNAT_PORTS_MAX, SNAT_UNANSWERED_MAX, Slot, SnatEntry, SnatFlow,
-        SnatKey, UNCONFIRMED, UNCONFIRMED_MAX, UPLINKS_MAX, Uplink, node_hint,
+        SnatKey, UPLINKS_MAX, Uplink, node_hint,
     },
     hash::{big_slot, slot},
 };
@@ -62,11 +63,6 @@ static ENDPOINTS: HashMap<EndpointKey, Endpoint, { ENDPOINTS_MAX as usize }> = H
 #[btf_map]
 static PEERS: HashMap<PeerKey, Peer, { PEERS_MAX as usize }, { BPF_F_NO_PREALLOC as usize }> =
     HashMap::new();
-#[btf_map]
-static FLOWS: LruHashMap<FlowKey, Flow, { FLOWS_MAX as usize }> = LruHashMap::new();
-#[btf_map(name = "BEGINNINGS")]
-static FLOWS_UNCONFIRMED: LruHashMap<FlowKey, Flow, { UNCONFIRMED_MAX as usize }> =
-    LruHashMap::new();
 #[btf_map]
 static FRAGMENTS: LruHashMap<FragmentKey, u32, { FRAGMENTS_MAX as usize }> = LruHashMap::new();
 #[btf_map(name = "OUTSIDE_FLOWS")]
@@ -269,8 +265,7 @@ impl Tables for Maps {
 
     #[inline(always)]
     fn flow(&self, key: &FlowKey) -> Option<&Flow> {
-        // SAFETY: the memory stays; see the header for what it may say.
-        unsafe { FLOWS.get(key).or_else(|| FLOWS_UNCONFIRMED.get(key)) }
+        flows::get(key)
     }
 
     #[inline(always)]
@@ -296,25 +291,12 @@ impl Tables for Maps {
 
     #[inline(always)]
     fn remember(&self, key: &FlowKey, flow: &Flow) -> bool {
-        if flow.client_end & UNCONFIRMED == 0 {
-            FLOWS.insert(key, flow, 0).is_ok()
-        } else {
-            FLOWS_UNCONFIRMED.insert(key, flow, 0).is_ok()
-        }
+        flows::put(key, flow)
     }
 
     #[inline(always)]
     fn end(&self, key: &FlowKey, side: Side, how: u8) {
-        if let Some(flow) = FLOWS.get_ptr_mut(key).or_else(|| FLOWS_UNCONFIRMED.get_ptr_mut(key)) {
-            // SAFETY: the memory stays; see the header for what it may say. Each end has a byte of
-            // its own, and whoever writes it means what it says.
-            unsafe {
-                match side {
-                    Side::Client => (*flow).client_end = how,
-                    Side::Task => (*flow).task_end = how,
-                }
-            }
-        }
+        flows::end(key, side, how);
     }
 
     #[inline(always)]

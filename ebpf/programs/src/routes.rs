@@ -9,6 +9,8 @@ use shoal_datapath::{
     ip::{ETHERTYPE_IPV6, Family as _, V4, V6, is_mapped},
 };
 
+use crate::opaque::opaque;
+
 #[btf_map]
 pub static OTHER_ROUTES: Array<u64, { OTHER_ROUTES_ENTRIES as usize }> = Array::new();
 
@@ -37,13 +39,15 @@ impl FibLookup {
     #[inline(always)]
     pub fn new(family: u8, length: u16, from: u32) -> Self {
         let [low, high] = length.to_ne_bytes();
+        // Constant zeros would be written by a loop, byte by byte.
+        let zero = opaque(0);
         Self {
             family: u64::from_ne_bytes([family, 0, 0, 0, 0, 0, low, high]),
             interface: from,
-            flow: 0,
-            source: [0; 4],
-            destination: [0; 4],
-            rest: [0; 2],
+            flow: zero as u32,
+            source: [zero as u32; 4],
+            destination: [zero as u32; 4],
+            rest: [zero; 2],
         }
     }
 
@@ -85,9 +89,13 @@ impl FibLookup {
 pub fn route_to_node(program: *mut c_void, node: &Address, config: &Config) -> u32 {
     let is_ipv4 = is_mapped(node);
     let mut lookup = FibLookup::new(if is_ipv4 { V4::NUMBER } else { V6::NUMBER }, 0, config.vxlan);
-    (lookup.source, lookup.destination) = (words(&config.address), words(node));
-    if is_ipv4 {
-        (lookup.source[0], lookup.destination[0]) = (lookup.source[3], lookup.destination[3]);
+    for (field, address) in [(&mut lookup.source, &config.address), (&mut lookup.destination, node)]
+    {
+        let [a, b, c, d] = words(address);
+        for (place, word) in field.iter_mut().zip([if is_ipv4 { d } else { a }, b, c, d]) {
+            // SAFETY: it is a reference. Volatile, or two words would be merged and lie askew.
+            unsafe { core::ptr::from_mut(place).write_volatile(word) };
+        }
     }
     lookup.ask(program);
     if lookup.interface == config.vxlan { 0 } else { lookup.interface }

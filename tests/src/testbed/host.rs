@@ -424,7 +424,7 @@ impl Tables for Memory<'_> {
     }
 
     fn find_client_port(&self, key: &FlowKey, flow: &Flow, begins: bool) -> ClientPort {
-        find_client_port(self, key, flow, begins)
+        find_client_port(self, &mut { *key }, flow, begins)
     }
 
     fn find_owner(

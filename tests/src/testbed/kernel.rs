@@ -17,23 +17,25 @@ use aya_log::EbpfLogger;
 use log::{Log, Metadata, Record};
 use parking_lot::Mutex;
 use shoal_datapath::abi::{
-    BIG_RING_SIZE, Client, Config, Counter, EndpointKey, Flow, FlowKey, FragmentKey, Frontend, Mac,
-    Mark, RING_SIZE, Ring, SLOW_PATHS_MAX, Slot, SnatEntry, SnatKey, Stage, UNCONFIRMED, maps,
-    node_hint, programs,
+    BIG_RING_SIZE, Client, Config, Counter, EndpointKey, FLOWS_PER_SET, FragmentKey, Frontend, Mac,
+    Mark, RING_SIZE, Ring, SLOW_PATHS_MAX, Slot, SnatEntry, SnatKey, Stage, maps, node_hint,
+    programs,
 };
 use shoal_datapath::protocol::frontend_index;
 use shoal_datapath::trace::{self, Event, Filter};
 use shoal_datapath::{Action, Reason, Verdict};
 
+use super::flow_maps::{self, Placement};
 use super::host::SEGMENT;
 use super::world::{NOW, World};
 use super::{Case, Hook, Outcome};
 
 /// Hash maps that get [`SHRUNK_ENTRIES`] when the flow table has no more than that. Each case
 /// iterates over their keys, which makes the kernel scan every empty bucket.
-const SHRUNK: [&str; 8] = [
+const SHRUNK: [&str; 9] = [
     maps::PEERS,
     maps::PUBLISHED,
+    maps::FLOWS,
     maps::FLOWS_UNCONFIRMED,
     maps::FRAGMENTS,
     maps::SNAT,
@@ -42,6 +44,8 @@ const SHRUNK: [&str; 8] = [
     maps::ENDPOINTS,
 ];
 const SHRUNK_ENTRIES: u32 = 1_024;
+/// The sets of such a flow table, which each case writes and reads.
+const SHRUNK_SETS: u32 = 4;
 
 /// Where an object is.
 pub fn object(name: &str) -> PathBuf {
@@ -72,6 +76,8 @@ pub struct Loaded {
     ebpf: Ebpf,
     /// What the tables hold.
     world: Option<World>,
+    /// Where flows are put.
+    pub placement: Placement,
     /// The stages that hooks find.
     stages: Vec<Stage>,
     /// What the programs tell, if they do.
@@ -150,14 +156,22 @@ impl Loaded {
         for map in SHRUNK.into_iter().filter(|_| flows <= SHRUNK_ENTRIES) {
             loader.map_max_entries(map, SHRUNK_ENTRIES);
         }
+        let sets = if flows <= SHRUNK_ENTRIES { SHRUNK_SETS } else { flows / FLOWS_PER_SET };
         let test = u32::from(test);
         let ebpf = loader
             .override_global("TEST", &test, true)
             .override_global("NOW", &NOW, true)
-            .map_max_entries(maps::FLOWS, flows)
+            .map_max_entries(maps::FLOW_SETS, sets)
             .load_file(object(name))
             .with_context(|| format!("cannot load ebpf/objects/{name}.o"))?;
-        Ok(Self { ebpf, world: None, stages: Vec::new(), events: None, said: None })
+        Ok(Self {
+            ebpf,
+            world: None,
+            placement: Placement::Sets,
+            stages: Vec::new(),
+            events: None,
+            said: None,
+        })
     }
 
     /// The XDP program, loaded.
@@ -242,9 +256,7 @@ impl Loaded {
         let endpoints = world.endpoints.iter().map(|(mac, endpoint)| (key(mac), *endpoint));
         self.fill_hash(maps::ENDPOINTS, endpoints)?;
         self.fill_hash(maps::PEERS, world.peers.iter().map(|(key, peer)| (*key, *peer)))?;
-        let flows = || world.flows.iter().map(|(key, flow)| (*key, *flow));
-        self.fill_hash(maps::FLOWS, flows().filter(|(_, flow)| !is_unconfirmed(flow)))?;
-        self.fill_hash(maps::FLOWS_UNCONFIRMED, flows().filter(|(_, flow)| is_unconfirmed(flow)))?;
+        flow_maps::fill(&mut self.ebpf, &world.flows, self.placement)?;
         let fragments = world.fragments.iter().map(|(key, ports)| (*key, *ports));
         self.fill_hash(maps::FRAGMENTS, fragments)?;
         let snat = || world.snat.iter().map(|(key, flow)| (*key, *flow));
@@ -377,15 +389,7 @@ impl Loaded {
                 services.insert(u16::try_from(service)?, counter);
             }
         }
-        let mut flows = BTreeMap::new();
-        // Unconfirmed ones last: the others would be found before them.
-        for (map, unconfirmed) in [(maps::FLOWS_UNCONFIRMED, true), (maps::FLOWS, false)] {
-            for entry in self.hash::<FlowKey, Flow>(map)?.iter() {
-                let (key, flow) = entry?;
-                ensure!(is_unconfirmed(&flow) == unconfirmed, "{map} holds {flow:?}");
-                flows.insert(key, flow);
-            }
-        }
+        let flows = flow_maps::read(&mut self.ebpf, self.placement)?;
         let fragments = self.hash::<FragmentKey, u32>(maps::FRAGMENTS)?;
         let fragments = fragments.iter().collect::<Result<BTreeMap<_, _>, _>>()?;
         let snat = self.hash::<SnatKey, SnatEntry>(maps::SNAT)?;
@@ -481,10 +485,6 @@ fn marks(world: &World) -> BTreeMap<u32, [u8; 8]> {
         entries.entry(entry).or_default()[byte] = 1;
     }
     entries
-}
-
-fn is_unconfirmed(flow: &Flow) -> bool {
-    flow.client_end & UNCONFIRMED != 0
 }
 
 /// Loads a program, with the verifier's log on failure.

@@ -13,6 +13,7 @@
 //! hosts, and so are GSO and partial checksums.
 
 pub mod cases;
+pub mod flow_maps;
 pub mod host;
 pub mod kernel;
 pub mod nspp;

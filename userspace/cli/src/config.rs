@@ -11,6 +11,7 @@ mod duration;
 mod environment;
 mod error;
 mod file;
+mod flows;
 mod list;
 mod offers;
 mod setting;
@@ -68,6 +69,8 @@ pub struct Config {
     pub name: Option<String>,
     /// How XDP is attached.
     pub xdp: Xdp,
+    /// Capacity of the flow table. `None`: it follows the host's memory.
+    pub flows_max: Option<u32>,
     /// How answers reach clients of other nodes.
     pub replies: Replies,
     /// Names and patterns of uplinks by which they leave straight in any case.
@@ -175,6 +178,7 @@ pub fn load(
         uplinks: merged.uplink,
         name: merged.name,
         xdp: merged.xdp.unwrap_or_default(),
+        flows_max: merged.flows_max.map(|flows| flows.0),
         replies: merged.replies.unwrap_or_default(),
         dsr_uplinks: merged.dsr_uplink,
         doubts,

@@ -24,6 +24,7 @@ use shoal_datapath::{Candidates, ClientPort, MacWords, Reason, Side, SnatEvent, 
 use shoal_routing::keys::address_bytes;
 
 use crate::error::Error;
+use crate::flow_table::FlowTable;
 use crate::maps::{failed, fd, io_failed, open, sum};
 use crate::net::{Interface, Net};
 use crate::options::Options;
@@ -250,7 +251,7 @@ impl MapReader {
             allowed: self.map(maps::ALLOWED)?,
             rings: self.map(maps::RINGS)?,
             big_rings: self.map(maps::BIG_RINGS)?,
-            flows: [self.map(maps::FLOWS)?, self.map(maps::FLOWS_UNCONFIRMED)?],
+            flows: FlowTable::open(&self.options.pin_dir.join("maps"))?,
             failed: Cell::default(),
         })
     }
@@ -266,8 +267,8 @@ struct Live {
     allowed: LpmTrie<MapData, Client, u32>,
     rings: ArrayOfMaps<MapData, Array<MapData, Ring<RING_SIZE>>>,
     big_rings: ArrayOfMaps<MapData, Array<MapData, Ring<BIG_RING_SIZE>>>,
-    flows: [HashMap<MapData, FlowKey, Flow>; 2],
-    /// A ring that could not be read, which is none that is empty.
+    flows: FlowTable,
+    /// A ring or a flow that could not be read, which is not the same as none.
     failed: Cell<Option<Error>>,
 }
 
@@ -323,7 +324,10 @@ impl Live {
                 task_port: target_port.to_be(),
                 protocol: ip.protocol.number().into(),
             };
-            let found = self.flows.iter().find_map(|map| map.get(&key, 0).ok());
+            let found = self.flows.get(&key).unwrap_or_else(|error| {
+                self.failed.set(Some(error));
+                None
+            });
             found.is_some_and(|flow| (flow.frontend, flow.frontend_port, flow.client_port) == ends)
         })
     }
@@ -392,7 +396,7 @@ impl Tables for Live {
     }
 
     fn find_client_port(&self, key: &FlowKey, flow: &Flow, begins: bool) -> ClientPort {
-        shoal_datapath::find_client_port(self, key, flow, begins)
+        shoal_datapath::find_client_port(self, &mut { *key }, flow, begins)
     }
 
     fn find_owner(&self, _: &mut FlowKey, _: &Flow, _: Candidates, _: bool, _: bool) -> Candidates {

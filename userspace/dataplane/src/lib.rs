@@ -12,6 +12,7 @@ mod clsact;
 mod drivers;
 mod endpoints;
 mod error;
+mod flow_table;
 mod forwarding;
 pub mod inspect;
 mod interfaces;
@@ -44,6 +45,7 @@ mod vlan;
 mod xdp;
 
 pub use error::{Error, LoadError};
+pub use flow_table::FlowTable;
 pub use load::Dataplane;
 pub use lower::WHOLE_EVERY;
 pub use options::{Options, ReplyMode, TcMode, XdpMode};

@@ -13,7 +13,9 @@ use std::sync::Arc;
 
 use nix::sys::resource::{RLIM_INFINITY, Resource, setrlimit};
 use parking_lot::Mutex;
-use shoal_datapath::abi::{ABI_VERSION, Config, DECAP_GSO, RETURN_BY_XDP, maps, programs};
+use shoal_datapath::abi::{
+    ABI_VERSION, Config, DECAP_GSO, FLOWS_PER_SET, RETURN_BY_XDP, maps, programs,
+};
 use shoal_routing::Plan;
 use shoal_routing::keys::address_bytes;
 use tracing::{debug, info};
@@ -90,7 +92,8 @@ impl Dataplane {
         let data_path = choose(&options, &seen, &BTreeSet::new()).data_path?;
         let pins = Pins::open(&options.pin_dir)?;
         let before = Before::find(&pins)?;
-        let result = Self::load_into(&pins, options.clone(), (net, data_path)).await;
+        let forwards = matches!(before, Before::Forwarding(_));
+        let result = Self::load_into(&pins, options.clone(), (net, data_path), forwards).await;
         if result.is_err() {
             // Nothing half-made stays of a first start. What forwarded before forwards on.
             match before {
@@ -103,16 +106,21 @@ impl Dataplane {
         result
     }
 
+    /// * `forwards` - an earlier process has left programs.
     async fn load_into(
         pins: &Pins,
         options: Options,
         (net, data_path): (Net, Interface),
+        forwards: bool,
     ) -> Result<Self, LoadError> {
         let changing_over = make_room(pins)?;
         let mut ebpf = object::load(pins, &options)?;
         let vxlan = vxlan_device(&net, &options).await?;
 
-        let tables = Tables::take(&mut ebpf, &pins.maps())?;
+        let mut tables = Tables::take(&mut ebpf, &pins.maps())?;
+        if !changing_over {
+            tables.flows.enable(forwards)?;
+        }
         let settings = tables.settings.clone();
         settings.change(|held| *held = config(&options, &data_path, &vxlan, held))?;
         let nodes = take(&mut ebpf, maps::NODES)?;
@@ -207,6 +215,7 @@ impl Dataplane {
         loopback::open(&self.pins);
         anew += self.uplinks.attach(&self.net).await?;
         if self.changing_over {
+            self.tables.flows.enable(true)?;
             self.pins.forget_old()?;
             self.changing_over = false;
         }
@@ -228,6 +237,17 @@ impl Dataplane {
         }
     }
 
+    /// Says so if the flow table, which an earlier process made, has not the size that was set.
+    pub(crate) fn flow_table_trouble(&self) -> Option<String> {
+        let (wanted, held) = (self.options.flows_max?, self.tables.flows.capacity());
+        (wanted.next_multiple_of(FLOWS_PER_SET) != held).then(|| {
+            format!(
+                "the flow table holds {held} flows, not {wanted} as flows_max says: it is resized \
+                 at the next reboot"
+            )
+        })
+    }
+
     pub(crate) fn chosen(&self) -> Vec<(String, String)> {
         let tc = self.links.lock().tc().map_or("not attached yet", crate::links::Tc::word);
         let [uplinks, xdp, replies] = self.uplinks.chosen();
@@ -238,6 +258,7 @@ impl Dataplane {
             ("replies", replies),
             ("mtu", self.uplinks.mtu().to_string()),
             ("vxlan", format!("{} port {}", self.vxlan.name, self.options.vxlan_port)),
+            ("flows_max", self.tables.flows.capacity().to_string()),
             ("abi", ABI_VERSION.to_string()),
         ];
         let faults = [

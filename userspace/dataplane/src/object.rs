@@ -20,6 +20,7 @@ use shoal_datapath::abi::{FRAGMENTS_MAX, maps};
 use tracing::{debug, warn};
 
 use crate::error::{Error, LoadError};
+use crate::flow_table;
 use crate::options::Options;
 use crate::pins::Pins;
 
@@ -65,18 +66,21 @@ fn open(pins: &Pins, options: &Options, object: &[u8]) -> Result<Ebpf, LoadError
     for name in maps::ALL {
         loader.map_pin_path(name, pins.maps().join(name));
     }
-    loader.map_max_entries(maps::FLOWS, options.flows_max);
-    loader.map_max_entries(maps::FRAGMENTS, fragments_max(nr_cpus().unwrap_or(1)));
+    let processors = nr_cpus().unwrap_or(1);
+    let [(name, sets), overflow @ ..] = flow_table::sizes(options.flow_capacity());
+    loader.map_max_entries(name, sets);
+    for (name, entries) in overflow.into_iter().chain([(maps::FRAGMENTS, FRAGMENTS_MAX)]) {
+        loader.map_max_entries(name, lru_entries(entries, processors));
+    }
     loader
         .load(object)
         .map_err(|error| LoadError::Feature { feature: "hold the maps", cause: error.into() })
 }
 
-/// Before Linux 6.16, each CPU sets 128 places of such a map aside: of a small one, none
-/// would be left for all.
-fn fragments_max(processors: usize) -> u32 {
-    let each = u32::try_from(processors).unwrap_or(u32::MAX).saturating_mul(512);
-    FRAGMENTS_MAX.max(each)
+/// Before Linux 6.16, each CPU sets 128 entries of an LRU map aside: of a small one, none would be
+/// left for all.
+fn lru_entries(wanted: u32, processors: usize) -> u32 {
+    wanted.max(u32::try_from(processors).unwrap_or(u32::MAX).saturating_mul(512))
 }
 
 /// Makes the directory for this build's programs, and forgets those of others.
@@ -156,9 +160,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_map_of_fragments_has_places_left_beyond_what_processors_set_aside() {
+    fn an_lru_map_has_entries_left_beyond_what_processors_set_aside() {
         for processors in [1, 32, 128, 1_024] {
-            let max = fragments_max(processors);
+            let max = lru_entries(FRAGMENTS_MAX, processors);
             assert!(max >= FRAGMENTS_MAX);
             assert!(max as usize >= 4 * 128 * processors, "{processors} processors");
         }

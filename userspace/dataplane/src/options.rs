@@ -4,8 +4,8 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use ipnetwork::IpNetwork;
-use shoal_datapath::abi::FLOWS_MAX;
 
+use crate::flow_table::default_capacity;
 use crate::net::Interface;
 
 /// Where and how the data plane lives on this node.
@@ -35,8 +35,9 @@ pub struct Options {
     pub dsr_uplinks: Vec<String>,
     /// Networks of the node's addresses that serve published ports; all of the uplinks' if empty.
     pub publish_on: Vec<IpNetwork>,
-    /// Size of the flow table, in flows. A table that is pinned already keeps its size.
-    pub flows_max: u32,
+    /// Capacity of the flow table; by default it follows the host's memory. A table that is pinned
+    /// already keeps its size.
+    pub flows_max: Option<u32>,
 }
 
 impl Options {
@@ -55,8 +56,14 @@ impl Options {
             replies: ReplyMode::Tunnel,
             dsr_uplinks: Vec::new(),
             publish_on: Vec::new(),
-            flows_max: FLOWS_MAX,
+            flows_max: None,
         }
+    }
+
+    /// The capacity of a new flow table.
+    pub(crate) fn flow_capacity(&self) -> u32 {
+        let memory = || nix::sys::sysinfo::sysinfo().map_or(0, |host| host.ram_total());
+        self.flows_max.unwrap_or_else(|| default_capacity(memory()))
     }
 
     /// Name of the VXLAN device.

@@ -1,12 +1,13 @@
-//! The few system calls that no crate wraps: reading maps in batches, deleting from an array of
-//! maps, detaching a pinned link, waiting for a map's events, an interface's driver and offloads,
-//! and work in another network namespace.
+//! The few system calls that no crate wraps: reading maps in batches or by mmap, deleting from an
+//! array of maps, detaching a pinned link, waiting for a map's events, an interface's driver and
+//! offloads, and work in another network namespace.
 
 #![allow(unsafe_code, reason = "bpf(2), ioctl(2) and setns(2) have no safe wrapper for this")]
 
 use std::ffi::{CString, c_char, c_ulong};
 use std::io;
 use std::mem::size_of;
+use std::ops::Deref;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -14,6 +15,7 @@ use std::path::Path;
 use aya::Pod;
 use nix::sched::{CloneFlags, setns};
 use shoal_datapath::abi::Slot;
+use shoal_datapath::flow_table::SharedSet;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
@@ -280,6 +282,41 @@ unsafe fn put_batch(map: BorrowedFd<'_>, keys: &[u32], values: *const u8) -> io:
         libc::syscall(libc::SYS_bpf, MAP_UPDATE_BATCH, &raw mut attr, size_of::<BatchAttr>())
     };
     if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+/// The flow table's sets in this process's address space.
+pub(crate) struct MappedSets(*mut [SharedSet]);
+
+impl MappedSets {
+    /// * `count` - the number of the map's values. The kernel refuses a mapping beyond them.
+    pub(crate) fn new(map: BorrowedFd<'_>, count: u32) -> io::Result<Self> {
+        let (count, access) = (count as usize, libc::PROT_READ | libc::PROT_WRITE);
+        let (anywhere, bytes) = (std::ptr::null_mut(), count * size_of::<SharedSet>());
+        // SAFETY: a new mapping at an address that the kernel chooses replaces nothing.
+        let at =
+            unsafe { libc::mmap(anywhere, bytes, access, libc::MAP_SHARED, map.as_raw_fd(), 0) };
+        if at == libc::MAP_FAILED {
+            return Err(io::Error::last_os_error());
+        }
+        Ok(Self(std::ptr::slice_from_raw_parts_mut(at.cast(), count)))
+    }
+}
+
+impl Deref for MappedSets {
+    type Target = [SharedSet];
+
+    fn deref(&self) -> &[SharedSet] {
+        // SAFETY: the mapping is page-aligned and lives as long as `self`. A set consists of atomic
+        // integers, for which any bytes are valid and which others may write.
+        unsafe { &*self.0 }
+    }
+}
+
+impl Drop for MappedSets {
+    fn drop(&mut self) {
+        // SAFETY: it is the mapping that `new` made, and no reference into it outlives `self`.
+        unsafe { libc::munmap(self.0.cast(), self.0.len() * size_of::<SharedSet>()) };
+    }
 }
 
 /// Nanoseconds since the host's start, without the time that it slept: the clock of the kernel's

@@ -16,14 +16,15 @@ use parking_lot::Mutex;
 use shoal_datapath::Reason;
 use shoal_datapath::abi::{
     Address, BACKENDS_MAX, BIG_RING_SIZE, Backend, Client, Config, Counter, Endpoint, EndpointKey,
-    FRONTENDS_MAX, Flow, FlowKey, Frontend, LEFT_TO_HOST, Mac, Peer, PeerKey, RING_SIZE, SERVES,
-    Slot, SnatEntry, SnatKey, maps,
+    FRONTENDS_MAX, Frontend, LEFT_TO_HOST, Mac, Peer, PeerKey, RING_SIZE, SERVES, Slot, SnatEntry,
+    SnatKey, maps,
 };
 use shoal_datapath::ip::{mapped, unmapped};
 use shoal_routing::Plan;
 use shoal_routing::lower::ProbeResponses;
 
 use crate::error::Error;
+use crate::flow_table::FlowTable;
 use crate::maps::{failed, fd, gone, io_failed, open, remove, sum, take};
 use crate::rings::Rings;
 use crate::sys;
@@ -43,10 +44,8 @@ pub(crate) struct Tables {
     peers: HashMap<MapData, PeerKey, Peer>,
     /// Only to be read here: see `addresses`.
     serving: HashMap<MapData, Address, u32>,
-    /// One that forgets the oldest; aya has one type for both.
-    flows: HashMap<MapData, FlowKey, Flow>,
-    flows_unconfirmed: HashMap<MapData, FlowKey, Flow>,
-    /// Of the same kind.
+    pub(crate) flows: FlowTable,
+    /// LRU maps; aya has one type for both kinds.
     snat: HashMap<MapData, SnatKey, SnatEntry>,
     snat_unanswered: HashMap<MapData, SnatKey, SnatEntry>,
     published: HashMap<MapData, u64, u16>,
@@ -95,8 +94,7 @@ impl Tables {
             endpoints: take(ebpf, maps::ENDPOINTS)?,
             peers: take(ebpf, maps::PEERS)?,
             serving: open(&pins.join(maps::ADDRESSES), maps::ADDRESSES)?,
-            flows: take(ebpf, maps::FLOWS)?,
-            flows_unconfirmed: take(ebpf, maps::FLOWS_UNCONFIRMED)?,
+            flows: FlowTable::open(pins)?,
             snat: take(ebpf, maps::SNAT)?,
             snat_unanswered: take(ebpf, maps::SNAT_UNANSWERED)?,
             published: take(ebpf, maps::PUBLISHED)?,
@@ -274,24 +272,8 @@ impl Tables {
 
     /// Forgets all flows of these tasks, by network and address, and says how many there were.
     pub(crate) fn drop_flows(&mut self, tasks: &BTreeSet<(u32, Address)>) -> Result<usize, Error> {
-        let mut dropped = 0;
-        let both = [
-            (&mut self.flows_unconfirmed, maps::FLOWS_UNCONFIRMED),
-            (&mut self.flows, maps::FLOWS),
-        ];
-        for (map, name) in both {
-            let mut theirs = Vec::new();
-            sys::walk_hash::<FlowKey, Flow>(map.map().fd().as_fd(), |keys, _| {
-                // By IPv6, too: that address ends in the IPv4 one.
-                let task = |key: &FlowKey| (key.protocol >> 8, mapped(unmapped(&key.task)));
-                let gone = |key: &&FlowKey| tasks.contains(&task(key));
-                theirs.extend(keys.iter().filter(gone));
-            })
-            .map_err(io_failed(name))?;
-            theirs.iter().try_for_each(|flow| remove(map, flow, name))?;
-            dropped += theirs.len();
-        }
-        Ok(dropped)
+        // By IPv6, too: that address ends in the IPv4 one.
+        self.flows.remove(|key| tasks.contains(&(key.protocol >> 8, mapped(unmapped(&key.task)))))
     }
 
     /// Forgets all flows of these tasks to external networks, and says how many there were.

@@ -8,7 +8,9 @@ use std::fs;
 use std::path::Path;
 
 use aya::maps::{Array, MapData, MapInfo};
-use shoal_datapath::abi::{ABI_VERSION, Config, Flow, FlowKey, SnatEntry, SnatFlow, SnatKey, maps};
+use shoal_datapath::abi::{
+    ABI_VERSION, Config, Flow, FlowKey, FlowSet, FlowShape, SnatEntry, SnatFlow, SnatKey, maps,
+};
 use tracing::warn;
 
 use crate::clsact::clsact_handle;
@@ -22,7 +24,9 @@ use crate::pins::Pins;
 /// The maps of flows, with the bytes of a key and of a value. No plan could fill them again, and a
 /// flow that has not the first port that it would get does not come back with its next packet. So
 /// they pass from release to release, and one whose entries change their meaning needs a new name.
-const FLOW_MAPS: [(&str, [usize; 2]); 6] = [
+const FLOW_MAPS: [(&str, [usize; 2]); 8] = [
+    (maps::FLOW_SETS, [size_of::<u32>(), size_of::<FlowSet>()]),
+    (maps::FLOW_SHAPE, [size_of::<u32>(), size_of::<FlowShape>()]),
     (maps::FLOWS, [size_of::<FlowKey>(), size_of::<Flow>()]),
     (maps::FLOWS_UNCONFIRMED, [size_of::<FlowKey>(), size_of::<Flow>()]),
     (maps::SNAT, [size_of::<SnatKey>(), size_of::<SnatEntry>()]),

@@ -11,7 +11,7 @@ pub const FINISHED: u8 = 1;
 pub const CLOSED: u8 = 2;
 
 /// Mark beside one of these, at the client's end: its first packet is all that came. Such a flow is
-/// in `FLOWS_UNCONFIRMED`, and comes to `FLOWS` with its second packet.
+/// evicted before any that is confirmed.
 pub const UNCONFIRMED: u8 = 0x80;
 /// Mark there, too: replies go back through the ingress node, never by direct server return. The
 /// client may be behind an interface that only that node has, or has retransmitted its SYN.
@@ -23,8 +23,7 @@ pub const NODE_LOCAL: u8 = 0x20;
 /// in the [inner source MAC](super::PREVIOUS_OWNERS_MAC) and in [`Request`](super::Request), too.
 pub const INGRESS_MARKS: u8 = VIA_INGRESS | NODE_LOCAL;
 
-/// Key of `FLOWS` and `FLOWS_UNCONFIRMED`: a flow as the task sees it. Aligned, so that programs
-/// write it in words.
+/// Key of the flow table: a flow as the task sees it. Aligned, so that programs write it in words.
 #[repr(C, align(8))]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct FlowKey {
@@ -41,7 +40,7 @@ pub struct FlowKey {
     pub protocol: u32,
 }
 
-/// Value of `FLOWS` and `FLOWS_UNCONFIRMED`: what the client addressed, and the way back to it.
+/// Value of the flow table: what the client addressed, and the way back to it.
 #[repr(C, align(8))]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Flow {

@@ -32,9 +32,13 @@ pub mod maps {
     pub const ENDPOINTS: &str = "ENDPOINTS";
     /// What the addresses of overlay networks stand for.
     pub const PEERS: &str = "PEERS";
-    /// Remembered flows.
+    /// The sets of the [flow table](crate::flow_table).
+    pub const FLOW_SETS: &str = "FLOW_SETS";
+    /// How keys map to them.
+    pub const FLOW_SHAPE: &str = "FLOW_SHAPE";
+    /// Overflow: confirmed flows whose set was full.
     pub const FLOWS: &str = "FLOWS";
-    /// Flows of which only the first packet came.
+    /// Overflow: unconfirmed and ended ones.
     pub const FLOWS_UNCONFIRMED: &str = "BEGINNINGS";
     /// Ports of packets in several parts.
     pub const FRAGMENTS: &str = "FRAGMENTS";
@@ -63,10 +67,12 @@ pub mod maps {
     pub const STAGES: &str = "STAGES";
     /// What a hook tells a stage, per CPU.
     pub const HANDOVER: &str = "HANDOVER";
+    /// The key of a search for a client's port, per CPU.
+    pub const SEARCHED: &str = "SEARCHED";
     /// Why a packet is rejected, per CPU.
     pub const REJECTION: &str = "REJECTION";
     /// All of them.
-    pub const ALL: [&str; 29] = [
+    pub const ALL: [&str; 32] = [
         FRONTENDS,
         ADDRESSES,
         UPLINKS,
@@ -80,6 +86,8 @@ pub mod maps {
         SLOW_PATHS,
         ENDPOINTS,
         PEERS,
+        FLOW_SETS,
+        FLOW_SHAPE,
         FLOWS,
         FLOWS_UNCONFIRMED,
         FRAGMENTS,
@@ -95,6 +103,7 @@ pub mod maps {
         PROBES,
         STAGES,
         HANDOVER,
+        SEARCHED,
         REJECTION,
     ];
 }

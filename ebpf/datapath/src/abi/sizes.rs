@@ -44,10 +44,10 @@ pub const SLOW_PATHS_MAX: u32 = 4_096;
 /// For how many milliseconds single packets follow a GRO one to the VXLAN device: more than a
 /// tick of any kernel's coarse clock.
 pub const SLOW_PATH_MS: u32 = 16;
-/// Flows of which one packet came. A flood of such pushes out nobody but its like.
-pub const UNCONFIRMED_MAX: u32 = 65_536;
-/// Default size of the flow table at the backend node; the daemon may choose another.
-pub const FLOWS_MAX: u32 = 524_288;
+/// Flows that count as the capacity of a set. At that load, 3.4 % of all flows find theirs full.
+pub const FLOWS_PER_SET: u32 = 12;
+/// The least size of each overflow map. The daemon sizes these maps and `FLOW_SETS` at load time.
+pub const OVERFLOW_MIN: u32 = 8_192;
 
 /// Egress flows that were answered.
 pub const SNAT_MAX: u32 = 131_072;

@@ -204,17 +204,15 @@ fn later_alternates() -> Vec<Case> {
             port(last),
         ),
         delivered("and when one of them is forgotten", &[at_alternate(1, own)], ACK, port(1)),
+        delivered("or all of them", &[at_alternate(last, own)], ACK, port(last)),
         delivered(
-            "a search ends at the second port without a flow",
-            &[at_alternate(2, own)],
-            ACK,
+            "a SYN's search ends at the first unused alternate",
+            &[at_alternate(1, own)],
+            SYN,
             40_000,
         )
         .remembers(own)
         .counts(Reason::FlowNew),
-        delivered("that of a SYN at the first", &[at_alternate(1, own)], SYN, 40_000)
-            .remembers(own)
-            .counts(Reason::FlowNew),
         delivered(
             "a stray segment gets the first free port",
             &behind(2, ended, &[live]),

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use clap::ValueEnum;
 
 use super::duration::Span;
+use super::flows::Flows;
 use super::size::Size;
 use super::{Advertise, ConfigError, ImagePull, IpOrInterface, LogFormat, Replies, Runtime, Xdp};
 
@@ -44,6 +45,7 @@ from_text! {
         .map_err(|_| "expected tunnel, dsr or auto".to_owned());
     ImagePull => |text| <ImagePull as ValueEnum>::from_str(text, false)
         .map_err(|_| "expected always or missing".to_owned());
+    Flows => str::parse;
     Size => str::parse;
     Span => str::parse;
     Runtime => |text| <Runtime as ValueEnum>::from_str(text, false)

@@ -11,6 +11,7 @@ use super::choices::{ImagePull, LogFormat, Replies, Runtime, Xdp};
 use super::duration::Span;
 use super::environment::Environment;
 use super::error::ConfigError;
+use super::flows::Flows;
 use super::list::List;
 use super::setting::{Setting, help};
 use super::size::Size;
@@ -140,6 +141,9 @@ settings! {{
     name: String, "SHOAL_NAME", "NAME", "the hostname";
     /// XDP attach mode on the uplinks.
     xdp: Xdp, "SHOAL_XDP", "MODE", "auto";
+    /// Capacity of the flow table, in connections to this node's tasks. A change takes effect at
+    /// the next reboot.
+    flows_max: Flows, "SHOAL_FLOWS_MAX", "NUMBER", "32,768 for each GiB of memory";
     /// Return path for responses from this node's tasks to clients that connected to another node,
     /// the ingress node.
     replies: Replies, "SHOAL_REPLIES", "MODE", "tunnel";

@@ -65,6 +65,17 @@ fn images_of_tasks_stay_a_week_after_their_last_use_unless_somebody_says_otherwi
 }
 
 #[test]
+fn the_flow_table_has_a_size_within_its_limits() {
+    let (_dir, path) = with_file("flows_max = 4_000_000");
+    let config = load(Flags::default(), None, Some(&path), &Environment(&nothing)).unwrap();
+    assert_eq!(config.flows_max, Some(4_000_000));
+    let text = "configuration file FILE: line 1: expected a number of flows from 1024 to 16777216";
+    for flows in ["0", "-1", "16777217"] {
+        assert_eq!(error(&format!("flows_max = {flows}")), text);
+    }
+}
+
+#[test]
 fn the_socket_follows_the_same_order() {
     let (_dir, path) = with_file("socket = '/f.sock'");
     let set = |name: &str| (name == "SHOAL_SOCKET").then(|| OsString::from("/e.sock"));
@@ -154,6 +165,7 @@ fn the_file_of_the_package_names_every_setting_with_its_default() {
         api_socket: said.api_socket.clone(),
         api_group: said.api_group.clone(),
         api_addr: said.api_addr,
+        flows_max: said.flows_max,
         ..default
     };
     assert_eq!(said, examples);
@@ -168,6 +180,7 @@ fn the_defaults_that_help_and_reference_tell_hold() {
         "data_path_addr",
         "data_path_allow",
         "name",
+        "flows_max",
         "api_group",
         "uplink",
         "publish_on",

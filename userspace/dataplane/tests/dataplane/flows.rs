@@ -6,12 +6,11 @@ use std::net::{Ipv4Addr, SocketAddrV4, TcpStream, UdpSocket};
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::time::Instant;
 
-use crate::common::cluster::{Cluster, RESPONSE_TIMEOUT, counted, line, node};
-use crate::common::{Host, PORT, pinned, task};
-use aya::maps::{HashMap, MapData};
+use crate::common::cluster::{Cluster, Command, RESPONSE_TIMEOUT, counted, line, node};
+use crate::common::{Host, PORT, task};
 use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, SockaddrIn, sockopt};
-use shoal_datapath::abi::{Flow, FlowKey, maps};
-use shoal_dataplane::{TcMode, XdpMode};
+use shoal_datapath::abi::UNCONFIRMED;
+use shoal_dataplane::{FlowTable, TcMode, XdpMode};
 
 /// Connects from a port that other connections of the client may have, too.
 fn connect_from(port: u16, to: Ipv4Addr) -> TcpStream {
@@ -69,33 +68,31 @@ fn one_client_port_holds_a_connection_through_each_node() {
     cluster.no_checksum_errors();
 }
 
-/// One of a node's tables of flows.
-fn held(host: &Host, table: &str) -> HashMap<MapData, FlowKey, Flow> {
-    pinned(host.pin_dir(), table).try_into().unwrap()
+/// How many flows of a node's sets are confirmed, and how many are not.
+fn held(host: &Host) -> (usize, usize) {
+    let flows = FlowTable::open(&host.pin_dir().join("maps")).unwrap().flows_in_sets().unwrap();
+    let confirmed = flows.iter().filter(|(_, flow)| flow.client_end & UNCONFIRMED == 0).count();
+    (confirmed, flows.len() - confirmed)
 }
 
 #[test]
 fn a_flood_of_unconfirmed_flows_pushes_out_no_flow_that_goes_on() {
     needs_root!();
     let cluster = Cluster::with(1, &[task(7, 1)], |options| {
-        (options.xdp, options.flows_max) = (XdpMode::Native, 1_024);
+        (options.xdp, options.flows_max) = (XdpMode::Native, Some(1_024));
     });
     cluster.client.run(|| {
         let mut streams: Vec<TcpStream> =
             (0..16).map(|port| connect_from(39_000 + port, node(1))).collect();
         streams.iter_mut().for_each(|stream| drop(line(stream).unwrap()));
         streams.iter_mut().for_each(|stream| echoes(stream, "before"));
-        let known = held(&cluster.hosts[0], maps::FLOWS).keys().count();
-        assert_eq!(known, 16);
+        assert_eq!(held(&cluster.hosts[0]), (16, 0));
         // Ten times as many as there is room for, each from another port.
         for port in 1_024..11_264 {
             let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).unwrap();
             socket.send_to(b"?", (node(1), PORT)).unwrap();
         }
-        let host = &cluster.hosts[0];
-        let unconfirmed = held(host, maps::FLOWS_UNCONFIRMED).keys().count();
-        assert!(unconfirmed > 10_000, "{unconfirmed} first packets arrived");
-        assert_eq!(held(host, maps::FLOWS).keys().count(), 16);
+        assert_eq!(held(&cluster.hosts[0]), (16, 86 * 15 - 16), "all 86 sets are full");
         streams.iter_mut().for_each(|stream| echoes(stream, "after"));
     });
     cluster.no_checksum_errors();
@@ -120,4 +117,18 @@ fn a_client_port_goes_from_node_to_node_when_its_connection_ended() {
     assert_eq!((sum("flow_alternate"), sum("flow_clash")), (0, 0));
     assert_eq!(sum("flow_new") + sum("flow_moved"), 20);
     cluster.no_checksum_errors();
+}
+
+#[test]
+fn the_flows_of_an_ended_task_leave_their_sets_and_no_others() {
+    needs_root!();
+    let cluster = Cluster::with(1, &[task(7, 1), task(8, 1)], |_| {});
+    let mut streams: Vec<TcpStream> =
+        cluster.client.run(|| (39_000..39_040).map(|port| connect_from(port, node(1))).collect());
+    let is_of_eight = |stream: &mut TcpStream| line(stream).unwrap().starts_with("task8");
+    let of_eight = streams.iter_mut().map(is_of_eight).filter(|is| *is).count();
+    assert!((1..40).contains(&of_eight), "{of_eight}");
+    assert_eq!(held(&cluster.hosts[0]), (40, 0));
+    cluster.daemons[0].ask(Command::Detach("task7".into()));
+    assert_eq!(held(&cluster.hosts[0]), (of_eight, 0));
 }

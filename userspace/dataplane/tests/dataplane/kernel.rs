@@ -304,7 +304,14 @@ fn maps_of_another_release_forward_until_the_first_plan() {
         config.set(0, Config { abi: old.abi + 1, ..old }, 0).unwrap();
         let (forwarding, answering) = (programs_on("eth0"), programs_on("shvtask7"));
         let flows = || {
-            let all = [maps::FLOWS, maps::FLOWS_UNCONFIRMED, maps::SNAT, maps::SNAT_UNANSWERED];
+            let all = [
+                maps::FLOW_SETS,
+                maps::FLOW_SHAPE,
+                maps::FLOWS,
+                maps::FLOWS_UNCONFIRMED,
+                maps::SNAT,
+                maps::SNAT_UNANSWERED,
+            ];
             let pins = all.map(|name| host.pin_dir().join("maps").join(name));
             pins.map(|pin| aya::maps::MapInfo::from_pin(pin).unwrap().id())
         };

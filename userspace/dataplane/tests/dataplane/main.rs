@@ -11,6 +11,7 @@ mod flows;
 mod gro;
 mod health;
 mod hostile;
+mod idle;
 mod kernel;
 mod mesh;
 mod ports;

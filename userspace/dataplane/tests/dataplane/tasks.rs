@@ -183,9 +183,10 @@ fn a_task_whose_namespace_died_leaves_nothing() {
 }
 
 #[test]
-fn the_flows_of_an_ended_task_are_forgotten_and_no_others() {
+fn the_overflowed_flows_of_an_ended_task_are_forgotten_and_no_others() {
     needs_root!();
-    let host = Host::alone();
+    let mut host = Host::alone();
+    host.options.flows_max = Some(1 << 19);
     // Far more than are read in one go.
     const EACH: u16 = 10_000;
     let [seven, eight, stranger] = [7, 8, 9].map(|number| task(number, 1).link());

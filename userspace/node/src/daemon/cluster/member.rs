@@ -56,6 +56,7 @@ impl Cluster {
                 Replies::Dsr => ReplyMode::Dsr,
                 Replies::Auto => ReplyMode::Auto,
             },
+            flows_max: config.flows_max,
             dsr_uplinks: config.dsr_uplinks.clone(),
             data_path_allow: config.data_path_allow.clone(),
             publish_on: config.publish_on.clone(),

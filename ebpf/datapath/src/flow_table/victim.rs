@@ -1,0 +1,96 @@
+//! Chooses the entry that a new flow replaces.
+//!
+//! The headers are reduced to bit masks without a branch. A branch for each entry would be
+//! mispredicted, and the verifier would follow all 2^15 paths.
+
+use super::{
+    Set, Way,
+    header::{Class, Header, LONGEST, Tick},
+};
+use crate::abi::WAYS;
+
+/// Entries that ended or are unconfirmed, and have not expired, are evicted only where a set has so
+/// many. With fewer, each new flow would evict the handshake before it.
+const WEAK_MIN: u32 = 4;
+
+/// More ticks than any live entry has left. One is added for a CPU whose reading of the clock is
+/// older than the entry's last packet.
+const EXPIRED: u32 = LONGEST + 2;
+
+/// The entry to replace; `None` if the flow belongs in the overflow maps.
+///
+/// * `home` - preferred among equals, because lookups try it first.
+#[inline(always)]
+pub(super) fn choose<S: Set>(set: &S, home: Way, now: Tick) -> Option<(Way, Header)> {
+    let header = set.header(home);
+    if header == Header::FREE
+        || header.class() == Class::Ended as u32 && header.remaining(now) >= EXPIRED
+    {
+        return Some((home, header));
+    }
+    let mut masks = 0;
+    for way in Way::all() {
+        masks = masks << 1 | properties::<S>(set.header(way), now);
+    }
+    let mask = |property: u32| (masks >> (16 * property) & 0x7fff) as u32;
+    let (free, expired, odd, strong) = (mask(0), mask(1), mask(2), mask(3));
+    let weak = !strong & 0x7fff;
+    let ended = weak & !odd;
+    let candidates = if free | expired & ended != 0 {
+        free | expired & ended
+    } else if expired & weak != 0 {
+        expired & weak
+    } else if expired != 0 {
+        expired
+    } else if weak.count_ones() < WEAK_MIN {
+        return None;
+    } else if ended != 0 {
+        ended
+    } else {
+        weak
+    };
+    // The last way has the lowest bit. Starting at the home spreads evictions over the set.
+    let from_home = candidates >> (WAYS - home.0) << (WAYS - home.0);
+    let way = Way(WAYS - lowest_bit(if from_home == 0 { candidates } else { from_home }));
+    // Another CPU may have put a live flow there since the masks were made.
+    let header = set.header(way);
+    (header.class() <= Class::Unconfirmed as u32 || header.remaining(now) >= EXPIRED)
+        .then_some((way, header))
+}
+
+/// One bit in each quarter: the entry is free, it has expired, and the two bits of its class.
+#[inline(always)]
+fn properties<S: Set>(header: Header, now: Tick) -> u64 {
+    let is_less = |a: u32, b: u32| S::opaque(u64::from(a).wrapping_sub(b.into())) >> 63;
+    let class = u64::from(header.class());
+    is_less(header.0, 1)
+        | is_less(EXPIRED - 1, header.remaining(now)) << 16
+        | (class & 1) << 32
+        | (class & 2) << 47
+}
+
+/// `trailing_zeros` of 16 bits, for which BPF has no instruction: a de Bruijn sequence.
+#[inline(always)]
+const fn lowest_bit(mask: u32) -> u32 {
+    const SEQUENCE: u32 = 0x09af;
+    const POSITIONS: u64 = {
+        let (mut positions, mut bit) = (0, 0);
+        while bit < 16 {
+            positions |= bit << (4 * (SEQUENCE << bit >> 12 & 15));
+            bit += 1;
+        }
+        positions
+    };
+    let index = ((mask & mask.wrapping_neg()) * SEQUENCE) >> 12 & 15;
+    (POSITIONS >> (4 * index) & 15) as u32
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_lowest_bit_is_found_in_every_mask() {
+        for mask in 1..=0xffff_u32 {
+            assert_eq!(super::lowest_bit(mask), mask.trailing_zeros());
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! What the flow table evicts, and what it keeps while several threads write.
+
+use std::thread;
+
+use shoal_datapath::Side;
+use shoal_datapath::abi::{CLOSED, FINISHED, Flow, FlowKey, FlowShape, UNCONFIRMED, WAYS};
+use shoal_datapath::flow_table::{Access, Location, Place, Set as _, SharedSet, Tick};
+
+const TCP: u32 = 6;
+const UDP: u32 = 17;
+/// Ticks, rounded up.
+const MINUTE: u32 = 14;
+const HOUR: u32 = 839;
+
+struct Table {
+    shape: FlowShape,
+    sets: Vec<SharedSet>,
+}
+
+fn key(protocol: u32, number: u32) -> FlowKey {
+    let client = (0xffff_0a00_0000 | u128::from(number >> 16)).to_be_bytes();
+    FlowKey { client, client_port: (number & 0xffff) as u16, protocol, ..FlowKey::default() }
+}
+
+/// A value that belongs to this key alone.
+fn flow(key: &FlowKey, client_end: u8) -> Flow {
+    Flow { frontend: key.client, client_port: key.client_port, client_end, ..Flow::default() }
+}
+
+impl Table {
+    fn new(sets: u32) -> Self {
+        let seed = |n: usize| (n as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_pow(3);
+        let seeds = std::array::from_fn(|n| [seed(2 * n), seed(2 * n + 1)]);
+        let shape = FlowShape { seeds, sets, overflow_until: 0 };
+        Self { shape, sets: (0..sets).map(|_| SharedSet::default()).collect() }
+    }
+
+    fn at<'a>(&'a self, key: &'a FlowKey, now: u32) -> Access<'a, SharedSet> {
+        let place = Place::of(key, &self.shape);
+        let set = &self.sets[place.set(&self.shape).expect("it has sets") as usize];
+        Access { set, key, place, now: Tick(now) }
+    }
+
+    /// False if it overflows.
+    fn put(&self, key: FlowKey, client_end: u8, now: u32) -> bool {
+        self.at(&key, now).store(&flow(&key, client_end)) != Location::Overflow
+    }
+
+    fn get(&self, key: FlowKey) -> Option<Flow> {
+        let access = self.at(&key, 0);
+        access.find().map(|(way, _)| access.set.flow(way))
+    }
+
+    fn count(&self, protocol: u32, numbers: std::ops::Range<u32>) -> usize {
+        numbers.filter(|number| self.get(key(protocol, *number)).is_some()).count()
+    }
+
+    /// One set, full of connections.
+    fn full(now: u32) -> Self {
+        let table = Self::new(1);
+        assert!((0..WAYS).all(|number| table.put(key(TCP, number), 0, now)));
+        table
+    }
+}
+
+#[test]
+fn a_set_of_live_connections_overflows_and_says_so_for_as_long_as_they_may_be_idle() {
+    let table = Table::full(10);
+    let stranger = key(TCP, 99);
+    let touch = |now| table.at(&stranger, now).touch(&table.shape);
+    assert_eq!(touch(10), Location::Missing);
+    assert!(!table.put(stranger, 0, 10 + 38 * HOUR));
+    assert_eq!(table.count(TCP, 0..WAYS), 15);
+    assert_eq!([touch(76 * HOUR), touch(78 * HOUR)], [Location::Overflow, Location::Missing]);
+}
+
+#[test]
+fn only_the_connection_that_was_silent_for_39_hours_makes_room() {
+    // Also where the clock's field in a header wraps.
+    for start in [0, (1 << 19) - HOUR, u32::MAX / 2] {
+        for silent in 0..WAYS {
+            let table = Table::full(start);
+            for number in (0..WAYS).filter(|number| *number != silent) {
+                table.at(&key(TCP, number), start + 20 * HOUR).touch(&table.shape);
+            }
+            assert!(table.put(key(TCP, 99), 0, start + 40 * HOUR));
+            assert_eq!((table.get(key(TCP, silent)), table.count(TCP, 0..WAYS)), (None, 14));
+        }
+    }
+}
+
+#[test]
+fn a_reading_of_the_clock_that_is_a_tick_old_evicts_no_connection() {
+    assert!(!Table::full(11).put(key(TCP, 99), 0, 10));
+}
+
+#[test]
+fn a_udp_flow_makes_room_after_three_minutes() {
+    let table = Table::new(1);
+    assert!((0..WAYS).all(|number| table.put(key(UDP, number), 0, 0)));
+    assert!(!table.put(key(TCP, 0), 0, 3 * MINUTE));
+    assert!(table.put(key(TCP, 0), 0, 3 * MINUTE + 1));
+}
+
+#[test]
+fn ended_flows_go_before_unconfirmed_ones_and_a_few_of_either_get_their_time() {
+    let table = Table::full(0);
+    (0..2).for_each(|number| assert!(table.put(key(TCP, number), UNCONFIRMED, 0)));
+    table.at(&key(TCP, 2), 0).end(&table.shape, Side::Client, CLOSED);
+    assert!(!table.put(key(TCP, 90), 0, 0), "three are too few");
+    table.at(&key(TCP, 3), 0).end(&table.shape, Side::Client, FINISHED);
+    assert!(!table.put(key(TCP, 90), 0, 0), "a half-closed connection lives");
+    table.at(&key(TCP, 3), 0).end(&table.shape, Side::Task, FINISHED);
+    assert!(table.put(key(TCP, 90), 0, 0));
+    assert_eq!((table.count(TCP, 0..2), table.count(TCP, 2..4)), (2, 1));
+    assert!((91..94).all(|number| table.put(key(TCP, number), 0, 3)), "they have expired");
+    assert_eq!((table.count(TCP, 0..4), table.count(TCP, 4..WAYS)), (0, 11));
+}
+
+#[test]
+fn at_its_capacity_a_table_overflows_by_less_than_its_overflow_maps_hold() {
+    let table = Table::new(4_096);
+    let flows = 12 * 4_096;
+    let overflowed = (0..flows).filter(|number| !table.put(key(TCP, *number), 0, 0)).count();
+    assert!((1_400..2_000).contains(&overflowed), "3.4 % of them are 1,671, not {overflowed}");
+    assert_eq!(table.count(TCP, 0..flows), flows as usize - overflowed);
+}
+
+#[test]
+fn writers_in_one_set_lose_no_connection_and_mix_no_entries() {
+    let table = Table::new(1);
+    assert!((0..4).all(|number| table.put(key(TCP, number), 0, 0)));
+    thread::scope(|scope| {
+        for writer in 1..=4 {
+            let table = &table;
+            scope.spawn(move || {
+                for number in 0..20_000 {
+                    let key = key(TCP, writer << 16 | number);
+                    if table.put(key, UNCONFIRMED, 0) && table.put(key, 0, 0) {
+                        assert_eq!(table.get(key), Some(flow(&key, 0)));
+                        table.at(&key, 0).end(&table.shape, Side::Client, CLOSED);
+                    }
+                }
+            });
+        }
+    });
+    assert_eq!(table.count(TCP, 0..4), 4);
+    let flows: Vec<_> = table.sets[0].flows().collect();
+    assert!(flows.iter().all(|(key, it)| *it == flow(key, it.client_end)), "{flows:?}");
+    assert_eq!(flows.iter().filter(|(_, flow)| flow.client_end == 0).count(), 4);
+}
