@@ -1,4 +1,4 @@
-//! The programs for the kernel: `shoal.o`, `traced.o` and `bench.o` in `ebpf/objects`.
+//! The programs for the kernel: the objects in `ebpf/objects`.
 //!
 //! They come with the source, so that only who changes `ebpf` needs their compiler: one whose
 //! sysroot holds the library's source, since nobody ships `core` for the BPF target. The first that
@@ -21,9 +21,9 @@ use crate::{made_from, setup};
 
 /// Where the objects are.
 const OBJECTS: &str = "ebpf/objects";
-/// The datapath, the same programs that tell what they do, and what tests and benchmarks load
-/// beside it.
-const NAMES: [&str; 3] = ["shoal", "traced", "bench"];
+/// The datapath, the same programs that tell what they do, the XDP root program, and what
+/// benchmarks load beside them.
+const NAMES: [&str; 4] = ["shoal", "traced", "root", "bench"];
 /// What the objects were built from, and by whom.
 const MADE_FROM: &str = "ebpf/objects/made-from";
 /// How much stack the programs take.
@@ -281,6 +281,7 @@ fn compile(root: &Path, compiler: &Compiler) -> Result<Vec<(&'static str, PathBu
     keep("shoal", "traced")?;
     build_programs(root, &intermediate, compiler, &[])?;
     keep("shoal", "shoal")?;
+    keep("root", "root")?;
     keep("bench", "bench")?;
     let seconds = started.elapsed().as_secs_f32();
     eprintln!("ebpf: programs built by {compiler} in {seconds:.1} s");

@@ -24,7 +24,7 @@ pub use self::{
 
 /// Grows with every change to this module; kept in [`Config::abi`] so that a daemon recognises the
 /// maps of another release.
-pub const ABI_VERSION: u32 = 34;
+pub const ABI_VERSION: u32 = 35;
 
 const _: () = {
     assert!(size_of::<Frontend>() == 12);
@@ -34,6 +34,7 @@ const _: () = {
     assert!((1 + PREVIOUS_OWNERS) * BACKEND_BITS as usize <= 64);
     assert!(size_of::<Backend>() == 26);
     assert!(size_of::<Node>() == 44);
+    assert!(size_of::<NextHop>() == 56);
     assert!(size_of::<Endpoint>() == 48);
     assert!(size_of::<PeerKey>() == 24);
     assert!(size_of::<Peer>() == 8);

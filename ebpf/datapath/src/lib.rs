@@ -60,6 +60,7 @@ mod l3_tc;
 mod mesh_tc;
 mod names_tc;
 mod nat;
+pub mod next_hop;
 mod overlay_tc;
 mod owner_search;
 pub mod packet;

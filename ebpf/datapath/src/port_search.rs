@@ -3,7 +3,8 @@
 //!
 //! Alternates are tried in turn, as in a hash table with open addressing. A new connection's
 //! search ends at the first that is unused. The flows that an open one has passed may have been
-//! evicted since, so its search tries them all.
+//! evicted since, so its search tries them all. The flow table notes where alternates were handed
+//! out, and all other searches end at the client's own port if that is free.
 
 use crate::{
     ClientPort, Tables,
@@ -28,17 +29,21 @@ pub fn find_client_port<T: Tables>(
     #[expect(clippy::range_plus_one, reason = "an inclusive range takes one more register")]
     for turn in 0..ALTERNATE_PORTS + 1 {
         let found = ClientPort::of(asked, tables.flow(asked), flow);
-        if found.is_known(false) {
-            return found;
-        }
-        if found.is_free() && !best.is_free() {
+        if found.is_known(false) || found.is_free() && !best.is_free() {
             best = found;
         }
-        // Not at its own port: a retransmitted SYN may have got an alternate while that was taken.
-        if begins && turn > 0 && found.is_unused() {
+        let is_last = || match turn {
+            0 => found.is_free() && !tables.may_have_alternate(asked),
+            _ => begins && found.is_unused(),
+        };
+        if found.is_known(false) || is_last() {
             break;
         }
         asked.client_port = alternate_port(flow, turn);
+    }
+    if best.port() != flow.client_port {
+        asked.client_port = flow.client_port;
+        tables.note_alternate(asked);
     }
     best
 }

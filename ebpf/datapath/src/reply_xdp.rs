@@ -19,7 +19,9 @@ use crate::{
 /// for all other packets, and where the kernel does not know the way.
 #[inline(always)] // one caller
 pub(crate) fn return_reply<P: Frame, T: Tables>(packet: &mut P, tables: &T) -> bool {
-    if sender::at_uplink(packet, tables).is_none() || !may_bypass_device(packet) {
+    // First, so that requests pay for no lookup here.
+    let is_reply = packet.head::<50>().is_some_and(|head| vni(head) == VNI_RETURN);
+    if !is_reply || sender::at_uplink(packet, tables).is_none() || !may_bypass_device(packet) {
         return false;
     }
     let Some(config) = tables.config().filter(|config| config.flags & RETURN_BY_XDP != 0) else {
@@ -41,7 +43,7 @@ pub(crate) fn return_reply<P: Frame, T: Tables>(packet: &mut P, tables: &T) -> b
 #[inline(always)]
 fn way_inside<P: Packet>(packet: &P) -> RouteQuery {
     let mut way = RouteQuery { source: [0; 16], destination: [0; 16], ethertype: 0, length: 0 };
-    let Some(head) = packet.head::<98>().filter(|head| vni(head) == VNI_RETURN) else {
+    let Some(head) = packet.head::<98>() else {
         return way;
     };
     let length = u32::from(u16::from_be_bytes(take(head, 16))).saturating_sub(OVERHEAD);

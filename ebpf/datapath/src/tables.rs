@@ -125,8 +125,18 @@ pub trait Tables {
     /// What an address of an overlay network stands for.
     fn peer(&self, key: &PeerKey) -> Option<Peer>;
 
-    /// What was remembered of a flow; not to be looked at after [`Self::remember`].
+    /// What was remembered of a flow. It is valid until the next lookup, search or
+    /// [`Self::remember`].
     fn flow(&self, key: &FlowKey) -> Option<&Flow>;
+
+    /// Whether a flow from this key's client port may have an alternate port. Tables that do not
+    /// [note](Self::note_alternate) that say yes.
+    fn may_have_alternate(&self, _key: &FlowKey) -> bool {
+        true
+    }
+
+    /// Notes that one has, for as long as a connection may be idle.
+    fn note_alternate(&self, _key: &FlowKey) {}
 
     /// [`find_client_port`](crate::find_client_port) in these tables: the kernel has it as a
     /// function of its own.

@@ -1,18 +1,12 @@
-//! Programs that tests and benchmarks load beside the datapath: programs that do nothing, and the
-//! prelude.
-//!
-//! `BPF_PROG_TEST_RUN` runs a program many times on one packet, which it does not restore in
-//! between. The prelude does: it brings length and first bytes back, puts the next of N clients
-//! in, and calls the program under test. The cost of the prelude alone is measured with the
-//! program that does nothing.
+//! Programs that benchmarks load beside the datapath: ones that do nothing, sinks that count test
+//! packets and drop them, and the least that a program can do to forward a packet.
 #![no_std]
 #![no_main]
 
 use aya_ebpf::{
-    EbpfContext as _, Global,
-    bindings::{TC_ACT_OK, TC_ACT_SHOT, xdp_action},
-    btf_maps::{Array, ProgramArray},
-    helpers::{bpf_xdp_adjust_head, bpf_xdp_get_buff_len},
+    bindings::{TC_ACT_SHOT, TC_ACT_UNSPEC, xdp_action},
+    btf_maps::{Array, PerCpuArray},
+    helpers::{bpf_redirect, bpf_redirect_peer},
     macros::{btf_map, classifier, xdp},
     programs::{TcContext, XdpContext},
 };
@@ -21,44 +15,17 @@ use aya_ebpf::{
 #[unsafe(no_mangle)]
 static LICENSE: [u8; 13] = *b"Dual MIT/GPL\0";
 
-/// Bytes that the prelude restores.
-const RESTORED: usize = 64;
+/// The TCP window of test packets.
+const MARKER: [u8; 2] = [0x5e, 0xa1];
 
-/// What the prelude restores, and where it stands.
-#[repr(C)]
-pub struct State {
-    /// First bytes of the packet.
-    head: [u64; RESTORED / 8],
-    /// First words of the control block.
-    note: [u32; 2],
-    /// Packets so far.
-    runs: u32,
-    /// Zero.
-    pad: u32,
-}
-
-// Written by the loader; the values here occur nowhere else, because the compiler lets equal
-// constants share their memory.
-
-/// The packet's length.
-#[unsafe(no_mangle)]
-static LENGTH: Global<u32> = Global::new(0x6c65_6e67);
-/// Flows less one; flows are a power of two.
-#[unsafe(no_mangle)]
-static FLOW_MASK: Global<u32> = Global::new(0x6d61_736b);
-/// One when the client is the destination: the packet is a reply.
-#[unsafe(no_mangle)]
-static REPLY: Global<u32> = Global::new(0x7265_706c);
-
+/// Test packets that a sink has dropped.
 #[btf_map]
-static STATE: Array<State, 1> = Array::new();
-/// Slot 0 holds the program under test: XDP's and TC's cannot share an array.
+static ARRIVED: PerCpuArray<u64, 1> = PerCpuArray::new();
+/// By the destination's second byte: an interface's index, 1 for its peer, and both MACs.
 #[btf_map]
-static XDP_UNDER_TEST: ProgramArray<1> = ProgramArray::new();
-#[btf_map]
-static TC_UNDER_TEST: ProgramArray<1> = ProgramArray::new();
+static HOPS: Array<[u32; 5], 256> = Array::new();
 
-/// Does nothing, also at the far end of a veth whose near end answers by `XDP_TX`.
+/// Does nothing.
 #[xdp(frags)]
 pub fn empty_xdp(_ctx: XdpContext) -> u32 {
     xdp_action::XDP_PASS
@@ -67,64 +34,53 @@ pub fn empty_xdp(_ctx: XdpContext) -> u32 {
 /// Does nothing.
 #[classifier]
 pub fn empty_tc(_ctx: TcContext) -> i32 {
-    TC_ACT_OK as i32
+    TC_ACT_UNSPEC
 }
 
-/// Restores the packet and calls the XDP program under test.
+/// Counts and drops test packets.
 #[xdp(frags)]
-pub fn prelude_xdp(ctx: XdpContext) -> u32 {
-    // SAFETY: the helper reads the context that the program was given.
-    let length = unsafe { bpf_xdp_get_buff_len(ctx.as_ptr().cast()) } as i32;
-    // Also when nothing has to go, so that every program under test finds the same cost before it.
-    // SAFETY: no reference into the packet exists yet.
-    unsafe { bpf_xdp_adjust_head(ctx.as_ptr().cast(), length - LENGTH.load() as i32) };
-    if restore(ctx.data(), ctx.data_end()).is_some() {
-        // SAFETY: does not return unless the slot is empty.
-        unsafe { XDP_UNDER_TEST.tail_call(&ctx, 0) };
-    }
-    xdp_action::XDP_ABORTED
+pub fn sink_xdp(ctx: XdpContext) -> u32 {
+    if count(ctx.data(), ctx.data_end()) { xdp_action::XDP_DROP } else { xdp_action::XDP_PASS }
 }
 
-/// Restores the packet and calls the TC program under test.
+/// The same in TC.
 #[classifier]
-pub fn prelude_tc(ctx: TcContext) -> i32 {
-    if let Some(state) = restore(ctx.data(), ctx.data_end()) {
-        let skb = ctx.skb.skb;
-        // SAFETY: the context is valid as long as the program runs.
-        unsafe {
-            (*skb).cb[0] = state.note[0];
-            (*skb).cb[1] = state.note[1];
-        }
-        // SAFETY: does not return unless the slot is empty.
-        unsafe { TC_UNDER_TEST.tail_call(&ctx, 0) };
-    }
-    TC_ACT_SHOT as i32
+pub fn sink_tc(ctx: TcContext) -> i32 {
+    if count(ctx.data(), ctx.data_end()) { TC_ACT_SHOT as i32 } else { TC_ACT_UNSPEC }
 }
 
-/// Restores the first bytes and puts the next client in.
-#[inline(always)]
-fn restore(data: usize, end: usize) -> Option<&'static State> {
-    let state = STATE.get_ptr_mut(0)?;
-    if data + RESTORED > end {
-        return None;
-    }
-    // SAFETY: one test runs at a time; the packet's bytes lie before its end.
+/// Forwards test packets with one array lookup, new MACs and a redirect.
+#[classifier]
+pub fn redirect_tc(ctx: TcContext) -> i32 {
+    let Some(head) = head::<54>(ctx.data(), ctx.data_end()) else { return TC_ACT_UNSPEC };
+    let hop = HOPS.get(head[31].into()).filter(|_| head[48..50] == MARKER);
+    let Some(&[interface, is_peer, a, b, c]) = hop else { return TC_ACT_UNSPEC };
+    // SAFETY: the head has room for the MACs, and the helpers take numbers.
     unsafe {
-        let runs = (*state).runs.wrapping_add(1);
-        (*state).runs = runs;
-        let flow = (runs & FLOW_MASK.load()) as u16;
-        let packet = data as *mut [u8; RESTORED];
-        let words = data as *mut u64;
-        for (i, word) in (*state).head.iter().enumerate() {
-            words.add(i).write_unaligned(*word);
+        head.as_mut_ptr().cast::<[u32; 3]>().write_unaligned([a, b, c]);
+        match is_peer {
+            0 => bpf_redirect(interface, 0) as i32,
+            _ => bpf_redirect_peer(interface, 0) as i32,
         }
-        // The low bits change the port, so that one address has 256 flows.
-        let [high, low] = flow.to_be_bytes();
-        let (address, port) = if REPLY.load() != 1 { (26, 34) } else { (30, 36) };
-        (*packet)[address + 3] = high;
-        (*packet)[port + 1] = low;
-        Some(&*state)
     }
+}
+
+/// Counts a test packet, which may be in VXLAN; false for all others.
+#[inline(always)]
+fn count(start: usize, end: usize) -> bool {
+    let is_test = head::<54>(start, end).is_some_and(|head| head[48..50] == MARKER)
+        || head::<104>(start, end).is_some_and(|head| head[98..100] == MARKER);
+    if is_test && let Some(arrived) = ARRIVED.get_ptr_mut(0) {
+        // SAFETY: this CPU's value.
+        unsafe { *arrived = (*arrived).wrapping_add(1) };
+    }
+    is_test
+}
+
+#[inline(always)]
+fn head<const N: usize>(start: usize, end: usize) -> Option<&'static mut [u8; N]> {
+    // SAFETY: the bytes lie before the packet's end.
+    if start + N > end { None } else { Some(unsafe { &mut *(start as *mut [u8; N]) }) }
 }
 
 #[panic_handler]

@@ -7,6 +7,7 @@
 #![feature(asm_experimental_arch)]
 
 mod maps;
+mod next_hops;
 #[cfg_attr(not(feature = "traced"), path = "untraced/notes.rs")]
 mod notes;
 mod opaque;
@@ -67,7 +68,7 @@ pub fn mesh_tc(ctx: TcContext) -> i32 {
     let verdict = shoal_datapath::mesh_tc(&mut skb, &Maps);
     stages::offer(&skb, verdict, Stage::Begin);
     stages::offer(&skb, verdict, Stage::Direct);
-    let answer = skb.act(verdict);
+    let answer = skb.act(next_hops::shorten(&skb, verdict));
     trace::end(&skb);
     answer
 }

@@ -269,6 +269,18 @@ impl Tables for Maps {
     }
 
     #[inline(always)]
+    fn may_have_alternate(&self, key: &FlowKey) -> bool {
+        // SAFETY: it is a reference.
+        unsafe { flows::may_be_elsewhere(key) }
+    }
+
+    #[inline(always)]
+    fn note_alternate(&self, key: &FlowKey) {
+        // SAFETY: it is a reference.
+        unsafe { flows::note_elsewhere(key) };
+    }
+
+    #[inline(always)]
     fn find_client_port(&self, key: &FlowKey, flow: &Flow, begins: bool) -> ClientPort {
         // SAFETY: they are references.
         ClientPort(unsafe { global_functions::find_client_port(key, flow, begins) })
@@ -296,7 +308,8 @@ impl Tables for Maps {
 
     #[inline(always)]
     fn end(&self, key: &FlowKey, side: Side, how: u8) {
-        flows::end(key, side, how);
+        // SAFETY: it is a reference.
+        unsafe { flows::end_flow(key, side == Side::Client, how) };
     }
 
     #[inline(always)]

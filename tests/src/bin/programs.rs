@@ -82,7 +82,7 @@ fn nanoseconds(options: &[&str]) -> Result<ExitCode> {
         }
     } else {
         println!(
-            "{:<36} {:>6} {:>8} {:>8} {:>11}",
+            "{:<44} {:>6} {:>8} {:>8} {:>11}",
             "ns/packet above empty", "FLOWS", "MIN", "MEDIAN", "PACKETS/S"
         );
         figures.iter().for_each(|figure| println!("{figure}"));

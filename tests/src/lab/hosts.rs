@@ -60,6 +60,21 @@ impl Lab {
         })
     }
 
+    /// Takes from the switch what costs each packet more than a host does, and so hides differences
+    /// between hosts: bridge netfilter, and the XDP programs at the ports of all but `with_xdp`.
+    ///
+    /// # Errors
+    /// The kernel refuses.
+    pub fn make_switch_lean(&self, with_xdp: &[&str]) -> Result<()> {
+        let off =
+            "for it in /proc/sys/net/bridge/bridge-nf-call-*; do ! [ -e $it ] || echo 0 >$it; done";
+        self.sh(SWITCH, off)?;
+        for port in self.nodes().iter().filter(|host| !with_xdp.contains(&host.as_str())) {
+            self.sh(SWITCH, &format!("ip link set {port} xdp off; ethtool -K {port} gro off"))?;
+        }
+        Ok(())
+    }
+
     /// Sets the MTU of a host's link, at both of its ends.
     ///
     /// # Errors

@@ -62,7 +62,7 @@ pub const CLIENT_ADDR: Ipv4Addr = Ipv4Addr::new(10, 88, 0, 100);
 pub const NODES_MAX: usize = 64;
 
 /// The switch's name; it is not a host, but it has a namespace and state like one.
-const SWITCH: &str = "sw";
+pub const SWITCH: &str = "sw";
 /// Likewise the NAT router's, where there is one.
 const ROUTER: &str = "router";
 

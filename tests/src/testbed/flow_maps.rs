@@ -6,7 +6,9 @@ use anyhow::{Context as _, Result, ensure};
 use aya::Ebpf;
 use aya::maps::{Array, HashMap, MapData};
 use shoal_datapath::abi::{Flow, FlowKey, FlowSet, FlowShape, WAYS, maps};
-use shoal_datapath::flow_table::{Access, Location, Place, SharedSet, Tick, is_weak};
+use shoal_datapath::flow_table::{
+    Access, Location, Place, SharedSet, Tick, is_weak, keep_overflow,
+};
 
 use super::world::NOW;
 
@@ -46,10 +48,12 @@ pub(super) fn fill(
 ) -> Result<()> {
     let mut shape = shape(array::<FlowSet>(ebpf, maps::FLOW_SETS)?.len());
     let sets: Vec<SharedSet> = (0..shape.sets).map(|_| SharedSet::default()).collect();
+    let set_of = |key: &FlowKey| &sets[Place::of(key, &shape).set(&shape).unwrap_or(0) as usize];
     let store = |key: &FlowKey, flow: &Flow| {
-        let place = Place::of(key, &shape);
-        let set = &sets[place.set(&shape).unwrap_or_default() as usize];
-        Access { set, key, place, now: TICK }.store(flow)
+        if key.client_port != flow.client_port {
+            keep_overflow(set_of(&FlowKey { client_port: flow.client_port, ..*key }), TICK);
+        }
+        Access { set: set_of(key), key, place: Place::of(key, &shape), now: TICK }.store(flow)
     };
     if placement == Placement::Overflow {
         for protocol in 0..8 * WAYS * shape.sets {

@@ -364,6 +364,11 @@ impl Loaded {
         Ok(HashMap::try_from(map)?)
     }
 
+    /// The packets that were counted for a reason.
+    pub(super) fn packets(&self, reason: Reason) -> Result<u64> {
+        Ok(self.counter(maps::COUNTERS, reason.index())?.unwrap_or_default().packets)
+    }
+
     /// Sum of a counter over all CPUs; `None` when it is zero.
     fn counter(&self, map: &str, index: u32) -> Result<Option<Counter>> {
         let map = self.ebpf.map(map).with_context(|| format!("no map {map}"))?;
@@ -487,8 +492,11 @@ fn marks(world: &World) -> BTreeMap<u32, [u8; 8]> {
     entries
 }
 
-/// Loads a program, with the verifier's log on failure.
-pub(super) fn xdp<'e>(ebpf: &'e mut Ebpf, name: &str) -> Result<&'e mut Xdp> {
+/// Loads an XDP program.
+///
+/// # Errors
+/// The verifier's, with its log.
+pub fn xdp<'e>(ebpf: &'e mut Ebpf, name: &str) -> Result<&'e mut Xdp> {
     let program = ebpf.program_mut(name).with_context(|| format!("no program {name}"))?;
     let Program::Xdp(program) = program else { bail!("{name} is not for XDP") };
     if program.fd().is_err() {
@@ -497,8 +505,11 @@ pub(super) fn xdp<'e>(ebpf: &'e mut Ebpf, name: &str) -> Result<&'e mut Xdp> {
     Ok(program)
 }
 
-/// Loads a program, with the verifier's log on failure.
-pub(super) fn tc<'e>(ebpf: &'e mut Ebpf, name: &str) -> Result<&'e mut SchedClassifier> {
+/// Loads a TC program.
+///
+/// # Errors
+/// The verifier's, with its log.
+pub fn tc<'e>(ebpf: &'e mut Ebpf, name: &str) -> Result<&'e mut SchedClassifier> {
     let program = ebpf.program_mut(name).with_context(|| format!("no program {name}"))?;
     let Program::SchedClassifier(program) = program else { bail!("{name} is not for TC") };
     if program.fd().is_err() {
@@ -613,7 +624,7 @@ fn run_xdp(program: &Xdp, case: &Case) -> Result<Run> {
 }
 
 /// `struct __sk_buff`, as far as a test run takes and gives it.
-pub(super) struct Context([u8; 192]);
+struct Context([u8; 192]);
 
 /// Offset of the control block.
 const CONTROL: usize = 48;
@@ -624,7 +635,7 @@ const SEGMENT_SIZE: usize = 176;
 
 impl Context {
     /// The surroundings of a case.
-    pub(super) fn new(context: super::Context) -> Self {
+    fn new(context: super::Context) -> Self {
         let mut new = Self([0; 192]);
         if let Some((vni, from)) = context.tunnel {
             new.set(CONTROL, vni);
@@ -643,11 +654,6 @@ impl Context {
         new
     }
 
-    /// The bytes that the kernel takes.
-    pub(super) const fn bytes(&self) -> &[u8] {
-        &self.0
-    }
-
     fn set(&mut self, at: usize, word: u32) {
         self.0[at..at + 4].copy_from_slice(&word.to_ne_bytes());
     }
@@ -659,7 +665,7 @@ impl Context {
 }
 
 /// TC's answer "whoever comes next", minus one.
-pub(super) const TC_UNSPEC: u32 = u32::MAX;
+const TC_UNSPEC: u32 = u32::MAX;
 
 fn run_tc(program: &SchedClassifier, case: &Case) -> Result<Run> {
     let context = Context::new(case.context);

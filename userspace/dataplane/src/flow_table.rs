@@ -12,13 +12,18 @@ use crate::error::Error;
 use crate::maps::{failed, fd, io_failed, open, remove};
 use crate::sys::{self, MappedSets};
 
-/// Bytes of the host's memory for each flow of the default capacity. The table then takes 0.3 %.
-const MEMORY_PER_FLOW: u64 = 32 << 10;
+/// Bytes of the host's memory for each flow of the default capacity. The table then takes 0.15 %.
+const MEMORY_PER_FLOW: u64 = 64 << 10;
 /// Bounds of the default capacity.
 const DEFAULT_CAPACITY: [u64; 2] = [1 << 16, 1 << 22];
 
-/// The capacity, in flows, for a host with so many bytes of memory.
-pub(crate) fn default_capacity(memory: u64) -> u32 {
+/// The capacity, in flows, for this host.
+pub(crate) fn default_capacity() -> u32 {
+    capacity_for(nix::sys::sysinfo::sysinfo().map_or(0, |host| host.ram_total()))
+}
+
+/// * `memory` - in bytes.
+fn capacity_for(memory: u64) -> u32 {
     let [least, most] = DEFAULT_CAPACITY;
     u32::try_from((memory / MEMORY_PER_FLOW).clamp(least, most)).expect("the bounds fit")
 }
@@ -133,8 +138,8 @@ mod tests {
 
     #[test]
     fn the_default_capacity_follows_the_memory_within_bounds() {
-        let of_gib = |gib: u64| default_capacity(gib << 30);
-        assert_eq!([0, 1, 4, 16].map(of_gib), [65_536, 65_536, 131_072, 524_288]);
-        assert_eq!([128, 4_096].map(of_gib), [4_194_304; 2]);
+        let of_gib = |gib: u64| capacity_for(gib << 30);
+        assert_eq!([0, 4, 8, 32].map(of_gib), [65_536, 65_536, 131_072, 524_288]);
+        assert_eq!([256, 4_096].map(of_gib), [4_194_304; 2]);
     }
 }

@@ -2,9 +2,7 @@
 //!
 //! The verifier walks for one to three seconds through all programs. A daemon that restarts would
 //! be silent meanwhile, and on a busy host be taken for lost; so programs are pinned beside their
-//! maps, and the next process of the same build takes them as they are. The kernel does nothing
-//! when a program is put in its own place; for another one in the place of XDP's, some drivers
-//! restart their NIC.
+//! maps, and the next process of the same build takes them as they are.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -16,7 +14,7 @@ use aya::programs::{Program, ProgramError, ProgramInfo, SchedClassifier, Xdp};
 use aya::util::nr_cpus;
 use aya::{Ebpf, EbpfLoader};
 use aya_obj::programs::XdpAttachType;
-use shoal_datapath::abi::{FRAGMENTS_MAX, maps};
+use shoal_datapath::abi::{FRAGMENTS_MAX, SNAT_MAX, maps};
 use tracing::{debug, warn};
 
 use crate::error::{Error, LoadError};
@@ -67,9 +65,17 @@ fn open(pins: &Pins, options: &Options, object: &[u8]) -> Result<Ebpf, LoadError
         loader.map_pin_path(name, pins.maps().join(name));
     }
     let processors = nr_cpus().unwrap_or(1);
-    let [(name, sets), overflow @ ..] = flow_table::sizes(options.flow_capacity());
+    let by_memory = flow_table::default_capacity();
+    let [(name, sets), overflow @ ..] = flow_table::sizes(options.flows_max.unwrap_or(by_memory));
     loader.map_max_entries(name, sets);
-    for (name, entries) in overflow.into_iter().chain([(maps::FRAGMENTS, FRAGMENTS_MAX)]) {
+    let egress = by_memory.min(SNAT_MAX);
+    let others = [
+        (maps::SNAT, egress),
+        (maps::SNAT_UNANSWERED, egress / 2),
+        (maps::SNAT_PORTS, egress / 2),
+        (maps::FRAGMENTS, FRAGMENTS_MAX),
+    ];
+    for (name, entries) in overflow.into_iter().chain(others) {
         loader.map_max_entries(name, lru_entries(entries, processors));
     }
     loader

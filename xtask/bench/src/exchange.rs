@@ -158,7 +158,7 @@ fn end(mut stream: TcpStream) -> Result<()> {
 }
 
 /// Keeps the calling thread on the last core that it may use.
-fn stay_on_one_core() -> Result<()> {
+pub fn stay_on_one_core() -> Result<()> {
     let own = Pid::from_raw(0);
     let allowed = sched_getaffinity(own)?;
     let last = (0..CpuSet::count()).rev().find(|core| allowed.is_set(*core).unwrap_or(false));

@@ -2,16 +2,19 @@
 //!
 //! `bench mesh` sends the same load from one client over five ways to a task behind two hosts, in
 //! interleaved rounds, and prints what each way reaches of plain routing: of exchanges on one core,
-//! which noise hardly changes, and of rates under load. `bench programs` runs each program on one
-//! packet many times. `bench overlay` compares networks between tasks with what the kernel has for
-//! them, and `bench names` asks a task's name server. `bench start` starts services beside a stock
-//! Docker Swarm, and `bench commands` compares the two under Docker's own command. `bench raft`
-//! measures the managers' writes, and a backup and restore; `bench scale` what size costs the
-//! leader. Absolute figures of a lab mean little: all hosts share the machine's cores. Ratios of
-//! one run mean something.
+//! which noise hardly changes, and of rates under load. `bench flows` sends small packets through
+//! one node, and `bench programs` times each program alone. `bench overlay` compares networks
+//! between tasks with what the kernel has for them, and `bench names` asks a task's name server.
+//! `bench start` starts services beside a stock Docker Swarm, and `bench commands` compares the two
+//! under Docker's own command. `bench raft` measures the managers' writes, and a backup and
+//! restore; `bench scale` what size costs the leader.
+//!
+//! Absolute figures of a lab mean little: all hosts share the machine's cores. Ratios of one run
+//! mean something.
 
 mod commands;
 mod exchange;
+mod flows;
 mod lab;
 mod measure;
 mod mesh;
@@ -45,6 +48,8 @@ struct Args {
 enum What {
     /// Docker's own command with Shoal, beside a stock Docker Swarm.
     Commands(commands::Args),
+    /// Small packets and new flows through one node, at up to a million flows.
+    Flows(flows::Args),
     /// Requests through one host to a task on another: routed, Shoal both ways, nftables, HAProxy.
     Mesh(mesh::Args),
     /// Bulk from task to task on two hosts: host to host, the kernel's VXLAN and bridges, Shoal.
@@ -86,6 +91,7 @@ fn run(args: Args) -> Result<ExitCode> {
         What::Names(args) => names::run(&args),
         What::Start(args) => start::run(&args),
         What::Commands(args) => commands::run(&args),
+        What::Flows(args) => flows::run(&args),
         What::Mesh(args) => mesh::run(&args),
     }
 }

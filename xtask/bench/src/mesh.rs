@@ -21,10 +21,10 @@ pub struct Args {
     #[arg(long, default_value_t = 60)]
     exchanges: u32,
     /// Rounds of rates and times under load.
-    #[arg(long, default_value_t = 3)]
+    #[arg(long, default_value_t = 12)]
     rounds: u32,
     /// Seconds per measurement.
-    #[arg(long, default_value_t = 2)]
+    #[arg(long, default_value_t = 1)]
     seconds: u32,
     /// Connections that `wrk` keeps busy.
     #[arg(long, default_value_t = 32)]
@@ -82,6 +82,7 @@ fn measure_all(lab: &mut Lab, args: &Args) -> Result<(Vec<Round>, Report)> {
     for host in lab.nodes() {
         lab.set_mtu(&host, args.mtu)?;
     }
+    lab.make_switch_lean(&["n7", "n8"])?;
     let mut ways = Ways::build(lab, &wanted)?;
     let lab = ways.lab;
     let load = measure::Load { seconds: args.seconds, connections: args.connections };

@@ -89,7 +89,7 @@ const TABLE: [(&str, &[&str]); 27] = [
     ),
     ("shoal-fuzz-programs", &["shoal-fuzz"]),
     ("xtask", &["shoal-tests"]),
-    ("shoal-bench", &["xtask", "shoal-tests"]),
+    ("shoal-bench", &["xtask", "shoal-tests", "shoal-datapath"]),
 ];
 
 /// Problems of one manifest.

@@ -136,3 +136,28 @@ pub struct EndpointKey {
     /// Zero.
     pub pad: [u8; 2],
 }
+
+/// Value of `NEXT_HOPS`: see [`next_hop`](crate::next_hop).
+#[repr(C, align(8))]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct NextHop {
+    /// Source and destination of the packets.
+    pub addresses: [u64; 4],
+    /// The next hop's MAC, and the interface's.
+    pub macs: [u32; 3],
+    /// Index of the interface that they leave by.
+    pub interface: u32,
+    /// The millisecond at which the entry was claimed.
+    pub since: u32,
+    /// [`Self::CLAIMED`], [`Self::KNOWN`] or [`Self::UNKNOWN`].
+    pub state: u32,
+}
+
+impl NextHop {
+    /// One packet has come.
+    pub const CLAIMED: u32 = 0;
+    /// `macs` is valid.
+    pub const KNOWN: u32 = 1;
+    /// The kernel named no next hop on that interface.
+    pub const UNKNOWN: u32 = 2;
+}

@@ -19,7 +19,8 @@ pub struct FlowEntry {
 #[repr(C)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FlowSet {
-    /// The tick until which the overflow maps may hold flows of this set.
+    /// The tick until which flows of this set may be in the overflow maps, or under an alternate
+    /// port.
     pub overflow_until: u32,
     /// For each entry, from the top: the tick of its expiry in 19 bits, its class in 2, and 11 bits
     /// of its key's hash. Zero if it is free.

@@ -28,6 +28,8 @@ pub mod maps {
     /// By outer source port, the millisecond until which a flow's packets take the VXLAN device,
     /// or 0.
     pub const SLOW_PATHS: &str = "DETOURS";
+    /// Next hops towards clients, per CPU.
+    pub const NEXT_HOPS: &str = "NEXT_HOPS";
     /// Local tasks by MAC.
     pub const ENDPOINTS: &str = "ENDPOINTS";
     /// What the addresses of overlay networks stand for.
@@ -67,12 +69,12 @@ pub mod maps {
     pub const STAGES: &str = "STAGES";
     /// What a hook tells a stage, per CPU.
     pub const HANDOVER: &str = "HANDOVER";
-    /// The key of a search for a client's port, per CPU.
-    pub const SEARCHED: &str = "SEARCHED";
+    /// What the flow table's functions pass on, per CPU.
+    pub const FLOW_SCRATCH: &str = "FLOW_SCRATCH";
     /// Why a packet is rejected, per CPU.
     pub const REJECTION: &str = "REJECTION";
     /// All of them.
-    pub const ALL: [&str; 32] = [
+    pub const ALL: [&str; 33] = [
         FRONTENDS,
         ADDRESSES,
         UPLINKS,
@@ -83,6 +85,7 @@ pub mod maps {
         NODES,
         NODE_NUMBERS,
         NODE_HINTS,
+        NEXT_HOPS,
         SLOW_PATHS,
         ENDPOINTS,
         PEERS,
@@ -103,7 +106,7 @@ pub mod maps {
         PROBES,
         STAGES,
         HANDOVER,
-        SEARCHED,
+        FLOW_SCRATCH,
         REJECTION,
     ];
 }

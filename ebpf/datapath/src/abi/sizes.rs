@@ -39,6 +39,8 @@ pub const PEERS_MAX: u32 = BACKENDS_MAX + SERVICES_MAX;
 pub const COUNTERS_MAX: u32 = 128;
 /// Datagrams in several parts that are on their way at a time.
 pub const FRAGMENTS_MAX: u32 = 8_192;
+/// Entries of `NEXT_HOPS`, for each CPU.
+pub const NEXT_HOPS_MAX: u32 = 4_096;
 /// Entries of `SLOW_PATHS`, which flows share.
 pub const SLOW_PATHS_MAX: u32 = 4_096;
 /// For how many milliseconds single packets follow a GRO one to the VXLAN device: more than a

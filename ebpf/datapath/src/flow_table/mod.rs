@@ -16,11 +16,14 @@ mod header;
 #[cfg(not(target_arch = "bpf"))]
 mod shared;
 mod victim;
+mod ways;
 
 use self::header::Class;
 pub use self::header::{Header, Tick};
 #[cfg(not(target_arch = "bpf"))]
 pub use self::shared::SharedSet;
+pub use self::ways::Way;
+use self::ways::{Ways, is_less};
 use crate::{
     Side,
     abi::{Flow, FlowKey, FlowShape, WAYS},
@@ -29,18 +32,6 @@ use crate::{
 
 /// How often a writer tries when another CPU changes the same header at the same moment.
 const ATTEMPTS: u32 = 3;
-
-/// The number of an entry in its set, from 1: its cache line.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Way(pub u32);
-
-impl Way {
-    /// All of a set.
-    #[inline(always)]
-    pub fn all() -> impl Iterator<Item = Self> {
-        (0..WAYS).map(|index| Self(index + 1))
-    }
-}
 
 /// The memory of one [`FlowSet`](crate::abi::FlowSet), which other CPUs use at the same time.
 pub trait Set {
@@ -117,11 +108,6 @@ impl Place {
         }
     }
 
-    #[inline(always)]
-    const fn home(self) -> Way {
-        Way(1 + (((self.0 & 0xffff) as u32 * WAYS) >> 16))
-    }
-
     /// Never zero.
     #[inline(always)]
     const fn tag(self) -> u32 {
@@ -179,7 +165,7 @@ impl<S: Set> Access<'_, S> {
                     return attempt.unlock(way, attempt.locked(), flow);
                 }
             } else if let Some((way, header)) =
-                victim::choose(self.set, attempt.place.home(), attempt.now)
+                victim::choose(self.set, attempt.home(), attempt.now)
             {
                 let hidden = Header::new(Class::Tcp, 0, attempt.now);
                 if self.set.replace(way, header, hidden) {
@@ -220,20 +206,30 @@ impl<S: Set> Access<'_, S> {
     /// The flow's way and its header, without a write.
     #[inline(always)]
     pub fn find(&self) -> Option<(Way, Header)> {
-        let (home, tag) = (self.place.home(), self.place.tag());
+        let (home, tag) = (self.home(), self.place.tag());
         // The key before the tag, so that both cache lines are on their way at once. A new flow is
         // most likely written there, too.
         let header = self.set.header(home);
         if self.set.holds(home, self.key) && header.tag() == tag {
             return Some((home, header));
         }
+        let mut ways = Ways::NONE;
         for way in Way::all() {
+            ways.0 = ways.0 << 1 | u32::from(is_less::<S>(self.set.header(way).tag() ^ tag, 1));
+        }
+        for _ in 0..WAYS {
+            let way = ways.pop::<S>()?;
             let header = self.set.header(way);
             if header.tag() == tag && self.set.holds(way, self.key) {
                 return Some((way, header));
             }
         }
         None
+    }
+
+    #[inline(always)]
+    fn home(&self) -> Way {
+        Way::opaque::<S>(1 + (((self.place.0 & 0xffff) as u32 * WAYS) >> 16))
     }
 
     /// The same. Else the compiler computes all that a loop may need before it, on the stack.
@@ -265,7 +261,7 @@ impl<S: Set> Access<'_, S> {
     }
 }
 
-/// Notes that a flow of this set is in use in the overflow maps.
+/// Notes that a flow of this set is in use in the overflow maps, or under an alternate port.
 #[inline(always)]
 pub fn keep_overflow<S: Set>(set: &S, now: Tick) {
     if set.overflow_until() < now.overflow_until() {

@@ -1,13 +1,10 @@
 //! Chooses the entry that a new flow replaces.
-//!
-//! The headers are reduced to bit masks without a branch. A branch for each entry would be
-//! mispredicted, and the verifier would follow all 2^15 paths.
 
 use super::{
     Set, Way,
     header::{Class, Header, LONGEST, Tick},
+    ways::{Ways, is_less},
 };
-use crate::abi::WAYS;
 
 /// Entries that ended or are unconfirmed, and have not expired, are evicted only where a set has so
 /// many. With fewer, each new flow would evict the handshake before it.
@@ -49,9 +46,8 @@ pub(super) fn choose<S: Set>(set: &S, home: Way, now: Tick) -> Option<(Way, Head
     } else {
         weak
     };
-    // The last way has the lowest bit. Starting at the home spreads evictions over the set.
-    let from_home = candidates >> (WAYS - home.0) << (WAYS - home.0);
-    let way = Way(WAYS - lowest_bit(if from_home == 0 { candidates } else { from_home }));
+    // Starting at the home spreads evictions over the set.
+    let way = Ways(candidates).up_to(home).pop::<S>()?;
     // Another CPU may have put a live flow there since the masks were made.
     let header = set.header(way);
     (header.class() <= Class::Unconfirmed as u32 || header.remaining(now) >= EXPIRED)
@@ -61,36 +57,10 @@ pub(super) fn choose<S: Set>(set: &S, home: Way, now: Tick) -> Option<(Way, Head
 /// One bit in each quarter: the entry is free, it has expired, and the two bits of its class.
 #[inline(always)]
 fn properties<S: Set>(header: Header, now: Tick) -> u64 {
-    let is_less = |a: u32, b: u32| S::opaque(u64::from(a).wrapping_sub(b.into())) >> 63;
+    let is_less = |a, b| u64::from(is_less::<S>(a, b));
     let class = u64::from(header.class());
     is_less(header.0, 1)
         | is_less(EXPIRED - 1, header.remaining(now)) << 16
         | (class & 1) << 32
         | (class & 2) << 47
-}
-
-/// `trailing_zeros` of 16 bits, for which BPF has no instruction: a de Bruijn sequence.
-#[inline(always)]
-const fn lowest_bit(mask: u32) -> u32 {
-    const SEQUENCE: u32 = 0x09af;
-    const POSITIONS: u64 = {
-        let (mut positions, mut bit) = (0, 0);
-        while bit < 16 {
-            positions |= bit << (4 * (SEQUENCE << bit >> 12 & 15));
-            bit += 1;
-        }
-        positions
-    };
-    let index = ((mask & mask.wrapping_neg()) * SEQUENCE) >> 12 & 15;
-    (POSITIONS >> (4 * index) & 15) as u32
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn the_lowest_bit_is_found_in_every_mask() {
-        for mask in 1..=0xffff_u32 {
-            assert_eq!(super::lowest_bit(mask), mask.trailing_zeros());
-        }
-    }
 }

@@ -1,14 +1,15 @@
 //! The maps of the [flow table](shoal_datapath::flow_table).
 //!
-//! Sets are searched by global functions, which return numbers. The overflow maps are used by the
-//! callers: Linux before 6.2 looks nothing up by a key that lies in another function's frame.
+//! All of it is in global functions, which the verifier checks once and which return numbers. So a
+//! flow that was found is copied to per-CPU memory, where the caller reads it. So are the keys for
+//! the overflow maps: Linux before 6.2 looks nothing up by a key in another function's frame.
 
-use core::{arch::asm, cell::UnsafeCell};
+use core::{arch::asm, cell::UnsafeCell, ptr};
 
 use aya_ebpf::{
     bindings::BPF_F_MMAPABLE,
-    btf_maps::{Array, LruHashMap},
-    helpers::bpf_ktime_get_coarse_ns,
+    btf_maps::{Array, LruHashMap, PerCpuArray},
+    helpers::{bpf_ktime_get_coarse_ns, bpf_map_lookup_elem},
     macros::btf_map,
 };
 use shoal_datapath::{
@@ -30,73 +31,80 @@ static FLOWS: LruHashMap<FlowKey, Flow, { OVERFLOW_MIN as usize }> = LruHashMap:
 #[btf_map(name = "BEGINNINGS")]
 static FLOWS_UNCONFIRMED: LruHashMap<FlowKey, Flow, { OVERFLOW_MIN as usize }> = LruHashMap::new();
 
-/// What a global function returns: the set's index, above a way and [`OVERFLOW`].
-type Found = u32;
-const SET_SHIFT: u32 = 5;
-/// The overflow maps may have the key.
-const OVERFLOW: Found = 16;
+/// Per-CPU memory, by [`Scratch`].
+#[btf_map]
+static FLOW_SCRATCH: PerCpuArray<FlowEntry, 2> = PerCpuArray::new();
+
+/// An entry of `FLOW_SCRATCH`.
+#[derive(Clone, Copy)]
+pub enum Scratch {
+    /// The flow that was found last, or that goes to the overflow maps.
+    Flow,
+    /// The key of a search for a client's port, for which the stack has no room.
+    Search,
+}
+
+impl Scratch {
+    #[inline(always)]
+    fn entry(self) -> Option<&'static mut FlowEntry> {
+        // SAFETY: this CPU's value. No program of ours interrupts another.
+        unsafe { value::<_, FlowEntry>(&FLOW_SCRATCH, self as usize).as_mut() }
+    }
+
+    /// The entry, with a copy of this key.
+    #[inline(always)]
+    pub fn with(self, key: &FlowKey) -> Option<&'static mut FlowEntry> {
+        let entry = self.entry()?;
+        copy(key, &mut entry.key);
+        Some(entry)
+    }
+}
+
+/// An array's first or second value, or null. The key is a constant, which takes no stack space.
+#[inline(always)]
+fn value<Map, Value>(map: &'static Map, index: usize) -> *mut Value {
+    static KEYS: [u32; 2] = [0, 1];
+    let (map, key) = (ptr::from_ref(map).cast_mut(), ptr::from_ref(&KEYS[index]));
+    // SAFETY: it is a map, whose keys have four bytes.
+    unsafe { bpf_map_lookup_elem(map.cast(), key.cast()) }.cast()
+}
+
+/// Volatile, or the copy would go through the stack or be made byte by byte.
+#[inline(always)]
+fn copy<T>(from: *const T, to: *mut T) {
+    const { assert!(align_of::<T>() == 8) };
+    for at in 0..size_of::<T>() / 8 {
+        // SAFETY: all callers pass references, or pointers into maps.
+        unsafe { to.cast::<u64>().add(at).write_volatile(from.cast::<u64>().add(at).read()) };
+    }
+}
+
+/// What [`find_flow`] returns.
+const MISSING: u32 = 0;
+const FOUND: u32 = 1;
+const OVERFLOW: u32 = 2;
 
 /// See [`Tables::flow`](shoal_datapath::Tables::flow).
 #[inline(always)]
 pub fn get(key: &FlowKey) -> Option<&'static Flow> {
     // SAFETY: it is a reference.
-    let found = unsafe { find_flow(key) };
-    if found & (WAYS | OVERFLOW) == 0 { None } else { get_found(key, found) }
-}
-
-#[inline(never)] // its callers' frames have no room for it
-fn get_found(key: &FlowKey, found: Found) -> Option<&'static Flow> {
-    let set = KernelSet::at(found >> SET_SHIFT)?;
-    if found & OVERFLOW == 0 {
-        // SAFETY: an array's memory stays; see the header of `maps` for what it may say.
-        return Some(unsafe { &(*set.entry(Way(found))).flow });
-    }
-    // SAFETY: as above.
-    let flow = unsafe { FLOWS.get(key).or_else(|| FLOWS_UNCONFIRMED.get(key)) }?;
-    keep_overflow(set, now());
-    Some(flow)
+    let is_found = unsafe {
+        match find_flow(key) {
+            MISSING => false,
+            FOUND => true,
+            _ => find_overflowed(key),
+        }
+    };
+    if is_found { Some(&Scratch::Flow.entry()?.flow) } else { None }
 }
 
 /// See [`Tables::remember`](shoal_datapath::Tables::remember).
 #[inline(always)]
 pub fn put(key: &FlowKey, flow: &Flow) -> bool {
     // SAFETY: they are references.
-    let found = unsafe { store_flow(key, flow) };
-    found & OVERFLOW == 0 || put_overflow(key, flow, found & WAYS != 0)
-}
-
-#[inline(never)] // rare
-fn put_overflow(key: &FlowKey, flow: &Flow, is_in_set: bool) -> bool {
-    if is_in_set {
-        // An older copy would come back when this one is evicted.
-        let _ = (FLOWS.remove(key), FLOWS_UNCONFIRMED.remove(key));
-        true
-    } else if is_weak(key, flow) {
-        let is_stored = FLOWS_UNCONFIRMED.insert(key, flow, 0).is_ok();
-        let _ = FLOWS.remove(key);
-        is_stored
-    } else {
-        FLOWS.insert(key, flow, 0).is_ok()
-    }
-}
-
-/// See [`Tables::end`](shoal_datapath::Tables::end).
-#[inline(never)] // its callers' frames have no room for it
-pub fn end(key: &FlowKey, side: Side, how: u8) {
-    // SAFETY: it is a reference.
-    if unsafe { end_flow(key, side == Side::Client, how) } & OVERFLOW == 0 {
-        return;
-    }
-    if let Some(flow) = FLOWS.get_ptr_mut(key) {
-        // SAFETY: the memory stays; see the header of `maps` for what it may say.
-        let flow = unsafe { put_end(flow, side, how) };
-        // Ended flows must not evict idle ones here either.
-        if is_weak(key, flow) && FLOWS_UNCONFIRMED.insert(key, flow, 0).is_ok() {
-            let _ = FLOWS.remove(key);
-        }
-    } else if let Some(flow) = FLOWS_UNCONFIRMED.get_ptr_mut(key) {
-        // SAFETY: as above.
-        unsafe { put_end(flow, side, how) };
+    unsafe {
+        let stored = store_flow(key, flow);
+        stored == FOUND || store_overflowed(key, flow, stored != OVERFLOW)
     }
 }
 
@@ -122,59 +130,165 @@ unsafe fn put_end(flow: *mut Flow, side: Side, how: u8) -> &'static Flow {
 /// `key` is a reference or null.
 #[unsafe(no_mangle)]
 #[inline(never)]
-pub unsafe extern "C" fn find_flow(key: *const FlowKey) -> Found {
+unsafe extern "C" fn find_flow(key: *const FlowKey) -> u32 {
     // SAFETY: as the caller promises.
-    let Some((access, shape, index)) = (unsafe { key.as_ref() }).and_then(access) else {
+    let Some((access, shape)) = (unsafe { key.as_ref() }).and_then(access) else {
         return OVERFLOW;
     };
-    index << SET_SHIFT | number(access.touch(shape))
+    match access.touch(shape) {
+        Location::Way(way) => {
+            let entry = access.set.entry(way);
+            let Some(found) = Scratch::Flow.entry() else { return MISSING };
+            // SAFETY: it points into the set.
+            copy(unsafe { &raw const (*entry).flow }, &mut found.flow);
+            FOUND
+        }
+        Location::Overflow => OVERFLOW,
+        Location::Missing => MISSING,
+    }
 }
 
-/// See [`Access::store`].
+/// The same in the overflow maps. Apart, because the stack has room for two small frames only if
+/// they are not nested.
+///
+/// # Safety
+/// As above.
+#[unsafe(no_mangle)]
+#[inline(never)]
+unsafe extern "C" fn find_overflowed(key: *const FlowKey) -> bool {
+    // SAFETY: as the caller promises.
+    let Some(found) = (unsafe { key.as_ref() }).and_then(|key| Scratch::Flow.with(key)) else {
+        return false;
+    };
+    let key = &found.key;
+    let Some(flow) = FLOWS.get_ptr(key).or_else(|| FLOWS_UNCONFIRMED.get_ptr(key)) else {
+        return false;
+    };
+    copy(flow, &mut found.flow);
+    if let Some((Access { set, now, .. }, _)) = access(key) {
+        keep_overflow(set, now);
+    }
+    true
+}
+
+/// See [`Access::store`]. Returns [`FOUND`] if the flow is in its set, plus [`OVERFLOW`] if the
+/// overflow maps need a look.
 ///
 /// # Safety
 /// `key` and `flow` are references or null.
 #[unsafe(no_mangle)]
 #[inline(never)]
-pub unsafe extern "C" fn store_flow(key: *const FlowKey, flow: *const Flow) -> Found {
+unsafe extern "C" fn store_flow(key: *const FlowKey, flow: *const Flow) -> u32 {
     // SAFETY: as the caller promises.
     let (key, flow) = unsafe { (key.as_ref(), flow.as_ref()) };
-    let (Some(flow), Some((access, shape, _))) = (flow, key.and_then(access)) else {
+    let (Some(flow), Some((access, _))) = (flow, key.and_then(access)) else {
         return OVERFLOW;
     };
-    number(access.elsewhere(shape)) | number(access.store(flow))
+    if access.store(flow) == Location::Overflow {
+        return OVERFLOW;
+    }
+    // Looked up again, which takes no stack space.
+    let may_have_older = shape().is_some_and(|shape| access.elsewhere(shape) == Location::Overflow);
+    if may_have_older { FOUND + OVERFLOW } else { FOUND }
 }
 
-/// See [`Access::end`].
+/// The overflow maps' part of that.
+///
+/// # Safety
+/// As above.
+#[unsafe(no_mangle)]
+#[inline(never)]
+unsafe extern "C" fn store_overflowed(
+    key: *const FlowKey,
+    flow: *const Flow,
+    is_in_set: bool,
+) -> bool {
+    // SAFETY: as the caller promises.
+    let (Some(key), Some(flow)) = (unsafe { (key.as_ref(), flow.as_ref()) }) else { return false };
+    let Some(FlowEntry { key, flow: own }) = Scratch::Flow.with(key) else { return is_in_set };
+    copy(flow, own);
+    if is_in_set {
+        // An older copy would come back when this one is evicted.
+        let _ = (FLOWS.remove(&*key), FLOWS_UNCONFIRMED.remove(&*key));
+        true
+    } else if is_weak(key, own) {
+        demote(key, own)
+    } else {
+        FLOWS.insert(&*key, &*own, 0).is_ok()
+    }
+}
+
+/// See [`Tables::end`](shoal_datapath::Tables::end).
 ///
 /// # Safety
 /// `key` is a reference or null.
 #[unsafe(no_mangle)]
 #[inline(never)]
-pub unsafe extern "C" fn end_flow(key: *const FlowKey, is_client: bool, how: u8) -> Found {
+pub unsafe extern "C" fn end_flow(key: *const FlowKey, is_client: bool, how: u8) -> bool {
     // SAFETY: as the caller promises.
-    let Some((access, shape, _)) = (unsafe { key.as_ref() }).and_then(access) else {
-        return OVERFLOW;
-    };
-    number(access.end(shape, if is_client { Side::Client } else { Side::Task }, how))
-}
-
-#[inline(always)]
-fn access(key: &FlowKey) -> Option<(Access<'_, KernelSet>, &'static FlowShape, u32)> {
-    let now = now();
-    let shape = FLOW_SHAPE.get(0)?;
-    let place = Place::of(key, shape);
-    let index = place.set(shape)?;
-    Some((Access { set: KernelSet::at(index)?, key, place, now }, shape, index))
-}
-
-#[inline(always)]
-const fn number(location: Location) -> Found {
-    match location {
-        Location::Way(way) => way.0,
-        Location::Overflow => OVERFLOW,
-        Location::Missing => 0,
+    let Some(key) = (unsafe { key.as_ref() }) else { return false };
+    let side = if is_client { Side::Client } else { Side::Task };
+    match access(key).map(|(access, shape)| access.end(shape, side, how)) {
+        Some(Location::Way(_)) => return true,
+        Some(Location::Missing) => return false,
+        Some(Location::Overflow) | None => {}
     }
+    let Some(FlowEntry { key, .. }) = Scratch::Flow.with(key) else { return false };
+    let confirmed = FLOWS.get_ptr_mut(&*key);
+    let Some(flow) = confirmed.or_else(|| FLOWS_UNCONFIRMED.get_ptr_mut(&*key)) else {
+        return false;
+    };
+    // SAFETY: the memory stays; see the header of `maps` for what it may say.
+    let flow = unsafe { put_end(flow, side, how) };
+    confirmed.is_none() || !is_weak(key, flow) || demote(key, flow)
+}
+
+/// Whether a flow of the key's set may be elsewhere: overflowed, or under an alternate port.
+///
+/// # Safety
+/// `key` is a reference or null.
+#[unsafe(no_mangle)]
+#[inline(never)]
+pub unsafe extern "C" fn may_be_elsewhere(key: *const FlowKey) -> bool {
+    // SAFETY: as the caller promises.
+    let access = unsafe { key.as_ref() }.and_then(access);
+    access.is_none_or(|(access, shape)| access.elsewhere(shape) == Location::Overflow)
+}
+
+/// Notes that one is.
+///
+/// # Safety
+/// As above.
+#[unsafe(no_mangle)]
+#[inline(never)]
+pub unsafe extern "C" fn note_elsewhere(key: *const FlowKey) -> bool {
+    // SAFETY: as the caller promises.
+    let access = unsafe { key.as_ref() }.and_then(access);
+    access.map(|(access, _)| keep_overflow(access.set, access.now)).is_some()
+}
+
+/// Puts a flow among the weak ones of the overflow maps, where it evicts no idle connection.
+#[inline(always)]
+fn demote(key: &FlowKey, flow: &Flow) -> bool {
+    let is_stored = FLOWS_UNCONFIRMED.insert(key, flow, 0).is_ok();
+    if is_stored {
+        let _ = FLOWS.remove(key);
+    }
+    is_stored
+}
+
+#[inline(always)]
+fn access(key: &FlowKey) -> Option<(Access<'_, KernelSet>, &'static FlowShape)> {
+    let now = now();
+    let shape = shape()?;
+    let place = Place::of(key, shape);
+    Some((Access { set: KernelSet::at(place.set(shape)?)?, key, place, now }, shape))
+}
+
+#[inline(always)]
+fn shape() -> Option<&'static FlowShape> {
+    // SAFETY: an array's memory stays.
+    unsafe { value::<_, FlowShape>(&FLOW_SHAPE, 0).as_ref() }
 }
 
 #[inline(always)]
@@ -201,7 +315,7 @@ impl KernelSet {
     #[inline(always)]
     fn nth<T>(&self, way: Way) -> *mut T {
         const { assert!(WAYS == 15 && 16 * size_of::<T>() <= size_of::<FlowSet>()) };
-        self.0.get().cast::<T>().wrapping_add(opaque(way.0.into()) as usize & 15)
+        self.0.get().cast::<T>().wrapping_add(way.0 as usize & 15)
     }
 
     #[inline(always)]
@@ -250,12 +364,12 @@ impl Set for KernelSet {
 
     #[inline(always)]
     fn put_key(&self, way: Way, key: &FlowKey) {
-        unsafe { (*self.entry(way)).key = *key };
+        copy(key, unsafe { &raw mut (*self.entry(way)).key });
     }
 
     #[inline(always)]
     fn put_flow(&self, way: Way, flow: &Flow) {
-        unsafe { (*self.entry(way)).flow = *flow };
+        copy(flow, unsafe { &raw mut (*self.entry(way)).flow });
     }
 
     #[inline(always)]

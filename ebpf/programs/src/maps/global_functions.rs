@@ -5,18 +5,12 @@
 //! numbers, and pointers that may be null as far as the verifier knows, and gives a number. Its
 //! frame counts on its callers' stack.
 
-use aya_ebpf::{btf_maps::PerCpuArray, macros::btf_map};
 use shoal_datapath::{
     Candidates,
     abi::{Flow, FlowKey, SnatEntry, SnatKey},
 };
 
-use super::Maps;
-
-/// The key of a search. The stack has no room for it, and Linux before 6.2 looks nothing up by what
-/// a caller's pointer leads to.
-#[btf_map]
-static SEARCHED: PerCpuArray<FlowKey, 1> = PerCpuArray::new();
+use super::{Maps, flows::Scratch};
 
 /// See [`find_owner`](shoal_datapath::find_owner). Takes and gives a [`Candidates`]'s word.
 ///
@@ -53,16 +47,8 @@ pub unsafe extern "C" fn find_client_port(
     let (Some(key), Some(flow)) = (unsafe { (key.as_ref(), flow.as_ref()) }) else {
         return 0;
     };
-    let Some(asked) = SEARCHED.get_ptr_mut(0) else { return 0 };
-    // SAFETY: this CPU's value, which nobody else uses meanwhile; a key is five aligned words.
-    // Volatile, or the copy would go through the stack or be made byte by byte.
-    let asked = unsafe {
-        for at in 0..size_of::<FlowKey>() / 8 {
-            asked.cast::<u64>().add(at).write_volatile(*(&raw const *key).cast::<u64>().add(at));
-        }
-        &mut *asked
-    };
-    shoal_datapath::find_client_port(&Maps, asked, flow, begins).0
+    let Some(asked) = Scratch::Search.with(key) else { return 0 };
+    shoal_datapath::find_client_port(&Maps, &mut asked.key, flow, begins).0
 }
 
 /// See [`find_port`](shoal_datapath::find_port).

@@ -143,7 +143,7 @@ settings! {{
     xdp: Xdp, "SHOAL_XDP", "MODE", "auto";
     /// Capacity of the flow table, in connections to this node's tasks. A change takes effect at
     /// the next reboot.
-    flows_max: Flows, "SHOAL_FLOWS_MAX", "NUMBER", "32,768 for each GiB of memory";
+    flows_max: Flows, "SHOAL_FLOWS_MAX", "NUMBER", "16,384 for each GiB of memory";
     /// Return path for responses from this node's tasks to clients that connected to another node,
     /// the ingress node.
     replies: Replies, "SHOAL_REPLIES", "MODE", "tunnel";

@@ -35,7 +35,9 @@ fn echoes(stream: &mut TcpStream, word: &str) {
 #[test]
 fn one_client_port_holds_a_connection_through_each_node() {
     needs_root!();
-    let mut cluster = Cluster::new(XdpMode::Native, TcMode::Auto);
+    let mut cluster = Cluster::with(2, &[task(7, 1), task(8, 2)], |options| {
+        (options.xdp, options.flows_max) = (XdpMode::Native, Some(1_024));
+    });
     cluster.client.run(|| {
         // Enough ports that both tasks get some, by either node first.
         let mut pairs: Vec<[TcpStream; 2]> = Vec::new();
@@ -57,11 +59,13 @@ fn one_client_port_holds_a_connection_through_each_node() {
                 echoes(other, &format!("other {round}"));
             }
         }
-        // The elder may go, the other stays.
-        for [one, mut other] in pairs {
-            drop(one);
-            echoes(&mut other, "still there");
-        }
+        // The elder may go, and be evicted; the other stays.
+        let mut others: Vec<TcpStream> = pairs.into_iter().map(|[_, other]| other).collect();
+        others.iter_mut().for_each(|other| echoes(other, "still there"));
+        flood();
+        let confirmed: usize = cluster.hosts.iter().map(|host| held(host).0).sum();
+        assert_eq!(confirmed, 16);
+        others.iter_mut().for_each(|other| echoes(other, "and still"));
     });
     let aside: u64 = cluster.kill().iter().map(|c| counted(c, "flow_alternate")).sum();
     assert_eq!(aside, 16);
@@ -73,6 +77,14 @@ fn held(host: &Host) -> (usize, usize) {
     let flows = FlowTable::open(&host.pin_dir().join("maps")).unwrap().flows_in_sets().unwrap();
     let confirmed = flows.iter().filter(|(_, flow)| flow.client_end & UNCONFIRMED == 0).count();
     (confirmed, flows.len() - confirmed)
+}
+
+/// Ten times as many first packets as a table for 1,024 flows holds, each from another port.
+fn flood() {
+    for port in 1_024..11_264 {
+        let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).unwrap();
+        socket.send_to(b"?", (node(1), PORT)).unwrap();
+    }
 }
 
 #[test]
@@ -87,11 +99,7 @@ fn a_flood_of_unconfirmed_flows_pushes_out_no_flow_that_goes_on() {
         streams.iter_mut().for_each(|stream| drop(line(stream).unwrap()));
         streams.iter_mut().for_each(|stream| echoes(stream, "before"));
         assert_eq!(held(&cluster.hosts[0]), (16, 0));
-        // Ten times as many as there is room for, each from another port.
-        for port in 1_024..11_264 {
-            let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).unwrap();
-            socket.send_to(b"?", (node(1), PORT)).unwrap();
-        }
+        flood();
         assert_eq!(held(&cluster.hosts[0]), (16, 86 * 15 - 16), "all 86 sets are full");
         streams.iter_mut().for_each(|stream| echoes(stream, "after"));
     });
