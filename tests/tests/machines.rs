@@ -118,6 +118,60 @@ fn a_machine_serves_from_its_package_and_its_card_keeps_its_link() {
 }
 
 #[test]
+fn an_igb_gets_xdp_at_boot_and_keeps_its_link_through_an_upgrade_and_a_trace() {
+    needs_root!();
+    let Some(package) = package() else { return };
+    let machines = &Machines::owned("boot");
+    let run = |lines: &str| machines.run("n1", lines).unwrap_or_else(|error| panic!("{error:#}"));
+    let says = |field: &str, wanted: &str| {
+        wait_for(wanted, EMULATED_TIMEOUT, || {
+            let said =
+                machines.run("n1", &format!("shoal info --format '{{{{.Dataplane.{field}}}}}'"))?;
+            ensure!(said.contains(wanted), "{said}");
+            Ok(())
+        })
+        .unwrap_or_else(|error| panic!("{error:#}\n{}", run("journalctl -b -u 'shoal*' -o cat")));
+    };
+    machines.up(1, &["igb"], &package).unwrap();
+    run("mkdir -p /etc/systemd/system/shoal.service.d
+         printf '[Service]\\nEnvironment=SHOAL_XDP=boot\\n' >/etc/systemd/system/shoal.service.d/xdp.conf");
+    machines.provision("n1").unwrap();
+    run("shoal init --advertise-addr eth1");
+    says("without_xdp", "eth1: XDP at the next boot");
+    // A NIC that is gone by then only delays the boot.
+    run("echo '52:54:00:99:99:99 igb' >>/var/lib/shoal/xdp-at-boot; systemctl stop shoal; sync");
+    machines.kill("n1").unwrap();
+    machines.start("n1").unwrap();
+    machines.wait("n1").unwrap();
+    watch_links(machines, "n1").unwrap();
+    says("xdp", "native");
+    let boot = run("journalctl -b -u shoal-xdp -o cat");
+    assert!(boot.contains("XDP is attached interface=eth1") && boot.contains("is gone"), "{boot}");
+    let driver = || run("ip link show eth1 | grep -o 'prog/xdp id [0-9]*'");
+    let root = driver();
+    run(&SERVICE.replace("--replicas 3", ""));
+    let serves =
+        || wait_for("a response", EMULATED_TIMEOUT, || ask(machines, &Machines::addr("n1")));
+    serves().unwrap();
+
+    // The programs of another build would be loaded anew, too.
+    run(
+        "rm -r /sys/fs/bpf/shoal/programs; DEBIAN_FRONTEND=noninteractive dpkg --install /root/shoal.deb",
+    );
+    says("xdp", "native");
+    trace_once(machines, "n1").unwrap();
+    serves().unwrap();
+    assert_eq!(driver(), root);
+    let seen = links(machines, "n1").unwrap();
+    assert!(!seen.contains("NO-CARRIER") && !seen.contains("state DOWN"), "{seen}");
+    assert_ne!(run("shoal info --format json | grep -c xdp_local"), "0");
+    wait_for("the list for the next boot", EMULATED_TIMEOUT, || {
+        machines.run("n1", "grep '52:54:00:00:01:01 igb' /var/lib/shoal/xdp-at-boot")
+    })
+    .unwrap();
+}
+
+#[test]
 fn the_tour_runs_on_machines_whose_cards_keep_their_link() {
     needs_root!();
     let Some(package) = package() else { return };
@@ -130,6 +184,9 @@ fn the_tour_runs_on_machines_whose_cards_keep_their_link() {
         let said = follow(machines, &line, &token).unwrap_or_else(|error| panic!("{error:#}"));
         if line.contains("join-token") {
             token = said.lines().last().unwrap_or_default().to_owned();
+        }
+        if line.contains("shoal bench") {
+            assert!(said.contains("mesh via n3"), "{said}");
         }
         if line.contains("node ls") {
             assert!(HOSTS.iter().all(|host| said.contains(host)), "{said}");
@@ -311,28 +368,33 @@ fn a_pulled_cable_serves_again(machines: &Machines, host: &str) -> Result<()> {
     wait_for("the host to serve again", EMULATED_TIMEOUT, || ask(machines, &Machines::addr(host)))
 }
 
+/// Starts a trace and ends it.
+fn trace_once(machines: &Machines, host: &str) -> Result<()> {
+    let told = |what: &str| {
+        wait_for(what, EMULATED_TIMEOUT, || {
+            let log = "journalctl --unit shoal --output cat | grep 'programs tell' | tail -n 1";
+            let last = machines.run(host, log)?;
+            ensure!(last.contains(what), "{host}: {last}");
+            Ok(())
+        })
+    };
+    machines.run(host, "setsid shoal trace >/dev/null 2>&1 & echo $! >/run/trace")?;
+    told("programs tell what they do")?;
+    machines.run(host, "kill $(cat /run/trace)")?;
+    told("programs tell nothing any more")
+}
+
 /// Through the start of a daemon, a cluster, a restart and a trace.
 fn the_cards_keep_their_link(machines: &Machines, hosts: &[&str]) -> Result<()> {
     for host in hosts {
         machines.run(host, "systemctl restart shoal")?;
-        let told = |what: &str| {
-            wait_for(what, EMULATED_TIMEOUT, || {
-                let log = "journalctl --unit shoal --output cat | grep 'programs tell' | tail -n 1";
-                let last = machines.run(host, log)?;
-                ensure!(last.contains(what), "{host}: {last}");
-                Ok(())
-            })
-        };
         wait_for("the daemon to say why the card has no XDP", EMULATED_TIMEOUT, || {
             let why = machines.run(host, "shoal info --format '{{.Dataplane.without_xdp}}'")?;
             let mut cards = HOSTS.iter().zip(WITHOUT_XDP);
             ensure!(cards.any(|(of, told)| of == host && why.contains(told)), "{host}: {why}");
             Ok(())
         })?;
-        machines.run(host, "setsid shoal trace >/dev/null 2>&1 & echo $! >/run/trace")?;
-        told("programs tell what they do")?;
-        machines.run(host, "kill $(cat /run/trace)")?;
-        told("programs tell nothing any more")?;
+        trace_once(machines, host)?;
     }
     for host in hosts {
         let seen = links(machines, host)?;

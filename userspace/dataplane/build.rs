@@ -11,7 +11,7 @@ fn main() {
     let here = env::var_os("CARGO_MANIFEST_DIR").expect("cargo sets it");
     let out = env::var_os("OUT_DIR").expect("cargo sets it");
     let mut digest = DefaultHasher::new();
-    for name in ["shoal.o", "traced.o"] {
+    for name in ["shoal.o", "traced.o", "root.o"] {
         let object = Path::new(&here).join("../../ebpf/objects").join(name);
         println!("cargo::rerun-if-changed={}", object.display());
         match fs::read(&object) {

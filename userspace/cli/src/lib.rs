@@ -154,6 +154,10 @@ enum Verb {
     Trace(trace::Args),
     /// Print a shell's completion script.
     Completion(completion::Args),
+    /// Attach XDP to the NICs that the daemon has listed for `xdp = "boot"`; run by
+    /// shoal-xdp.service before the network is up.
+    #[command(hide = true)]
+    AttachXdp,
     /// Write the man pages to a directory.
     #[command(hide = true)]
     Manual(manual::Args),
@@ -166,15 +170,22 @@ enum Verb {
     Responder(responder::Args),
 }
 
+/// The verbs that act on the host itself, which whoever embeds this brings.
+#[derive(Clone, Copy, Debug)]
+pub struct HostVerbs {
+    /// `shoal daemon`.
+    pub daemon: fn(Config) -> anyhow::Result<()>,
+    /// `shoal attach-xdp`.
+    pub attach_xdp: fn(&Config) -> anyhow::Result<()>,
+}
+
 /// Parses the command line, does what it says and tells how it went.
-///
-/// * `daemon` - what `shoal daemon` runs.
-pub fn main(daemon: fn(Config) -> anyhow::Result<()>) -> ExitCode {
+pub fn main(host: HostVerbs) -> ExitCode {
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
         Err(error) => return usage::report(&error, &Cli::command()),
     };
-    match run(cli, daemon) {
+    match run(cli, host) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("{}", sentence(&error));
@@ -183,13 +194,22 @@ pub fn main(daemon: fn(Config) -> anyhow::Result<()>) -> ExitCode {
     }
 }
 
-fn run(cli: Cli, daemon: fn(Config) -> anyhow::Result<()>) -> anyhow::Result<()> {
+fn run(cli: Cli, host: HostVerbs) -> anyhow::Result<()> {
     let env = Environment::process();
     match cli.verb {
         Verb::Daemon { flags, config } => {
             let file = config.or(cli.config);
             let config = config::load(*flags, cli.socket, file.as_deref(), &env)?;
-            return daemon(config);
+            return (host.daemon)(config);
+        }
+        Verb::AttachXdp => {
+            let flags = config::Flags::default();
+            return (host.attach_xdp)(&config::load(
+                flags,
+                cli.socket,
+                cli.config.as_deref(),
+                &env,
+            )?);
         }
         Verb::Completion(args) => {
             completion::run(&args, &mut Cli::command());
@@ -230,6 +250,7 @@ fn run(cli: Cli, daemon: fn(Config) -> anyhow::Result<()>) -> anyhow::Result<()>
             Verb::Events(args) => events::run(&client, args).await,
             Verb::Trace(args) => trace::run(&client, args).await,
             Verb::Daemon { .. }
+            | Verb::AttachXdp
             | Verb::Completion(_)
             | Verb::Manual(_)
             | Verb::Reference(_)

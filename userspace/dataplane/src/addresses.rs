@@ -7,7 +7,7 @@
 //! networks, only addresses in them serve. The loopback's always does: it serves this host alone.
 //! The host's other addresses are there for its tasks, who ask the host there.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use aya::maps::{HashMap, MapData};
@@ -49,11 +49,6 @@ impl Addresses {
     ) -> Self {
         let (data_path, only_in) = (options.data_path_addr, options.publish_on.clone());
         Self { map, uplinks, data_path, only_in, left_out: 0 }
-    }
-
-    /// Indexes of the interfaces in `UPLINKS`: the uplinks of this process, or of the one before.
-    pub(crate) fn uplinks(&self) -> BTreeSet<u32> {
-        self.uplinks.keys().filter_map(Result::ok).collect()
     }
 
     /// What `ADDRESSES` says of the data-path address.

@@ -55,6 +55,36 @@ pub(crate) fn effect(driver: &str) -> Effect {
     }
 }
 
+/// The largest MTU with which XDP is attached at boot. A driver that has a program may refuse a
+/// larger one, which the host's network configuration sets afterwards.
+pub(crate) const MTU_MAX: u32 = 3_000;
+
+/// Why a NIC whose link may go down for XDP does not get it at boot either.
+pub(crate) fn obstacle_at_boot(driver: &str, mtu: u32) -> Option<String> {
+    if driver == "mana" {
+        return Some("its driver transmits from XDP by socket buffers, which gains nothing".into());
+    }
+    (mtu > MTU_MAX).then(|| format!("XDP at boot needs an MTU of at most {MTU_MAX}, not {mtu}"))
+}
+
+/// What to tell of a NIC whose link may go down for XDP, and which has none.
+///
+/// * `is_listed` - it is to get XDP at the next boot.
+pub(crate) fn advice(driver: &str, interface: &str, is_listed: bool) -> String {
+    let mut advice = if is_listed {
+        "XDP at the next boot; `journalctl -b -u shoal-xdp` tells of this one".to_owned()
+    } else {
+        format!(
+            "the driver {driver} may take the link down for XDP, which pays where a node forwards \
+             many small packets; xdp = \"boot\" attaches it safely at the next boot"
+        )
+    };
+    if matches!(driver, "ena" | "gve") {
+        advice += &format!("; it needs half of the queues, see `ethtool -l {interface}`");
+    }
+    advice
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -75,5 +105,12 @@ mod tests {
             |effect| effect == Effect::Reset,
         );
         check(&["ena", "gve", "vmxnet3", "one of tomorrow", ""], |effect| effect == Effect::Reset);
+    }
+
+    #[test]
+    fn a_boot_attaches_nothing_that_could_refuse_the_mtu_or_gain_nothing() {
+        assert_eq!(obstacle_at_boot("ice", 3_000), None);
+        assert!(obstacle_at_boot("ena", 9_001).is_some_and(|why| why.contains("not 9001")));
+        assert!(obstacle_at_boot("mana", 1_500).is_some());
     }
 }

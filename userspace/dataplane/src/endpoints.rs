@@ -75,10 +75,12 @@ impl Dataplane {
         // with that release's flows until all change over.
         if !(held && self.changing_over) {
             let program = program_on(link.vni);
-            self.links.lock().attach_tc(program, &task_link(&name), &host)?;
+            self.links.lock().put_tc(program, &task_link(&name), &host)?;
         }
         self.links.lock().lead_to_names(netns)?;
-        self.drop_endpoints_of(host.index, Some(link.mac))?;
+        if held {
+            self.drop_endpoints_of(host.index, Some(link.mac))?;
+        }
         self.net.set_up(host.index).await.map_err(failed(&name, "set it up"))?;
         let address6 = configure(&inside, link, host_mac, self.mtus(link).1).await?;
         let endpoint = Endpoint {

@@ -43,6 +43,8 @@ mod unload;
 mod uplinks;
 mod vlan;
 mod xdp;
+mod xdp_boot;
+mod xdp_root;
 
 pub use error::{Error, LoadError};
 pub use flow_table::FlowTable;
@@ -50,3 +52,4 @@ pub use load::Dataplane;
 pub use lower::WHOLE_EVERY;
 pub use options::{Options, ReplyMode, TcMode, XdpMode};
 pub use unload::unload;
+pub use xdp_boot::attach_at_boot;

@@ -115,7 +115,7 @@ impl Links {
 
     /// Puts a TC program on an interface's ingress, instead of the one that the last process put
     /// there as `name`. True if there was none.
-    fn put_tc(
+    pub(crate) fn put_tc(
         &mut self,
         program: &'static str,
         name: &str,
@@ -212,7 +212,7 @@ impl Links {
         let program = if uplink.is_l3 { programs::L3_TC } else { programs::INGRESS_TC };
         let new_tc = self.put_tc(program, UPLINK_TC, uplink)?;
         let (xdp, new_xdp) = match mode.filter(|_| !uplink.is_l3) {
-            Some(mode) => self.xdp.attach(&mut self.ebpf, (mode, must), uplink)?,
+            Some(mode) => self.xdp.attach(&self.ebpf, (mode, must), uplink)?,
             None => ("off", false),
         };
         Ok(Attached { xdp, new: usize::from(new_tc) + usize::from(new_xdp) })

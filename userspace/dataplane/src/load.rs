@@ -10,6 +10,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Instant;
 
 use nix::sys::resource::{RLIM_INFINITY, Resource, setrlimit};
 use parking_lot::Mutex;
@@ -18,7 +19,7 @@ use shoal_datapath::abi::{
 };
 use shoal_routing::Plan;
 use shoal_routing::keys::address_bytes;
-use tracing::{debug, info};
+use tracing::{debug, info, warn};
 
 use crate::addresses::Addresses;
 use crate::error::{Error, LoadError};
@@ -40,6 +41,7 @@ use crate::tables::Tables;
 use crate::takeover::{Before, make_room, put_back, undo};
 use crate::traced::Tracing;
 use crate::uplinks::{OF_UPLINKS, Uplinks};
+use crate::xdp_boot::{self, TRIAL, TRIAL_TIMEOUT};
 
 /// Names of the pinned links, without the interface's index.
 const VXLAN_LINK: &str = "vxlan-tc";
@@ -72,6 +74,7 @@ pub struct Dataplane {
     pub(crate) pins: Pins,
     /// While somebody looks at packets.
     pub(crate) tracing: Option<Tracing>,
+    loaded_at: Instant,
 }
 
 impl Dataplane {
@@ -92,7 +95,7 @@ impl Dataplane {
         let data_path = choose(&options, &seen, &BTreeSet::new()).data_path?;
         let pins = Pins::open(&options.pin_dir)?;
         let before = Before::find(&pins)?;
-        let forwards = matches!(before, Before::Forwarding(_));
+        let forwards = matches!(before, Before::Forwarding(Some(_)));
         let result = Self::load_into(&pins, options.clone(), (net, data_path), forwards).await;
         if result.is_err() {
             // Nothing half-made stays of a first start. What forwarded before forwards on.
@@ -106,7 +109,7 @@ impl Dataplane {
         result
     }
 
-    /// * `forwards` - an earlier process has left programs.
+    /// * `forwards` - an earlier process of this release has left programs.
     async fn load_into(
         pins: &Pins,
         options: Options,
@@ -156,10 +159,12 @@ impl Dataplane {
             vxlan,
             pins: pins.clone(),
             tracing: None,
+            loaded_at: Instant::now(),
         };
         if !dataplane.changing_over {
             dataplane.attach_all().await?;
         }
+        dataplane.prepare_next_boot();
         Ok(dataplane)
     }
 
@@ -193,7 +198,7 @@ impl Dataplane {
             // One that is not known yet is attached in a moment, with what it needs.
             let endpoint = endpoints.values().find(|it| it.ifindex == interface.index);
             let program = program_on(endpoint.map_or(0, |endpoint| endpoint.vni));
-            let attached = self.links.lock().attach_tc(program, &link, &interface);
+            let attached = self.links.lock().put_tc(program, &link, &interface);
             match attached {
                 Ok(new) => anew += usize::from(new),
                 Err(error) if self.net.by_index(interface.index).await?.is_some() => {
@@ -234,6 +239,31 @@ impl Dataplane {
             self.uplinks.follow(&self.net).await
         } else {
             self.attach_all().await
+        }
+    }
+
+    /// Ends the [trial](crate::xdp_boot) of XDP that this boot attached, when its result is known.
+    pub(crate) fn judge_xdp_trial(&self) -> Result<(), Error> {
+        let Some(plan) = self.wanted.as_ref().filter(|_| self.pins.has_note(TRIAL)) else {
+            return Ok(());
+        };
+        let responses = self.tables.probe_responses();
+        let others: Vec<u16> = plan.nodes.keys().copied().filter(|it| *it != plan.node).collect();
+        if others.is_empty() || others.iter().any(|node| responses(*node) != 0) {
+            self.pins.take_note(TRIAL);
+        } else if self.loaded_at.elapsed() >= TRIAL_TIMEOUT {
+            self.uplinks.give_up_xdp("no other node responded while XDP was attached")?;
+        }
+        Ok(())
+    }
+
+    /// Lists the NICs that get XDP at the next boot: none while this boot's is on trial.
+    pub(crate) fn prepare_next_boot(&self) {
+        let Some(file) = &self.options.xdp_boot_list else { return };
+        let is_wanted = self.options.xdp == XdpMode::Boot && !self.pins.has_note(TRIAL);
+        let nics = if is_wanted { self.uplinks.for_boot() } else { Vec::new() };
+        if let Err(error) = xdp_boot::write_list(file, &nics) {
+            warn!(%error, file = %file.display(), "cannot list the NICs that get XDP at boot");
         }
     }
 

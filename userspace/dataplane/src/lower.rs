@@ -49,7 +49,9 @@ impl Lower for Dataplane {
     }
 
     async fn resync(&mut self) -> Result<usize, Error> {
+        self.judge_xdp_trial()?;
         let attached = self.refresh_interfaces().await.map_err(plain)?;
+        self.prepare_next_boot();
         if attached > 0 {
             warn!(attached, "programs were not attached any more: repaired");
         }

@@ -35,12 +35,13 @@ use crate::error::Error;
 use crate::forwarding;
 use crate::net::{Interface, Net};
 use crate::nodes::{Hop, Nodes};
+use crate::options::Options;
 use crate::uplinks::Uplinks;
 
 /// Everything is read again after this long without a report: a guard against what we did not
 /// think of, not the way that changes are found.
 const REREAD: Duration = Duration::from_secs(30);
-/// Reports come in bursts, several for each task that starts: they are answered together.
+/// Reports come in bursts: they are answered together.
 const SETTLE: Duration = Duration::from_millis(20);
 /// Pause before the socket is opened again after it failed.
 const REOPEN: Duration = Duration::from_millis(200);
@@ -106,7 +107,7 @@ impl Neighbours {
 /// Runs until it is aborted; reopens its sockets when they fail.
 async fn keep_fresh(shared: Arc<Shared>) -> End {
     let mut managed = BTreeSet::new();
-    let vxlan = shared.uplinks.vxlan_name();
+    let vxlan = shared.uplinks.options().vxlan_name();
     loop {
         let ended = tokio::select! {
             ended = follow(&shared, &mut managed) => ended,
@@ -140,7 +141,7 @@ async fn follow(shared: &Shared, managed: &mut BTreeSet<(u32, IpAddr)>) -> Resul
                 () = tokio::time::sleep(REREAD) => break,
                 report = reports.next() => match report {
                     None => return Ok(()),
-                    Some((message, _)) => if matters(&message.payload, managed) {
+                    Some((message, _)) => if matters(message.payload, managed, shared.uplinks.options()) {
                         break;
                     },
                 },
@@ -163,15 +164,26 @@ impl Drop for AbortOnDrop {
     }
 }
 
-/// Whether a report can change a next hop. What is no report (an overrun) always can.
+/// Whether a report can change a next hop or an uplink. What is no report (an overrun) always can.
+///
+/// Those of tasks' interfaces cannot, and would have all interfaces listed for each task's start.
 fn matters(
-    payload: &NetlinkPayload<RouteNetlinkMessage>,
+    payload: NetlinkPayload<RouteNetlinkMessage>,
     managed: &BTreeSet<(u32, IpAddr)>,
+    options: &Options,
 ) -> bool {
+    use RouteNetlinkMessage::{DelLink, DelRoute, NewLink, NewRoute};
     match payload {
+        NetlinkPayload::InnerMessage(NewLink(link) | DelLink(link)) => {
+            !options.is_task_veth(&link.into())
+        }
+        // Each interface gets one for IPv6 when it comes up.
+        NetlinkPayload::InnerMessage(NewRoute(route) | DelRoute(route)) => {
+            route.header.kind != RouteType::Multicast
+        }
         NetlinkPayload::InnerMessage(
             RouteNetlinkMessage::NewNeighbour(message) | RouteNetlinkMessage::DelNeighbour(message),
-        ) => destination(message)
+        ) => destination(&message)
             .is_some_and(|address| managed.contains(&(message.header.ifindex, address))),
         _ => true,
     }
@@ -342,6 +354,8 @@ pub(crate) async fn managed(net: &Net) -> Result<Vec<((u32, IpAddr), Mac)>, Erro
 
 #[cfg(test)]
 mod tests {
+    use rtnetlink::packet_route::link::{LinkAttribute, LinkMessage};
+
     use super::*;
 
     #[test]
@@ -354,11 +368,22 @@ mod tests {
             message.attributes.push(NeighbourAttribute::Destination(address));
             NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewNeighbour(message))
         };
-        assert!(matters(&neighbour(2, 2), &managed));
-        assert!(!matters(&neighbour(2, 3), &managed));
-        assert!(!matters(&neighbour(3, 2), &managed));
-        assert!(matters(&NetlinkPayload::Overrun(Vec::new()), &managed));
-        let link = RouteNetlinkMessage::NewLink(Default::default());
-        assert!(matters(&NetlinkPayload::InnerMessage(link), &managed));
+        let options = Options::new("/p", [10, 88, 0, 1].into());
+        let matters = |payload| matters(payload, &managed, &options);
+        assert!(matters(neighbour(2, 2)));
+        assert!(!matters(neighbour(2, 3)));
+        assert!(!matters(neighbour(3, 2)));
+        assert!(matters(NetlinkPayload::Overrun(Vec::new())));
+        let link = |name: &str, first| {
+            let mut link = LinkMessage::default();
+            link.attributes = vec![
+                LinkAttribute::IfName(name.into()),
+                LinkAttribute::Address(vec![first, 0x42, 10, 0, 0, 7]),
+                LinkAttribute::LinkNetNsId(3),
+            ];
+            NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewLink(link))
+        };
+        assert!(matters(link("eth0", 0x0e)) && matters(link("shared0", 0x02)));
+        assert!(!matters(link("shvabc", 0x0e)));
     }
 }

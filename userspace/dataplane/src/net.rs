@@ -28,6 +28,8 @@ pub(crate) struct Interface {
     pub(crate) index: u32,
     pub(crate) name: String,
     pub(crate) mac: Option<Mac>,
+    /// The one that the NIC came with.
+    pub(crate) permanent_mac: Option<Mac>,
     pub(crate) mtu: u32,
     pub(crate) up: bool,
     pub(crate) alias: String,
@@ -79,7 +81,7 @@ impl TaskSide<'_> {
 }
 
 /// First byte of gateways' MACs: of local use, and no task's, which begin with 02, 06 or 0a.
-const GATEWAY: u8 = 0x0e;
+pub(crate) const GATEWAY: u8 = 0x0e;
 
 impl Net {
     /// In the namespace of the calling thread.
@@ -358,6 +360,9 @@ impl From<LinkMessage> for Interface {
             match attribute {
                 LinkAttribute::IfName(name) => interface.name = name,
                 LinkAttribute::Address(address) => interface.mac = address.try_into().ok(),
+                LinkAttribute::PermAddress(address) => {
+                    interface.permanent_mac = address.try_into().ok();
+                }
                 LinkAttribute::Mtu(mtu) => interface.mtu = mtu,
                 LinkAttribute::IfAlias(alias) => interface.alias = alias,
                 LinkAttribute::Link(peer) => interface.peer = Some(peer),

@@ -5,8 +5,7 @@ use std::path::PathBuf;
 
 use ipnetwork::IpNetwork;
 
-use crate::flow_table::default_capacity;
-use crate::net::Interface;
+use crate::net::{GATEWAY, Interface};
 
 /// Where and how the data plane lives on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,6 +26,8 @@ pub struct Options {
     pub prefix: String,
     /// Whether and how uplinks get an XDP program.
     pub xdp: XdpMode,
+    /// The file that lists the NICs which get XDP at the next boot; see [`XdpMode::Boot`].
+    pub xdp_boot_list: Option<PathBuf>,
     /// How programs are attached to TC.
     pub tc: TcMode,
     /// How replies reach clients that asked another node.
@@ -52,18 +53,13 @@ impl Options {
             vxlan_port: 4789,
             prefix: "shoal".into(),
             xdp: XdpMode::Auto,
+            xdp_boot_list: None,
             tc: TcMode::Auto,
             replies: ReplyMode::Tunnel,
             dsr_uplinks: Vec::new(),
             publish_on: Vec::new(),
             flows_max: None,
         }
-    }
-
-    /// The capacity of a new flow table.
-    pub(crate) fn flow_capacity(&self) -> u32 {
-        let memory = || nix::sys::sysinfo::sysinfo().map_or(0, |host| host.ram_total());
-        self.flows_max.unwrap_or_else(|| default_capacity(memory()))
     }
 
     /// Name of the VXLAN device.
@@ -75,6 +71,16 @@ impl Options {
     /// Whether an interface is the VXLAN device or a task's.
     pub(crate) fn is_own(&self, interface: &Interface) -> bool {
         interface.name == self.vxlan_name() || self.is_alias(&interface.alias)
+    }
+
+    /// Whether an interface is the host's side of a task's veth, even before it has its alias.
+    pub(crate) fn is_task_veth(&self, interface: &Interface) -> bool {
+        let prefix: String = self.prefix.chars().take(2).collect();
+        let is_new = interface.alias.is_empty()
+            && interface.name.starts_with(&prefix)
+            && interface.mac.is_some_and(|mac| mac[0] == GATEWAY)
+            && interface.peer_netns.is_some();
+        is_new || self.is_alias(&interface.alias)
     }
 
     /// Alias of the host's side of a task's veth: names have 15 characters, aliases 255.
@@ -142,6 +148,9 @@ pub enum XdpMode {
     /// for it, and generic XDP costs more than TC.
     #[default]
     Auto,
+    /// As `Auto`, and in drivers that reset their NIC from the next boot on: see
+    /// [`attach_at_boot`](crate::attach_at_boot).
+    Boot,
     /// In the driver, or loading fails; uplinks beside the data path's do without where theirs
     /// cannot. For NICs whose link may go down for a moment, and for a veth whose far end has an
     /// XDP program.

@@ -1,9 +1,9 @@
 //! Pins in bpffs, which keep maps, programs and links while no process holds them.
 //!
-//! `maps/NAME`, `programs/BUILD/NAME`, `links/NAME-IFINDEX`, and a directory for each setting of
-//! the host's that was changed, so that whoever unloads puts it back: see [`vlan`](crate::vlan) and
-//! [`loopback`](crate::loopback). The maps of another release are put aside as `maps-old` until the
-//! first plan has filled the new ones: see [`Pins::put_aside`].
+//! `maps/NAME`, `programs/BUILD/NAME`, `links/NAME-IFINDEX`, `xdp-root/NAME`, and a directory for
+//! each setting of the host's that was changed, so that whoever unloads puts it back: see
+//! [`vlan`](crate::vlan) and [`loopback`](crate::loopback). The maps of another release are put
+//! aside as `maps-old` until the first plan has filled the new ones: see [`Pins::put_aside`].
 
 use std::fs;
 use std::io;
@@ -60,6 +60,14 @@ impl Pins {
 
     pub(crate) fn links(&self) -> PathBuf {
         self.dir.join("links")
+    }
+
+    pub(crate) fn xdp_root(&self) -> PathBuf {
+        self.dir.join("xdp-root")
+    }
+
+    pub(crate) fn remove_xdp_root(&self) -> Result<(), Error> {
+        remove_dir(&self.xdp_root())
     }
 
     /// No dot in the name: a bpffs refuses it.
@@ -149,6 +157,10 @@ impl Pins {
         }
     }
 
+    pub(crate) fn has_note(&self, setting: &str) -> bool {
+        self.dir.join(format!("{NOTE}{setting}")).exists()
+    }
+
     /// Removes the note. False if there was none.
     pub(crate) fn take_note(&self, setting: &str) -> bool {
         fs::remove_dir(self.dir.join(format!("{NOTE}{setting}"))).is_ok()
@@ -159,7 +171,7 @@ impl Pins {
         for link in self.link_names()? {
             self.remove_link(&link)?;
         }
-        for dir in [self.links(), self.programs(), self.maps(), self.old_maps()] {
+        for dir in [self.links(), self.xdp_root(), self.programs(), self.maps(), self.old_maps()] {
             remove_dir(&dir)?;
         }
         // Of interfaces that are gone.

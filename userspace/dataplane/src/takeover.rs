@@ -20,6 +20,7 @@ use crate::loopback;
 use crate::net::Net;
 use crate::options::Options;
 use crate::pins::Pins;
+use crate::xdp_root::NATIVE;
 
 /// The maps of flows, with the bytes of a key and of a value. No plan could fill them again, and a
 /// flow that has not the first port that it would get does not come back with its next packet. So
@@ -118,8 +119,9 @@ fn share_flows(pins: &Pins) -> Result<(), Error> {
 fn put_others_aside(pins: &Pins) -> Result<bool, LoadError> {
     let pinned = pins.maps().join(maps::CONFIG);
     if !pinned.exists() {
-        if pins.link_names()?.is_empty() {
-            // A start that was killed among the first maps left them: they may be of any release.
+        if pins.link_names()?.iter().all(|link| link.starts_with(NATIVE)) {
+            // XDP may be there since the boot. A start that was killed among the first maps left
+            // them: they may be of any release.
             pins.remove_maps()?;
         }
         return Ok(pins.has_old());

@@ -11,6 +11,7 @@ use crate::net::Net;
 use crate::options::Options;
 use crate::pins::Pins;
 use crate::takeover::release_all;
+use crate::xdp_boot;
 
 /// Detaches all programs and removes all pins, interfaces and tasks' attachments of these options'
 /// pin directory and prefix, in the network namespace of the caller. Nothing there is no error.
@@ -20,6 +21,9 @@ use crate::takeover::release_all;
 pub async fn unload(options: &Options) -> Result<(), Error> {
     let net = Net::open().map_err(Error::io("open a netlink socket"))?;
     let pins = Pins::find(&options.pin_dir);
+    if let Some(file) = &options.xdp_boot_list {
+        xdp_boot::write_list(file, &[]).map_err(Error::io(format!("remove {}", file.display())))?;
+    }
     // Programs first: what they forward to goes after them.
     if let Some(pins) = &pins {
         let hops = next_hops(pins);

@@ -15,7 +15,7 @@ use shoal_datapath::abi::{
 use tracing::{info, warn};
 
 use crate::addresses::Addresses;
-use crate::error::LoadError;
+use crate::error::{Error, LoadError};
 use crate::interfaces::{Choice, HostNetwork, choose, fits};
 use crate::links::Links;
 use crate::loopback::LOOPBACK;
@@ -24,6 +24,7 @@ use crate::options::{Options, ReplyMode, XdpMode};
 use crate::own_ports::{self, HostPorts};
 use crate::routes::{OtherRoutes, overruled};
 use crate::tables::Settings;
+use crate::xdp::is_for_boot;
 
 /// How long an uplink with native XDP may be without an address before it is let go.
 ///
@@ -133,9 +134,8 @@ impl Uplinks {
         self.held.lock().data_path.is_l3
     }
 
-    /// Name of the VXLAN device.
-    pub(crate) fn vxlan_name(&self) -> String {
-        self.options.vxlan_name()
+    pub(crate) const fn options(&self) -> &Options {
+        &self.options
     }
 
     async fn follow_in_turn(&self, net: &Net) -> Result<usize, LoadError> {
@@ -207,6 +207,22 @@ impl Uplinks {
             .join(", ")
     }
 
+    /// Those that [`XdpMode::Boot`] has get XDP at boot.
+    pub(crate) fn for_boot(&self) -> Vec<Interface> {
+        let held = self.held.lock();
+        held.main().map(|uplink| &uplink.interface).filter(|it| is_for_boot(it)).cloned().collect()
+    }
+
+    /// Takes native XDP from the data path's interface.
+    pub(crate) fn give_up_xdp(&self, why: &str) -> Result<(), Error> {
+        let held = self.held.lock();
+        let mut links = held.links.lock();
+        if !links.xdp().is_native(held.data_path.index) {
+            return Ok(());
+        }
+        links.xdp().give_up(&held.data_path, why)
+    }
+
     /// Why XDP runs on some of them not; empty where it does on all.
     pub(crate) fn without_xdp(&self) -> String {
         let held = self.held.lock();
@@ -268,8 +284,7 @@ impl UplinkState {
     }
 
     fn follow(&mut self, options: &Options, seen: &HostNetwork) -> Result<usize, LoadError> {
-        let held = self.addresses.uplinks();
-        let awaited = self.await_addresses(seen, &held);
+        let awaited = self.await_addresses(seen);
         let Choice { uplinks, main, passed_over, data_path } = choose(options, seen, &awaited);
         for (interface, why) in passed_over.iter().filter(|it| !self.passed_over.contains(it)) {
             info!(interface, why, "no uplink");
@@ -320,10 +335,10 @@ impl UplinkState {
 
     /// The uplinks that have no address for now. Only native XDP is worth waiting for: TC's
     /// programs come and go without a trace.
-    fn await_addresses(&mut self, seen: &HostNetwork, held: &BTreeSet<u32>) -> BTreeSet<u32> {
+    fn await_addresses(&mut self, seen: &HostNetwork) -> BTreeSet<u32> {
         let mut links = self.links.lock();
         links.xdp().forget_gone(&seen.interfaces);
-        let absent = held.iter().copied().filter(|it| !seen.has_address(*it));
+        let absent = seen.interfaces.iter().map(|it| it.index).filter(|it| !seen.has_address(*it));
         self.absent.wait(absent.filter(|it| links.xdp().is_native(*it)).collect(), Instant::now())
     }
 

@@ -1,30 +1,22 @@
 //! The XDP program on uplinks: where it runs, and where it does not.
 //!
 //! A NIC may lose its link each time the program comes or goes: see [`drivers`](crate::drivers).
-//! So `auto` puts none where that could be, what was refused is not asked for again, and a program
-//! that is there is swapped in its place.
+//! So `auto` puts none where that could be, what was refused is not asked for again, and drivers
+//! get only the [root program](crate::xdp_root), which never changes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::error::Error as StdError;
 
 use aya::Ebpf;
-use aya::programs::links::{FdLink, PinnedLink};
-use aya::programs::{Xdp, XdpMode as AyaXdpMode};
 use shoal_datapath::abi::programs;
-use tracing::{debug, info, warn};
+use tracing::{info, warn};
 
-use crate::drivers::{Effect, effect};
+use crate::drivers::{Effect, advice, effect, obstacle_at_boot};
 use crate::error::{Error, LoadError, chain};
 use crate::net::Interface;
 use crate::options::XdpMode;
 use crate::pins::Pins;
+use crate::xdp_root::{Cause, GENERIC, NATIVE, XdpRoot};
 use crate::{sys, vlan};
-
-/// Names of the pinned links.
-const NATIVE: &str = "xdp-native";
-const GENERIC: &str = "xdp-generic";
-
-type Cause = Box<dyn StdError + Send + Sync>;
 
 /// Attaches the program and pins its links.
 #[derive(Debug)]
@@ -49,7 +41,7 @@ impl XdpLinks {
     /// * `must` - XDP that is asked for and refused is an error. Else TC does its work.
     pub(crate) fn attach(
         &mut self,
-        ebpf: &mut Ebpf,
+        ebpf: &Ebpf,
         (mode, must): (XdpMode, bool),
         uplink: &Interface,
     ) -> Result<Runs, LoadError> {
@@ -78,6 +70,13 @@ impl XdpLinks {
         }
     }
 
+    /// Takes the program from an uplink for good.
+    pub(crate) fn give_up(&mut self, uplink: &Interface, why: &str) -> Result<(), Error> {
+        warn!(interface = %uplink.name, why, "XDP is detached: TC does its work");
+        self.without.insert(uplink.index, why.to_owned());
+        self.take_off(uplink)
+    }
+
     /// Forgets what was found out about interfaces that are gone.
     ///
     /// * `interfaces` - those that there are.
@@ -104,28 +103,27 @@ impl XdpLinks {
 
     /// # Errors
     /// Why there is to be none.
-    fn put(&mut self, ebpf: &mut Ebpf, mode: XdpMode, uplink: &Interface) -> Result<Runs, Cause> {
+    fn put(&mut self, ebpf: &Ebpf, mode: XdpMode, uplink: &Interface) -> Result<Runs, Cause> {
         match mode {
             XdpMode::Off => return Err("not wanted".into()),
             XdpMode::Generic => {
                 vlan::restore(&self.pins, uplink);
-                let new = self.link(ebpf, GENERIC, AyaXdpMode::Skb, uplink)?;
+                let new = self.link(ebpf, GENERIC, uplink)?;
                 return Ok(("generic", new));
             }
-            XdpMode::Native | XdpMode::Auto => {}
+            XdpMode::Native | XdpMode::Auto | XdpMode::Boot => {}
         }
         let driver = sys::driver(&uplink.name).unwrap_or_default();
         match effect(&driver) {
-            Effect::Worse(why) if mode == XdpMode::Auto => return Err(why.into()),
+            Effect::Worse(why) if mode != XdpMode::Native => return Err(why.into()),
             // One that another mode or release has put there stays: the link would go down for its
             // end, too.
             Effect::Reset if !self.is_native(uplink.index) => {
-                if mode == XdpMode::Auto {
-                    let why = format!(
-                        "the driver {driver} may take the link down when it comes or goes; \
-                         xdp = \"native\" asks for it all the same"
-                    );
-                    return Err(why.into());
+                if mode != XdpMode::Native {
+                    let advice = || advice(&driver, &uplink.name, mode == XdpMode::Boot);
+                    return Err(obstacle_at_boot(&driver, uplink.mtu)
+                        .unwrap_or_else(advice)
+                        .into());
                 }
                 let interface = &uplink.name;
                 warn!(interface, driver, "XDP comes: this driver may take the link down for it");
@@ -133,11 +131,11 @@ impl XdpLinks {
             _ => {}
         }
         // First, since a driver without XDP may take the link down for the setting.
-        let new = self.link(ebpf, NATIVE, AyaXdpMode::Driver, uplink)?;
+        let new = self.link(ebpf, NATIVE, uplink)?;
         if !self.untagged.contains(&uplink.index)
             && let Err(error) = vlan::keep_tags(&self.pins, uplink)
         {
-            if mode == XdpMode::Auto {
+            if mode != XdpMode::Native {
                 return Err(format!("VLAN tags would be lost: {error}").into());
             }
             let interface = &uplink.name;
@@ -155,38 +153,18 @@ impl XdpLinks {
     }
 
     /// True if there was no link yet.
-    fn link(
-        &self,
-        ebpf: &mut Ebpf,
-        name: &str,
-        mode: AyaXdpMode,
-        uplink: &Interface,
-    ) -> Result<bool, Cause> {
-        // An interface has one XDP program; the other mode's link must go first. TC sees the
-        // packets of that moment.
-        let other = if name == NATIVE { GENERIC } else { NATIVE };
-        self.pins.remove_link_on(other, uplink.index)?;
-        let program: &mut Xdp = ebpf
-            .program_mut(programs::INGRESS_XDP)
-            .ok_or(Error::Object { what: "program", name: programs::INGRESS_XDP })?
-            .try_into()?;
-        let pin = self.pins.link(name, uplink.index);
-        if pin.exists() {
-            let mut swapped = || -> Result<(), Cause> {
-                let link = FdLink::from(PinnedLink::from_pin(&pin)?).try_into()?;
-                let id = program.attach_to_link(link)?;
-                drop(program.take_link(id)?);
-                Ok(())
-            };
-            match swapped() {
-                Ok(()) => return Ok(false),
-                Err(error) => debug!(%error, pin = %pin.display(), "pinned link is of no use"),
-            }
-            self.pins.remove_link_on(name, uplink.index)?;
-        }
-        let id = program.attach_to_if_index(uplink.index, mode)?;
-        let link: FdLink = program.take_link(id)?.try_into()?;
-        link.pin(&pin)?;
-        Ok(true)
+    fn link(&self, ebpf: &Ebpf, name: &'static str, uplink: &Interface) -> Result<bool, Cause> {
+        let missing = Error::Object { what: "program", name: programs::INGRESS_XDP };
+        let mut root = XdpRoot::open(&self.pins)?;
+        root.call(ebpf.program(programs::INGRESS_XDP).ok_or(missing)?.fd()?)?;
+        root.attach(name, uplink.index)
     }
+}
+
+/// Whether [`XdpMode::Boot`] has an uplink get XDP at boot.
+pub(crate) fn is_for_boot(uplink: &Interface) -> bool {
+    let driver = sys::driver(&uplink.name).unwrap_or_default();
+    let resets =
+        effect(&driver) == Effect::Reset && obstacle_at_boot(&driver, uplink.mtu).is_none();
+    resets && !uplink.is_l3 && !uplink.is_bridge
 }

@@ -160,6 +160,8 @@ pub const SUITES: [Suite; 14] = [
             "userspace/dataplane/src/drivers.rs",
             "userspace/dataplane/src/uplinks.rs",
             "userspace/dataplane/src/xdp.rs",
+            "userspace/dataplane/src/xdp_boot.rs",
+            "userspace/dataplane/src/xdp_root.rs",
         ]),
         needs: Needs::Machines { release: false },
         needs_root: true,

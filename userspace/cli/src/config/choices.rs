@@ -11,6 +11,8 @@ pub enum Xdp {
     /// only.
     #[default]
     Auto,
+    /// As auto; other NICs get native XDP at the next boot, before their link is up.
+    Boot,
     /// Native XDP, or fail. Many NICs briefly lose their link when it is attached.
     Native,
     /// Generic XDP, which is slower than TC; for tests.

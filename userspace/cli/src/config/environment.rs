@@ -40,7 +40,7 @@ from_text! {
     Vec<String> => |text| Ok(text.split(',').map(|item| item.trim().to_owned()).collect());
     u16 => |text| text.parse().map_err(|_| "expected a port number".to_owned());
     Xdp => |text| <Xdp as ValueEnum>::from_str(text, false)
-        .map_err(|_| "expected auto, native, generic or off".to_owned());
+        .map_err(|_| "expected auto, boot, native, generic or off".to_owned());
     Replies => |text| <Replies as ValueEnum>::from_str(text, false)
         .map_err(|_| "expected tunnel, dsr or auto".to_owned());
     ImagePull => |text| <ImagePull as ValueEnum>::from_str(text, false)

@@ -98,34 +98,6 @@ fn a_restart_changes_nothing_that_was_right() {
     });
 }
 
-/// Some NICs restart for each new one.
-#[test]
-fn an_xdp_program_is_swapped_for_another_build_s_only() {
-    needs_root!();
-    let mut host = Host::alone();
-    host.options.xdp = XdpMode::Native;
-    let program = || {
-        let link = host.ns.sh("ip link show eth0");
-        let (_, id) = link.split_once("prog/xdp id ").expect("there is one");
-        id.split_whitespace().next().unwrap().to_owned()
-    };
-    host.ns.block_on(|| async {
-        drop(load(&host.options).await);
-        let before = program();
-        let mut dataplane = load(&host.options).await;
-        assert_eq!(program(), before);
-        dataplane.resync().await.unwrap();
-        assert_eq!(program(), before);
-        drop(dataplane);
-        // As another build would find it.
-        let programs = host.pin_dir().join("programs");
-        let own = names(&programs).remove(0);
-        std::fs::rename(programs.join(own), programs.join("other")).unwrap();
-        drop(load(&host.options).await);
-        assert_ne!(program(), before);
-    });
-}
-
 #[test]
 fn programs_whose_maps_are_gone_are_loaded_anew() {
     needs_root!();

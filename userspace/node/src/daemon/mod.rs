@@ -31,7 +31,7 @@ use std::thread;
 use std::time::Duration;
 
 use shoal_agent::executor::host::Runtimes;
-use shoal_cli::config::{Config, LogFormat};
+use shoal_cli::config::{Config, LogFormat, Xdp};
 use shoal_loops::supervise;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinHandle;
@@ -51,6 +51,22 @@ const END: Duration = Duration::from_secs(10);
 /// the kernel makes its network, and commands must not wait for that.
 const THREADS_MIN: usize = 4;
 const NO_LEVEL: &str = "is not a log level: use error, warn, info, debug or trace, or MODULE=LEVEL";
+
+/// `shoal attach-xdp`: attaches XDP to the NICs that the last daemon has listed.
+///
+/// # Errors
+/// The list cannot be read, or there is no place for pins.
+pub fn attach_xdp(config: &Config) -> anyhow::Result<()> {
+    // Not for `auto`: the daemon's environment may say otherwise than the file.
+    if matches!(config.xdp, Xdp::Off | Xdp::Generic) {
+        return Ok(());
+    }
+    tracing_subscriber::fmt().with_writer(std::io::stderr).with_ansi(false).without_time().init();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let list = state::xdp_boot_list(&config.state_dir);
+    runtime.block_on(shoal_dataplane::attach_at_boot(&config.pin_dir, &list))?;
+    Ok(())
+}
 
 /// Runs the daemon until it is told to stop.
 ///

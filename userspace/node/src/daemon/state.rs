@@ -344,6 +344,11 @@ pub fn remove(path: &Path) -> Result<(), StateError> {
     })
 }
 
+/// The file that lists the NICs which get XDP at the next boot.
+pub fn xdp_boot_list(state_dir: &Path) -> PathBuf {
+    state_dir.join("xdp-at-boot")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -47,6 +47,7 @@ impl Cluster {
             vxlan_port: record.data_path_port,
             xdp: match config.xdp {
                 Xdp::Auto => XdpMode::Auto,
+                Xdp::Boot => XdpMode::Boot,
                 Xdp::Native => XdpMode::Native,
                 Xdp::Generic => XdpMode::Generic,
                 Xdp::Off => XdpMode::Off,
@@ -56,6 +57,7 @@ impl Cluster {
                 Replies::Dsr => ReplyMode::Dsr,
                 Replies::Auto => ReplyMode::Auto,
             },
+            xdp_boot_list: Some(crate::daemon::state::xdp_boot_list(&config.state_dir)),
             flows_max: config.flows_max,
             dsr_uplinks: config.dsr_uplinks.clone(),
             data_path_allow: config.data_path_allow.clone(),
