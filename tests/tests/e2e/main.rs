@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
 
 mod api_socket;
+mod bench;
 mod causes;
 mod docker;
 mod egress;

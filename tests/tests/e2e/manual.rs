@@ -180,6 +180,11 @@ fn clusters_form_on_other_networks_as_their_page_says() {
 }
 
 #[test]
+fn a_cluster_is_measured_as_its_page_says() {
+    follow_and_expect("mbe", &["mesh via"], "benchmarking.md");
+}
+
+#[test]
 fn images_are_as_their_page_says() {
     follow("mi", "images.md");
 }

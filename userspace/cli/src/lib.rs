@@ -11,6 +11,7 @@
 #[macro_use]
 mod output;
 
+mod bench;
 mod client;
 mod cluster;
 mod completion;
@@ -152,6 +153,11 @@ enum Verb {
     Events(events::Args),
     /// Trace packets through this node's data plane, or explain the path of a client's packet.
     Trace(trace::Args),
+    /// Measure the routing mesh on this cluster, beside the same server reached directly.
+    ///
+    /// Starts two temporary services on one node, loads them from this host, and removes them.
+    /// Run it on a manager. The load competes with the nodes' own traffic.
+    Bench(bench::Args),
     /// Print a shell's completion script.
     Completion(completion::Args),
     /// Attach XDP to the NICs that the daemon has listed for `xdp = "boot"`; run by
@@ -248,6 +254,7 @@ fn run(cli: Cli, host: HostVerbs) -> anyhow::Result<()> {
             Verb::Secret(verb) => secret::secret(&client, verb).await,
             Verb::Config(verb) => secret::config(&client, verb).await,
             Verb::Events(args) => events::run(&client, args).await,
+            Verb::Bench(args) => bench::run(&client, &args).await,
             Verb::Trace(args) => trace::run(&client, args).await,
             Verb::Daemon { .. }
             | Verb::AttachXdp

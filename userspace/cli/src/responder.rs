@@ -51,6 +51,9 @@ pub struct Args {
     /// clients idle, and shorter than the service's stop grace period.
     #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = parse_duration)]
     linger: Duration,
+    /// Exit after this time.
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    exit_after: Option<Duration>,
 }
 
 /// Connections that may wait to be accepted: a benchmark opens thousands at once.
@@ -96,6 +99,7 @@ pub fn main(args: &Args) -> anyhow::Result<()> {
             _ = tokio::spawn(serve_until(stop, listener, identity, args.linger)) => {}
             // Of a user at a terminal, who wants it to end now.
             _ = interrupt.recv() => {}
+            () = tokio::time::sleep(args.exit_after.unwrap_or(Duration::MAX)) => {}
         }
         // At once: connections that are left would keep the runtime busy.
         process::exit(0)
@@ -214,8 +218,9 @@ async fn serve(stream: TcpStream, answer: Bytes, open: Open) {
             Ok::<_, Infallible>(response)
         }
     });
-    let mut http = hyper::server::conn::http1::Builder::new();
-    let connection = http.pipeline_flush(true).serve_connection(TokioIo::new(stream), service);
+    // Not with `pipeline_flush`, with which hyper buffers a whole body of any size.
+    let connection =
+        hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service);
     let _ = connection.await;
 }
 

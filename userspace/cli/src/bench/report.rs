@@ -1,0 +1,101 @@
+//! The table of `shoal bench`: medians of the rounds, and their ratios to the direct path.
+
+use serde_json::json;
+
+use super::load::Sample;
+use super::{Kind, Path};
+use crate::listing::Listing;
+
+const COLUMNS: &[(&str, &str)] = &[
+    ("PATH", "Path"),
+    ("REQUESTS/S", "Requests"),
+    ("CONNECTIONS/S", "Connections"),
+    ("P50 (US)", "P50"),
+    ("P99 (US)", "P99"),
+    ("DOWN (MBIT/S)", "Download"),
+    ("UP (MBIT/S)", "Upload"),
+];
+
+/// The keys of the figures as numbers, in the order of the columns.
+const KEYS: [&str; 6] = [
+    "RequestsPerSecond",
+    "ConnectionsPerSecond",
+    "P50Microseconds",
+    "P99Microseconds",
+    "DownloadMbitPerSecond",
+    "UploadMbitPerSecond",
+];
+
+fn figures(sample: &Sample) -> [f64; 6] {
+    let Sample { requests, connections, latency: [p50, p99], download, upload, .. } = *sample;
+    [requests, connections, p50, p99, download / 1e6, upload / 1e6]
+}
+
+/// What people call a path.
+pub fn name(path: &Path) -> String {
+    match path.kind {
+        Kind::Direct => format!("direct to {}", path.node),
+        Kind::Local => format!("mesh at {}", path.node),
+        Kind::Forwarded => format!("mesh via {}", path.node),
+    }
+}
+
+/// A row for each path.
+pub fn listing(paths: &[Path]) -> Listing {
+    let direct = paths.iter().find(|path| path.kind == Kind::Direct);
+    let mut listing = Listing::new(COLUMNS);
+    for path in paths {
+        let (mut cells, mut extra) = (vec![name(path)], Vec::new());
+        let mut ratios = serde_json::Map::new();
+        for (at, key) in KEYS.into_iter().enumerate() {
+            let of = |path: &Path| path.rounds.iter().map(|it| figures(it)[at]).collect::<Vec<_>>();
+            let value = median(of(path)).unwrap_or_default();
+            // Round by round, in which both paths met the same hosts.
+            let ratio = direct.filter(|_| path.kind != Kind::Direct).and_then(|direct| {
+                let each = of(path).into_iter().zip(of(direct)).map(|(own, direct)| own / direct);
+                median(each.filter(|ratio| ratio.is_finite()).collect())
+            });
+            cells.push(match ratio {
+                Some(ratio) => format!("{value:.0} ({ratio:.2})"),
+                None => format!("{value:.0}"),
+            });
+            extra.push((key, json!(value)));
+            ratios.extend(ratio.map(|ratio| (key.to_owned(), json!(ratio))));
+        }
+        extra.extend([
+            ("Ratios", ratios.into()),
+            ("Node", json!(path.node)),
+            ("Address", json!(path.address.to_string())),
+            ("Failed", json!(path.rounds.iter().map(|it| it.failed).sum::<u64>())),
+        ]);
+        listing.push(&name(path), cells, extra);
+    }
+    listing
+}
+
+fn median(mut values: Vec<f64>) -> Option<f64> {
+    values.sort_by(f64::total_cmp);
+    let (low, high) = (values.len().checked_sub(1)? / 2, values.len() / 2);
+    Some(values[low].midpoint(values[high]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::listing::{Format, Output};
+
+    #[test]
+    fn a_ratio_is_the_median_of_the_rounds_ratios_and_none_without_a_direct_figure() {
+        let path = |kind, requests: [f64; 3]| Path {
+            kind,
+            node: "n2".into(),
+            address: ([10, 0, 0, 2], 80).into(),
+            rounds: requests.map(|requests| Sample { requests, ..Sample::default() }).into(),
+        };
+        let paths =
+            [path(Kind::Direct, [100.0, 200.0, 50.0]), path(Kind::Local, [90.0, 100.0, 40.0])];
+        let format: Format = "{{.Path}}: {{.Requests}}, {{.Upload}}".parse().unwrap();
+        let text = listing(&paths).render(&Output { format, quiet: false });
+        assert_eq!(text, "direct to n2: 100, 0\nmesh at n2: 90 (0.80), 0\n");
+    }
+}

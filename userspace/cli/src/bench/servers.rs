@@ -1,0 +1,135 @@
+//! The temporary services of `shoal bench`.
+//!
+//! If the command is killed, its servers exit by themselves, and the next run removes the services.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use clap::Parser;
+use shoal_api::{CreateServiceRequest, Node, RemoveServiceRequest, Service, TaskState};
+use tokio::time::{Instant, sleep, timeout};
+use tonic::Code;
+
+use crate::client::Client;
+use crate::human::now_ns;
+use crate::service::create;
+
+/// Its value is the Unix time, in seconds, after which no run uses the service.
+const EXPIRES: &str = "shoal-bench.expires";
+const PREFIX: &str = "shoal-bench-";
+/// How long the servers may take to start.
+const START_TIMEOUT: Duration = Duration::from_secs(90);
+const POLL: Duration = Duration::from_millis(100);
+/// How long their removal may take, during which signals are ignored.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The same server twice: in the host's network, and behind a published port.
+pub struct Servers<'c> {
+    client: &'c Client,
+    name: String,
+}
+
+#[derive(Parser)]
+struct Create {
+    #[command(flatten)]
+    args: create::Args,
+}
+
+impl<'c> Servers<'c> {
+    pub fn new(client: &'c Client) -> Self {
+        Self { client, name: format!("{PREFIX}{:08x}", rand::random::<u32>()) }
+    }
+
+    /// What the names of both services begin with, and what their servers respond.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Starts both on a node, for at most `lifetime`. Returns the published port.
+    pub async fn start(
+        &self,
+        node: &Node,
+        binary: &Path,
+        direct_port: u16,
+        lifetime: Duration,
+    ) -> Result<u16> {
+        let lifetime = (START_TIMEOUT + lifetime).as_secs();
+        let binary = binary.to_str().context("the path of the binary is not UTF-8")?;
+        let label = format!("--label={EXPIRES}={}", now_ns() / 1_000_000_000 + lifetime);
+        let constraint = format!("--constraint=node.id=={}", node.id);
+        let identity = format!("--env=SHOAL_TASK_NAME={}", self.name);
+        let exit = format!("--exit-after={lifetime}s");
+        let mut control = self.client.control().await?;
+        let mut ids = Vec::new();
+        for (suffix, network, port) in
+            [("direct", "--network=host", direct_port), ("mesh", "--publish=target=8080", 8080)]
+        {
+            let (name, port) = (format!("--name={}-{suffix}", self.name), format!("--port={port}"));
+            let flags = [
+                "create",
+                &name,
+                &label,
+                &constraint,
+                &identity,
+                network,
+                "--restart-condition=none",
+            ];
+            let server =
+                ["--user=65534", "rootfs:/", binary, "responder", &port, &exit, "--linger=0s"];
+            let args = Create::try_parse_from(flags.into_iter().chain(server))?.args;
+            let spec = Some(create::spec(args, |_| None)?);
+            let created = control.create_service(CreateServiceRequest { spec }).await?;
+            ids.push(created.into_inner().service.unwrap_or_default().id);
+        }
+        let deadline = Instant::now() + START_TIMEOUT;
+        loop {
+            let tasks = self.client.tasks_of(&[&ids[0], &ids[1]], &[]).await?;
+            let cause = |task: &shoal_api::Task| task.status.clone().unwrap_or_default().err;
+            if let Some(task) = tasks.iter().find(|task| task.state() > TaskState::Running) {
+                bail!(
+                    "the server does not start on {}: {}. That node needs this release at \
+                     {binary} (see --binary), and port {direct_port} free (see --direct-port)",
+                    node.hostname(),
+                    cause(task)
+                );
+            }
+            let running = tasks.iter().filter(|task| task.state() == TaskState::Running);
+            let mut ports = running.clone().flat_map(|task| &task.ports);
+            if let (2, Some(port)) = (running.count(), ports.next()) {
+                return Ok(u16::try_from(port.published_port)?);
+            }
+            let causes: String =
+                tasks.iter().map(cause).find(|it| !it.is_empty()).unwrap_or_default();
+            ensure!(Instant::now() < deadline, "the servers did not start in time. {causes}");
+            sleep(POLL).await;
+        }
+    }
+
+    /// Removes the services of this run, and those that killed runs have left.
+    pub async fn remove(&self) -> Result<()> {
+        let is_due = |service: &&Service| {
+            let label = service.spec.as_ref().and_then(|spec| spec.labels.get(EXPIRES));
+            let expires = label.and_then(|label| label.parse::<u64>().ok());
+            let has_expired = expires.is_some_and(|at| at < now_ns() / 1_000_000_000);
+            service.name().starts_with(if has_expired { PREFIX } else { &self.name })
+        };
+        let removal = async {
+            for service in self.client.services().await?.iter().filter(is_due) {
+                let request = RemoveServiceRequest { service_id: service.id.clone() };
+                match self.client.control().await?.remove_service(request).await {
+                    Err(status) if status.code() != Code::NotFound => return Err(status.into()),
+                    _ => {}
+                }
+            }
+            anyhow::Ok(())
+        };
+        let removed = timeout(REMOVAL_TIMEOUT, removal).await.context("timeout").flatten();
+        let name = &self.name;
+        removed.with_context(|| {
+            format!(
+                "run `shoal service rm {name}-direct {name}-mesh`, because their removal failed"
+            )
+        })
+    }
+}
