@@ -103,6 +103,34 @@ fn a_udp_flow_makes_room_after_three_minutes() {
 }
 
 #[test]
+fn a_connection_that_its_task_has_closed_makes_room_after_three_minutes() {
+    let table = Table::full(0);
+    table.at(&key(TCP, 1), 0).end(&table.shape, Side::Client, FINISHED);
+    table.at(&key(TCP, 2), 0).end(&table.shape, Side::Task, FINISHED);
+    assert!(!table.put(key(TCP, 90), 0, 3 * MINUTE));
+    assert!(table.put(key(TCP, 90), 0, 4 * MINUTE) && !table.put(key(TCP, 91), 0, 4 * MINUTE));
+    assert_eq!((table.get(key(TCP, 2)), table.count(TCP, 0..WAYS)), (None, 14));
+}
+
+#[test]
+fn only_an_open_connection_moves_the_longest_silent_one_of_a_full_set_out() {
+    let table = Table::new(1);
+    assert!((0..WAYS).all(|number| table.put(key(TCP, number), 0, 100 + (number + 7) % WAYS)));
+    for (new, client_end, moved) in
+        [(key(UDP, 90), 0, None), (key(TCP, 90), UNCONFIRMED, None), (key(TCP, 90), 0, Some(8))]
+    {
+        let (access, mut spilled) = (table.at(&new, 200), None);
+        let has_room = access.make_room(&flow(&new, client_end), |way| {
+            spilled = Some(access.set.flow(way).client_port);
+            true
+        });
+        assert_eq!((spilled, has_room), (moved, moved.is_some()));
+    }
+    assert!(table.put(key(TCP, 90), 0, 200));
+    assert_eq!(table.count(TCP, 0..WAYS), 14);
+}
+
+#[test]
 fn ended_flows_go_before_unconfirmed_ones_and_a_few_of_either_get_their_time() {
     let table = Table::full(0);
     (0..2).for_each(|number| assert!(table.put(key(TCP, number), UNCONFIRMED, 0)));

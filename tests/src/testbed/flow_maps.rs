@@ -17,7 +17,8 @@ use super::world::NOW;
 pub enum Placement {
     /// In their sets.
     Sets,
-    /// In the overflow maps, because other connections fill every set.
+    /// In the overflow maps, because other connections fill every set. One of those makes room for
+    /// a connection that is stored.
     Overflow,
     /// In the overflow maps, because the sets are not in use yet, as during an upgrade.
     Disabled,
@@ -98,15 +99,22 @@ pub(super) fn read(ebpf: &mut Ebpf, placement: Placement) -> Result<BTreeMap<Flo
             flows.insert(key, flow);
         }
     }
+    let mut fillers: Vec<_> = flows.extract_if(.., |key, _| key.task_port == FILLER_PORT).collect();
     ensure!(placement != Placement::Sets || flows.is_empty(), "{flows:?} overflowed");
     for set in array::<FlowSet>(ebpf, maps::FLOW_SETS)?.iter() {
         let set = SharedSet::from(&set?);
         for (key, flow) in set.flows().filter(|(key, _)| key.task_port != FILLER_PORT) {
-            let has_room = matches!(placement, Placement::Sets | Placement::Inherited);
+            let has_room = match placement {
+                Placement::Sets | Placement::Inherited => true,
+                // Each has moved a filler out.
+                Placement::Overflow => fillers.pop().is_some(),
+                Placement::Disabled => false,
+            };
             ensure!(has_room, "{flow:?} is in a set");
             ensure!(flows.insert(key, flow).is_none(), "{key:?} is stored twice");
         }
     }
+    ensure!(fillers.is_empty(), "{fillers:?} made room for nobody");
     Ok(flows)
 }
 

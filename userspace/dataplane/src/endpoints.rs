@@ -79,7 +79,7 @@ impl Dataplane {
         }
         self.links.lock().lead_to_names(netns)?;
         if held {
-            self.drop_endpoints_of(host.index, Some(link.mac))?;
+            self.drop_endpoints_of(host.index, Some(link.mac), &mut Ended::default())?;
         }
         self.net.set_up(host.index).await.map_err(failed(&name, "set it up"))?;
         let address6 = configure(&inside, link, host_mac, self.mtus(link).1).await?;
@@ -106,13 +106,14 @@ impl Dataplane {
         let all = self.net.interfaces().await?;
         let own = all.iter().filter(|it| self.options.is_of_task(task_id, &it.name, &it.alias));
         let own: Vec<Interface> = own.filter(|it| !kept.contains(&it.name)).cloned().collect();
+        let mut ended = Ended::default();
         for host in own {
-            let ended = self.drop_endpoints_of(host.index, None)?;
+            self.drop_endpoints_of(host.index, None, &mut ended)?;
             self.net.remove(host.index).await?;
-            // After the interface: no packet makes a new one then.
-            self.drop_flows_of(ended)?;
             self.pins.remove_links(&task_link(&host.name), &[])?;
         }
+        // After the interfaces: no packet makes a new one then.
+        self.drop_flows_of(ended)?;
         // Also where the interfaces went with the task's namespace.
         self.sweep_endpoints().await
     }
@@ -139,7 +140,7 @@ impl Dataplane {
         if right {
             return Ok(Some(host));
         }
-        self.drop_endpoints_of(host.index, None)?;
+        self.drop_endpoints_of(host.index, None, &mut Ended::default())?;
         self.net.remove(host.index).await?;
         Ok(None)
     }
@@ -179,16 +180,20 @@ impl Dataplane {
         Ok(host)
     }
 
-    /// Returns what the interface stood for.
-    fn drop_endpoints_of(&mut self, ifindex: u32, but: Option<Mac>) -> Result<Ended, Error> {
-        let mut ended = Ended::default();
+    /// * `ended` - gets what the interface stood for.
+    fn drop_endpoints_of(
+        &mut self,
+        ifindex: u32,
+        but: Option<Mac>,
+        ended: &mut Ended,
+    ) -> Result<(), Error> {
         for (mac, endpoint) in self.tables.endpoints() {
             if endpoint.ifindex == ifindex && Some(mac) != but {
                 self.tables.drop_endpoint(mac)?;
                 ended.add(mac, &endpoint);
             }
         }
-        Ok(ended)
+        Ok(())
     }
 
     /// Forgets what ended tasks' clients addressed: the next task of such an address may belong to

@@ -38,9 +38,9 @@ pub mod maps {
     pub const FLOW_SETS: &str = "FLOW_SETS";
     /// How keys map to them.
     pub const FLOW_SHAPE: &str = "FLOW_SHAPE";
-    /// Overflow: confirmed flows whose set was full.
+    /// Overflow: open connections whose set was full.
     pub const FLOWS: &str = "FLOWS";
-    /// Overflow: unconfirmed and ended ones.
+    /// Overflow: all other flows.
     pub const FLOWS_UNCONFIRMED: &str = "BEGINNINGS";
     /// Ports of packets in several parts.
     pub const FRAGMENTS: &str = "FRAGMENTS";

@@ -1,8 +1,8 @@
 //! The header word of an entry: when it expires, how much it is worth, and a tag of its key.
 
 use crate::{
-    abi::{Flow, FlowKey, UNCONFIRMED},
-    flow::{has_ended, is_udp},
+    abi::{Flow, FlowKey, OPEN, UNCONFIRMED},
+    flow::{has_ended, is_udp, task_end},
 };
 
 /// The table's clock: the monotonic clock in units of 2^32 ns, about 4.3 s.
@@ -35,7 +35,9 @@ pub(super) enum Class {
     Ended,
     /// The client has sent one packet.
     Unconfirmed,
-    Udp,
+    /// A UDP flow, or a connection that its task has closed: its client may be gone.
+    Brief,
+    /// An open connection.
     Tcp,
 }
 
@@ -46,8 +48,8 @@ impl Class {
             Self::Ended
         } else if flow.client_end & UNCONFIRMED != 0 {
             Self::Unconfirmed
-        } else if is_udp(key) {
-            Self::Udp
+        } else if is_udp(key) || task_end(flow) != OPEN {
+            Self::Brief
         } else {
             Self::Tcp
         }

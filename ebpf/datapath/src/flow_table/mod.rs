@@ -4,8 +4,8 @@
 //! A lookup reads the home entry and the set's headers at once, so most cost one memory latency.
 //!
 //! A new flow takes a free way, or the least valuable one (`victim.rs`). A live flow is never
-//! evicted: where a set is full of those, the new one goes to the *overflow maps*, two LRU hash
-//! maps. The set notes that, so that misses in all other sets need no hash lookup.
+//! evicted: where a set is full of those, one goes to the *overflow maps*, two LRU hash maps. The
+//! set notes that, so that misses in all other sets need no hash lookup.
 //!
 //! A writer first makes an entry unevictable by compare-and-swap of its header, then writes it,
 //! then gives the header its final value. An entry that gets another key is hidden meanwhile.
@@ -181,6 +181,21 @@ impl<S: Set> Access<'_, S> {
         Location::Overflow
     }
 
+    /// After [`Self::store`] has overflowed, frees a way for an open connection by moving the entry
+    /// that expires first to the overflow maps. Else connections whose ends have vanished would
+    /// keep the sets from all others. False if no way was freed.
+    ///
+    /// * `spill` - copies an entry to the overflow maps; false if that fails.
+    #[inline(always)]
+    pub fn make_room(&self, flow: &Flow, spill: impl FnOnce(Way) -> bool) -> bool {
+        if is_weak(self.key, flow) {
+            return false;
+        }
+        let way = victim::first_to_expire(self.set, self.now);
+        let header = self.set.header(way);
+        header.tag() != 0 && spill(way) && self.set.replace(way, header, Header::FREE)
+    }
+
     /// Notes how one end ended the flow. After [`Location::Overflow`], the caller does so there.
     #[inline(always)]
     pub fn end(&self, shape: &FlowShape, side: Side, how: u8) -> Location {
@@ -269,9 +284,9 @@ pub fn keep_overflow<S: Set>(set: &S, now: Tick) {
     }
 }
 
-/// Whether an overflowed flow belongs with the unconfirmed ones, which evict only each other.
+/// Whether an overflowed flow is kept apart from open connections, so that it evicts none.
 #[inline(always)]
 #[must_use]
 pub fn is_weak(key: &FlowKey, flow: &Flow) -> bool {
-    matches!(Class::of(key, flow), Class::Ended | Class::Unconfirmed)
+    Class::of(key, flow) != Class::Tcp
 }

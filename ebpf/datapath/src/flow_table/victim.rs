@@ -8,7 +8,7 @@ use super::{
 
 /// Entries that ended or are unconfirmed, and have not expired, are evicted only where a set has so
 /// many. With fewer, each new flow would evict the handshake before it.
-const WEAK_MIN: u32 = 4;
+const CHEAP_MIN: u32 = 4;
 
 /// More ticks than any live entry has left. One is added for a CPU whose reading of the clock is
 /// older than the entry's last packet.
@@ -30,21 +30,21 @@ pub(super) fn choose<S: Set>(set: &S, home: Way, now: Tick) -> Option<(Way, Head
         masks = masks << 1 | properties::<S>(set.header(way), now);
     }
     let mask = |property: u32| (masks >> (16 * property) & 0x7fff) as u32;
-    let (free, expired, odd, strong) = (mask(0), mask(1), mask(2), mask(3));
-    let weak = !strong & 0x7fff;
-    let ended = weak & !odd;
+    let (free, expired, odd, live) = (mask(0), mask(1), mask(2), mask(3));
+    let cheap = !live & 0x7fff;
+    let ended = cheap & !odd;
     let candidates = if free | expired & ended != 0 {
         free | expired & ended
-    } else if expired & weak != 0 {
-        expired & weak
+    } else if expired & cheap != 0 {
+        expired & cheap
     } else if expired != 0 {
         expired
-    } else if weak.count_ones() < WEAK_MIN {
+    } else if cheap.count_ones() < CHEAP_MIN {
         return None;
     } else if ended != 0 {
         ended
     } else {
-        weak
+        cheap
     };
     // Starting at the home spreads evictions over the set.
     let way = Ways(candidates).up_to(home).pop::<S>()?;
@@ -63,4 +63,15 @@ fn properties<S: Set>(header: Header, now: Tick) -> u64 {
         | is_less(EXPIRED - 1, header.remaining(now)) << 16
         | (class & 1) << 32
         | (class & 2) << 47
+}
+
+/// The entry that expires first.
+#[inline(always)]
+pub(super) fn first_to_expire<S: Set>(set: &S, now: Tick) -> Way {
+    let mut least = u32::MAX;
+    for way in Way::all() {
+        let own = set.header(way).remaining(now) << 4 | way.0;
+        least = least.wrapping_sub(u32::from(is_less::<S>(own, least)) * least.wrapping_sub(own));
+    }
+    Way::opaque::<S>(least)
 }

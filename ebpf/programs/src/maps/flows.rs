@@ -103,7 +103,10 @@ pub fn get(key: &FlowKey) -> Option<&'static Flow> {
 pub fn put(key: &FlowKey, flow: &Flow) -> bool {
     // SAFETY: they are references.
     unsafe {
-        let stored = store_flow(key, flow);
+        let mut stored = store_flow(key, flow);
+        if stored == OVERFLOW && make_room(key, flow) {
+            stored = store_flow(key, flow);
+        }
         stored == FOUND || store_overflowed(key, flow, stored != OVERFLOW)
     }
 }
@@ -192,7 +195,24 @@ unsafe extern "C" fn store_flow(key: *const FlowKey, flow: *const Flow) -> u32 {
     if may_have_older { FOUND + OVERFLOW } else { FOUND }
 }
 
-/// The overflow maps' part of that.
+/// See [`Access::make_room`].
+///
+/// # Safety
+/// As above.
+#[unsafe(no_mangle)]
+#[inline(never)]
+unsafe extern "C" fn make_room(key: *const FlowKey, flow: *const Flow) -> bool {
+    // SAFETY: as the caller promises.
+    let (key, flow) = unsafe { (key.as_ref(), flow.as_ref()) };
+    let (Some(flow), Some((access, _))) = (flow, key.and_then(access)) else { return false };
+    access.make_room(flow, |way| {
+        // SAFETY: it points into the set.
+        let FlowEntry { key, flow } = unsafe { &*access.set.entry(way) };
+        spill(key, flow)
+    })
+}
+
+/// The overflow maps' part of storing a flow.
 ///
 /// # Safety
 /// As above.
@@ -211,10 +231,8 @@ unsafe extern "C" fn store_overflowed(
         // An older copy would come back when this one is evicted.
         let _ = (FLOWS.remove(&*key), FLOWS_UNCONFIRMED.remove(&*key));
         true
-    } else if is_weak(key, own) {
-        demote(key, own)
     } else {
-        FLOWS.insert(&*key, &*own, 0).is_ok()
+        spill(key, own)
     }
 }
 
@@ -265,6 +283,12 @@ pub unsafe extern "C" fn note_elsewhere(key: *const FlowKey) -> bool {
     // SAFETY: as the caller promises.
     let access = unsafe { key.as_ref() }.and_then(access);
     access.map(|(access, _)| keep_overflow(access.set, access.now)).is_some()
+}
+
+/// Puts a flow into the overflow map that it belongs in.
+#[inline(always)]
+fn spill(key: &FlowKey, flow: &Flow) -> bool {
+    if is_weak(key, flow) { demote(key, flow) } else { FLOWS.insert(key, flow, 0).is_ok() }
 }
 
 /// Puts a flow among the weak ones of the overflow maps, where it evicts no idle connection.
