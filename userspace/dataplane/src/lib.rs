@@ -45,6 +45,7 @@ mod vlan;
 mod xdp;
 mod xdp_boot;
 mod xdp_root;
+mod xdp_trial;
 
 pub use error::{Error, LoadError};
 pub use flow_table::FlowTable;

@@ -10,7 +10,6 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Instant;
 
 use nix::sys::resource::{RLIM_INFINITY, Resource, setrlimit};
 use parking_lot::Mutex;
@@ -19,7 +18,8 @@ use shoal_datapath::abi::{
 };
 use shoal_routing::Plan;
 use shoal_routing::keys::address_bytes;
-use tracing::{debug, info, warn};
+use tokio::task::JoinSet;
+use tracing::{debug, info};
 
 use crate::addresses::Addresses;
 use crate::error::{Error, LoadError};
@@ -41,7 +41,7 @@ use crate::tables::Tables;
 use crate::takeover::{Before, make_room, put_back, undo};
 use crate::traced::Tracing;
 use crate::uplinks::{OF_UPLINKS, Uplinks};
-use crate::xdp_boot::{self, TRIAL, TRIAL_TIMEOUT};
+use crate::xdp_trial;
 
 /// Names of the pinned links, without the interface's index.
 const VXLAN_LINK: &str = "vxlan-tc";
@@ -74,7 +74,8 @@ pub struct Dataplane {
     pub(crate) pins: Pins,
     /// While somebody looks at packets.
     pub(crate) tracing: Option<Tracing>,
-    loaded_at: Instant,
+    /// The trial of XDP, which ends with this.
+    trial: JoinSet<()>,
 }
 
 impl Dataplane {
@@ -159,12 +160,13 @@ impl Dataplane {
             vxlan,
             pins: pins.clone(),
             tracing: None,
-            loaded_at: Instant::now(),
+            trial: JoinSet::new(),
         };
         if !dataplane.changing_over {
             dataplane.attach_all().await?;
+            dataplane.trial.spawn(xdp_trial::judge(pins.clone(), Arc::clone(&dataplane.uplinks)));
         }
-        dataplane.prepare_next_boot();
+        xdp_trial::prepare_next_boot(pins, &dataplane.uplinks);
         Ok(dataplane)
     }
 
@@ -239,31 +241,6 @@ impl Dataplane {
             self.uplinks.follow(&self.net).await
         } else {
             self.attach_all().await
-        }
-    }
-
-    /// Ends the [trial](crate::xdp_boot) of XDP that this boot attached, when its result is known.
-    pub(crate) fn judge_xdp_trial(&self) -> Result<(), Error> {
-        let Some(plan) = self.wanted.as_ref().filter(|_| self.pins.has_note(TRIAL)) else {
-            return Ok(());
-        };
-        let responses = self.tables.probe_responses();
-        let others: Vec<u16> = plan.nodes.keys().copied().filter(|it| *it != plan.node).collect();
-        if others.is_empty() || others.iter().any(|node| responses(*node) != 0) {
-            self.pins.take_note(TRIAL);
-        } else if self.loaded_at.elapsed() >= TRIAL_TIMEOUT {
-            self.uplinks.give_up_xdp("no other node responded while XDP was attached")?;
-        }
-        Ok(())
-    }
-
-    /// Lists the NICs that get XDP at the next boot: none while this boot's is on trial.
-    pub(crate) fn prepare_next_boot(&self) {
-        let Some(file) = &self.options.xdp_boot_list else { return };
-        let is_wanted = self.options.xdp == XdpMode::Boot && !self.pins.has_note(TRIAL);
-        let nics = if is_wanted { self.uplinks.for_boot() } else { Vec::new() };
-        if let Err(error) = xdp_boot::write_list(file, &nics) {
-            warn!(%error, file = %file.display(), "cannot list the NICs that get XDP at boot");
         }
     }
 

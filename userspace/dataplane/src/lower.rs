@@ -15,7 +15,7 @@ use tracing::warn;
 use crate::error::{Error, LoadError};
 use crate::load::Dataplane;
 use crate::options::ReplyMode;
-use crate::own_ports;
+use crate::{own_ports, xdp_trial};
 
 /// Of so many comparisons with the kernel, one takes the whole of the big maps. It costs tens of
 /// milliseconds, and finds what somebody else has added there.
@@ -49,9 +49,8 @@ impl Lower for Dataplane {
     }
 
     async fn resync(&mut self) -> Result<usize, Error> {
-        self.judge_xdp_trial()?;
         let attached = self.refresh_interfaces().await.map_err(plain)?;
-        self.prepare_next_boot();
+        xdp_trial::prepare_next_boot(&self.pins, &self.uplinks);
         if attached > 0 {
             warn!(attached, "programs were not attached any more: repaired");
         }

@@ -345,6 +345,15 @@ pub(crate) async fn manage(net: &Net, (ifindex, address): (u32, IpAddr), on: boo
     }
 }
 
+/// How many neighbours an interface has that take a request, and how many of them are resolved.
+pub(crate) async fn count_on(net: &Net, ifindex: u32) -> Result<(usize, usize), Error> {
+    let mut own = neighbours(net).await?;
+    own.retain(|(index, _), message| {
+        *index == ifindex && !is_permanent(message) && message.header.state != NeighbourState::Noarp
+    });
+    Ok((own.len(), own.values().filter_map(resolved).count()))
+}
+
 /// Neighbours that the kernel keeps resolved for someone, by interface and address.
 pub(crate) async fn managed(net: &Net) -> Result<Vec<((u32, IpAddr), Mac)>, Error> {
     let all = neighbours(net).await?.into_iter();

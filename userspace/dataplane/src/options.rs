@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use ipnetwork::IpNetwork;
 
@@ -28,6 +29,8 @@ pub struct Options {
     pub xdp: XdpMode,
     /// The file that lists the NICs which get XDP at the next boot; see [`XdpMode::Boot`].
     pub xdp_boot_list: Option<PathBuf>,
+    /// How long XDP that a boot has attached stays while no neighbour responds.
+    pub xdp_trial: Duration,
     /// How programs are attached to TC.
     pub tc: TcMode,
     /// How replies reach clients that asked another node.
@@ -54,6 +57,7 @@ impl Options {
             prefix: "shoal".into(),
             xdp: XdpMode::Auto,
             xdp_boot_list: None,
+            xdp_trial: Duration::from_secs(60),
             tc: TcMode::Auto,
             replies: ReplyMode::Tunnel,
             dsr_uplinks: Vec::new(),

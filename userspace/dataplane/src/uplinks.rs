@@ -15,7 +15,7 @@ use shoal_datapath::abi::{
 use tracing::{info, warn};
 
 use crate::addresses::Addresses;
-use crate::error::{Error, LoadError};
+use crate::error::LoadError;
 use crate::interfaces::{Choice, HostNetwork, choose, fits};
 use crate::links::Links;
 use crate::loopback::LOOPBACK;
@@ -213,14 +213,8 @@ impl Uplinks {
         held.main().map(|uplink| &uplink.interface).filter(|it| is_for_boot(it)).cloned().collect()
     }
 
-    /// Takes native XDP from the data path's interface.
-    pub(crate) fn give_up_xdp(&self, why: &str) -> Result<(), Error> {
-        let held = self.held.lock();
-        let mut links = held.links.lock();
-        if !links.xdp().is_native(held.data_path.index) {
-            return Ok(());
-        }
-        links.xdp().give_up(&held.data_path, why)
+    pub(crate) fn data_path_index(&self) -> u32 {
+        self.held.lock().data_path.index
     }
 
     /// Why XDP runs on some of them not; empty where it does on all.

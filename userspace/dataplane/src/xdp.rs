@@ -15,6 +15,7 @@ use crate::error::{Error, LoadError, chain};
 use crate::net::Interface;
 use crate::options::XdpMode;
 use crate::pins::Pins;
+use crate::xdp_boot::FAILED;
 use crate::xdp_root::{Cause, GENERIC, NATIVE, XdpRoot};
 use crate::{sys, vlan};
 
@@ -45,6 +46,7 @@ impl XdpLinks {
         (mode, must): (XdpMode, bool),
         uplink: &Interface,
     ) -> Result<Runs, LoadError> {
+        let must = must && !self.pins.has_note(FAILED);
         let feature = match mode {
             XdpMode::Native if must => Some("run XDP in this driver"),
             XdpMode::Generic if must => Some("run XDP on this interface"),
@@ -68,13 +70,6 @@ impl XdpLinks {
             }
             None => Ok(("off", false)),
         }
-    }
-
-    /// Takes the program from an uplink for good.
-    pub(crate) fn give_up(&mut self, uplink: &Interface, why: &str) -> Result<(), Error> {
-        warn!(interface = %uplink.name, why, "XDP is detached: TC does its work");
-        self.without.insert(uplink.index, why.to_owned());
-        self.take_off(uplink)
     }
 
     /// Forgets what was found out about interfaces that are gone.
@@ -112,6 +107,11 @@ impl XdpLinks {
                 return Ok(("generic", new));
             }
             XdpMode::Native | XdpMode::Auto | XdpMode::Boot => {}
+        }
+        if self.pins.has_note(FAILED) {
+            return Err(
+                "no neighbour responded with XDP, so it is off until after the next boot".into()
+            );
         }
         let driver = sys::driver(&uplink.name).unwrap_or_default();
         match effect(&driver) {

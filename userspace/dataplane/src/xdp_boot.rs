@@ -1,9 +1,8 @@
 //! XDP from boot on: the root program is attached before the link is up, where a reset of the NIC
 //! harms nobody.
 //!
-//! The daemon lists the NICs in a file, which the next boot reads and removes. XDP is then *on
-//! trial*: the list is written again only once another node has responded, so a NIC that does not
-//! work with XDP boots without it the next time.
+//! The daemon lists the NICs in a file, which the next boot reads and removes. XDP is then
+//! [on trial](crate::xdp_trial), so a NIC that does not work with it boots without it next time.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -22,10 +21,9 @@ use crate::{sys, vlan};
 /// How long a boot waits for NICs whose driver is still loading.
 const NIC_TIMEOUT: Duration = Duration::from_secs(10);
 const NIC_POLL: Duration = Duration::from_millis(50);
-/// How long XDP stays attached while no other node responds.
-pub(crate) const TRIAL_TIMEOUT: Duration = Duration::from_secs(60);
-/// The name of the note among the pins, which lasts until the trial is passed.
+/// Names of notes among the pins: the trial is not decided yet, and it has failed.
 pub(crate) const TRIAL: &str = "attached-at-boot";
+pub(crate) const FAILED: &str = "detached-after-boot";
 
 /// A NIC's line in the list: permanent MAC and driver. Names and indexes change between boots.
 fn line(nic: &Interface) -> Option<String> {

@@ -162,6 +162,7 @@ pub const SUITES: [Suite; 14] = [
             "userspace/dataplane/src/xdp.rs",
             "userspace/dataplane/src/xdp_boot.rs",
             "userspace/dataplane/src/xdp_root.rs",
+            "userspace/dataplane/src/xdp_trial.rs",
         ]),
         needs: Needs::Machines { release: false },
         needs_root: true,

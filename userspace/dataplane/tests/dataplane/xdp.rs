@@ -3,13 +3,14 @@
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use shoal_dataplane::{XdpMode, attach_at_boot};
 use shoal_routing::Lower as _;
 use shoal_routing::lower::Filter;
 use shoal_tests::needs_root;
 
-use crate::common::{BlockOn as _, Host, load, names, plan, task};
+use crate::common::{BlockOn as _, Host, load, names, until};
 
 /// The id of the program that the driver has.
 fn in_driver(host: &Host) -> Option<String> {
@@ -77,23 +78,28 @@ fn a_boot_attaches_to_a_listed_nic_only_while_it_is_down_and_uses_the_list_up() 
 }
 
 #[test]
-fn xdp_from_the_boot_stays_on_trial_until_a_node_responds_or_there_is_none() {
+fn xdp_from_the_boot_stays_only_if_a_neighbour_responds() {
     needs_root!();
-    let (mut host, dir) = (Host::alone(), tempfile::tempdir().unwrap());
-    let file = dir.path().join("list");
-    host.options.xdp = XdpMode::Native;
-    host.ns.block_on(|| async {
-        host.ns.sh("ip link set eth0 down");
-        list(&host, &file);
-        attach_at_boot(host.pin_dir(), &file).await.unwrap();
-        host.ns.sh("ip link set eth0 up");
-        let root = in_driver(&host);
-        let mut dataplane = load(&host.options).await;
-        let is_on_trial = || host.pin_dir().join("was-attached-at-boot").exists();
-        for (nodes, on_trial) in [(2, true), (1, false)] {
-            dataplane.apply(&plan(1, nodes, &[task(7, 1)])).await.unwrap();
-            dataplane.resync().await.unwrap();
-            assert_eq!((is_on_trial(), in_driver(&host)), (on_trial, root.clone()));
-        }
-    });
+    for (neighbour, stays) in [("lladdr 02:00:00:00:00:09 nud stale", true), ("nud failed", false)]
+    {
+        let (mut host, dir) = (Host::alone(), tempfile::tempdir().unwrap());
+        let file = dir.path().join("list");
+        (host.options.xdp, host.options.xdp_trial) = (XdpMode::Native, Duration::from_secs(1));
+        host.ns.block_on(|| async {
+            host.ns.sh("ip link set eth0 down");
+            list(&host, &file);
+            attach_at_boot(host.pin_dir(), &file).await.unwrap();
+            host.ns
+                .sh(&format!("ip link set eth0 up; ip neigh add 10.88.0.9 dev eth0 {neighbour}"));
+            let root = in_driver(&host).filter(|_| stays);
+            // Without a plan, which a manager could not bring.
+            let dataplane = load(&host.options).await;
+            let trial = host.pin_dir().join("was-attached-at-boot");
+            until(|| if trial.exists() { Err("it is on trial") } else { Ok(()) }).await;
+            assert_eq!(in_driver(&host), root);
+            drop(dataplane);
+            load(&host.options).await.resync().await.unwrap();
+            assert_eq!(in_driver(&host), root, "after a restart");
+        });
+    }
 }
