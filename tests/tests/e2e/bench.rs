@@ -85,7 +85,7 @@ fn it_measures_without_a_comparison_behind_a_firewall_and_removes_what_a_killed_
     let firewall = "add table ip host; add chain ip host in { type filter hook input priority 0; }
                     add rule ip host in tcp dport 2500 reject";
     cluster.must(cluster.lab.run("n1", &["nft", firewall]));
-    let output = bench(&cluster, &["--direct-port", "2500", "--quiet"]);
+    let output = bench(&cluster, &["--direct-port", "2500", "--format", "{{.Path}}"]);
     assert!(String::from_utf8_lossy(&output.stderr).contains("no comparison"), "{output:?}");
     assert_eq!((&output.stdout[..], output.status.code()), (&b"mesh at n1\n"[..], Some(0)));
     cluster.wait("the services to go", 30, || {

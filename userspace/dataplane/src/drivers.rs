@@ -42,9 +42,7 @@ pub(crate) fn effect(driver: &str) -> Effect {
         // Its `rx-vlan-offload` cannot be turned off.
         "hv_netvsc" => Effect::Worse("Hyper-V's driver hides VLAN tags from it"),
         "virtio_net" => Effect::Worse("virtio gives up its offloads for it"),
-        "veth" => {
-            Effect::Worse("what it sends back from a veth arrives only if the far end has XDP, too")
-        }
+        "veth" => Effect::Worse("XDP_TX on a veth needs an XDP program on its peer"),
         "tun" => Effect::Worse("tun shows packets without their checksum"),
         // `xennet_get_responses` does so as soon as there is a program.
         "vif" => Effect::Worse("Xen's driver drops packets that fill more than a page"),

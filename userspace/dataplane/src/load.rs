@@ -244,15 +244,10 @@ impl Dataplane {
         }
     }
 
-    /// Says so if the flow table, which an earlier process made, has not the size that was set.
-    pub(crate) fn flow_table_trouble(&self) -> Option<String> {
-        let (wanted, held) = (self.options.flows_max?, self.tables.flows.capacity());
-        (wanted.next_multiple_of(FLOWS_PER_SET) != held).then(|| {
-            format!(
-                "the flow table holds {held} flows, not {wanted} as flows_max says: it is resized \
-                 at the next reboot"
-            )
-        })
+    /// `flows_max`, if the flow table that an earlier process made has another size.
+    fn pending_flows_max(&self) -> Option<u32> {
+        let held = self.tables.flows.capacity();
+        self.options.flows_max.filter(|wanted| wanted.next_multiple_of(FLOWS_PER_SET) != held)
     }
 
     pub(crate) fn chosen(&self) -> Vec<(String, String)> {
@@ -260,6 +255,7 @@ impl Dataplane {
         let [uplinks, xdp, replies] = self.uplinks.chosen();
         let pairs = [
             ("xdp", xdp),
+            ("xdp_setting", format!("{:?}", self.options.xdp).to_lowercase()),
             ("tc", tc.to_owned()),
             ("uplink", uplinks),
             ("replies", replies),
@@ -269,6 +265,10 @@ impl Dataplane {
             ("abi", ABI_VERSION.to_string()),
         ];
         let faults = [
+            (
+                "flows_max_after_reboot",
+                self.pending_flows_max().map(|it| it.to_string()).unwrap_or_default(),
+            ),
             ("without_xdp", self.uplinks.without_xdp()),
             ("not_served", self.uplinks.not_served()),
         ];

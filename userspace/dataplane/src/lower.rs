@@ -104,8 +104,7 @@ impl Lower for Dataplane {
     fn troubles(&self) -> Vec<String> {
         let refused = self.tables.packets(Reason::TaskNoPort).unwrap_or_default();
         let shortage = self.shortage.lock().trouble(refused, Instant::now());
-        let of_ports = self.ports.troubles().into_iter().chain(own_ports::trouble());
-        shortage.into_iter().chain(of_ports).chain(self.flow_table_trouble()).collect()
+        shortage.into_iter().chain(self.ports.troubles()).chain(own_ports::trouble()).collect()
     }
 
     fn choices(&self) -> Vec<(String, String)> {

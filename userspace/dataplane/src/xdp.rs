@@ -59,7 +59,7 @@ impl XdpLinks {
             };
             self.take_off(uplink)?;
             if feature.is_none() {
-                info!(interface = %uplink.name, why, "no XDP: TC does its work");
+                info!(interface = %uplink.name, why, "using TC without XDP");
             }
             self.without.insert(uplink.index, why);
         }

@@ -19,7 +19,7 @@ use self::load::{Load, Sample};
 use self::servers::Servers;
 use crate::client::Client;
 use crate::human::parse_duration;
-use crate::listing::Output;
+use crate::listing::{Format, Output};
 use crate::resolve::resolve;
 use crate::say;
 
@@ -43,15 +43,16 @@ pub struct Args {
     #[arg(long, value_name = "NUMBER", default_value_t = 32,
         value_parser = clap::value_parser!(u32).range(1..=512))]
     connections: u32,
-    /// TCP port of the server that is reached directly, which its node's firewall must allow
-    /// [default: random, from 20000 to 29999].
-    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    /// TCP port, from 1024, of the server that is reached directly; its node's firewall must allow
+    /// it [default: random, from 20000 to 29999].
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1024..))]
     direct_port: Option<u16>,
     /// Path of the shoal binary on the server's node [default: the same as on this host].
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
-    #[command(flatten)]
-    output: Output,
+    /// Output format: table, json, or a Go template such as '{{.Path}} {{.RequestsPerSecond}}'.
+    #[arg(long, default_value = "table", value_name = "FORMAT")]
+    format: Format,
 }
 
 /// How long a path may take to respond once its server runs.
@@ -65,6 +66,13 @@ struct Path {
     node: String,
     address: SocketAddr,
     rounds: Vec<Sample>,
+}
+
+impl Path {
+    /// Requests and transfers that failed.
+    fn failed(&self) -> u64 {
+        self.rounds.iter().map(|sample| sample.failed).sum()
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,16 +115,20 @@ pub async fn run(client: &Client, args: &Args) -> Result<()> {
     let removed = servers.remove().await;
     let measured = measured.context("interrupted").flatten();
     if let Ok(paths) = &measured {
-        say(&report::listing(paths).render(&args.output));
+        say(&report::listing(paths).render(&Output { format: args.format.clone(), quiet: false }));
     }
     let paths = match (measured, removed) {
         (Err(error), Err(left)) => bail!("{error:#}; {left:#}"),
         (measured, removed) => removed.and(measured)?,
     };
-    let failed: u64 = paths.iter().flat_map(|path| &path.rounds).map(|it| it.failed).sum();
+    let failed = paths.iter().filter(|path| path.failed() > 0);
+    let failed: Vec<_> =
+        failed.map(|it| format!("{} ({})", report::name(it), it.failed())).collect();
     ensure!(
-        failed == 0,
-        "{failed} requests failed or timed out; `shoal network doctor` may say why"
+        failed.is_empty(),
+        "requests failed or timed out: {}. Check that the nodes stayed ready and active, and see \
+         `shoal network doctor`",
+        failed.join(", ")
     );
     Ok(())
 }
@@ -133,8 +145,12 @@ fn choose<'n>(nodes: &'n [Node], own: &str, args: &Args) -> Result<(&'n Node, Op
     ready.sort_by_key(|node| (node.id == own, node.hostname()));
     let is_free = |node: &&Node| takes_tasks(node) && ingress.is_none_or(|it| it.id != node.id);
     let server = server.or_else(|| ready.iter().copied().find(is_free));
-    let server = server.context("no node can run the server: see `shoal node ls`")?;
-    ensure!(takes_tasks(server), "node {} is not ready and active", server.hostname());
+    let server = server.context(match ingress {
+        Some(_) => "--via needs a second node that is ready and active: see `shoal node ls`",
+        None => "no node is ready and active: see `shoal node ls`",
+    })?;
+    let why = if is_ready(server) { "drained or paused" } else { "not ready" };
+    ensure!(takes_tasks(server), "node {} is {why}", server.hostname());
     if let Some(ingress) = ingress {
         ensure!(ingress.id != server.id, "--via must name another node than --node");
         ensure!(is_ready(ingress), "node {} is not ready", ingress.hostname());
@@ -174,6 +190,13 @@ async fn measure(
                  port in the firewall of {}, and pass it with --direct-port.",
                 node.hostname()
             ),
+            Err(error) if kind == Kind::Forwarded => bail!(
+                "the published port {address} on {} does not respond ({error}), though it does on \
+                 {}: `shoal network doctor` checks the tunnel between them, and the firewall must \
+                 allow TCP ports 30000 to 32767",
+                node.hostname(),
+                server.hostname()
+            ),
             Err(error) => bail!(
                 "the published port {address} on {} does not respond ({error}): allow TCP ports \
                  30000 to 32767 between the nodes, and see `shoal network doctor`",
@@ -186,6 +209,10 @@ async fn measure(
             eprintln!("Round {round} of {}: {}", args.rounds, report::name(path));
             let address = path.address;
             path.rounds.push(apart(move || load.round(address)).await?);
+        }
+        // More rounds would only wait for timeouts.
+        if paths.iter().flat_map(|path| &path.rounds).any(|sample| sample.requests <= 0.0) {
+            break;
         }
     }
     Ok(paths)

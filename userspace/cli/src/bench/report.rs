@@ -48,16 +48,19 @@ pub fn listing(paths: &[Path]) -> Listing {
         let (mut cells, mut extra) = (vec![name(path)], Vec::new());
         let mut ratios = serde_json::Map::new();
         for (at, key) in KEYS.into_iter().enumerate() {
-            let of = |path: &Path| path.rounds.iter().map(|it| figures(it)[at]).collect::<Vec<_>>();
-            let value = median(of(path)).unwrap_or_default();
-            // Round by round, in which both paths met the same hosts.
-            let ratio = direct.filter(|_| path.kind != Kind::Direct).and_then(|direct| {
-                let each = of(path).into_iter().zip(of(direct)).map(|(own, direct)| own / direct);
-                median(each.filter(|ratio| ratio.is_finite()).collect())
-            });
-            cells.push(match ratio {
-                Some(ratio) => format!("{value:.0} ({ratio:.2})"),
-                None => format!("{value:.0}"),
+            // A measurement in which nothing succeeded has no figure.
+            let of = |path: &Path| {
+                median(
+                    path.rounds.iter().map(|it| figures(it)[at]).filter(|it| *it > 0.0).collect(),
+                )
+            };
+            let value = of(path);
+            let base = direct.filter(|_| path.kind != Kind::Direct).and_then(of);
+            let ratio = value.zip(base).map(|(value, base)| value / base);
+            cells.push(match (value, ratio) {
+                (Some(value), Some(ratio)) => format!("{value:.0} ({ratio:.2})"),
+                (Some(value), None) => format!("{value:.0}"),
+                (None, _) => "-".to_owned(),
             });
             extra.push((key, json!(value)));
             ratios.extend(ratio.map(|ratio| (key.to_owned(), json!(ratio))));
@@ -66,7 +69,7 @@ pub fn listing(paths: &[Path]) -> Listing {
             ("Ratios", ratios.into()),
             ("Node", json!(path.node)),
             ("Address", json!(path.address.to_string())),
-            ("Failed", json!(path.rounds.iter().map(|it| it.failed).sum::<u64>())),
+            ("Failed", json!(path.failed())),
         ]);
         listing.push(&name(path), cells, extra);
     }
@@ -85,7 +88,7 @@ mod tests {
     use crate::listing::{Format, Output};
 
     #[test]
-    fn a_ratio_is_the_median_of_the_rounds_ratios_and_none_without_a_direct_figure() {
+    fn a_ratio_is_that_of_the_medians_and_a_failed_measurement_has_no_figure() {
         let path = |kind, requests: [f64; 3]| Path {
             kind,
             node: "n2".into(),
@@ -96,6 +99,6 @@ mod tests {
             [path(Kind::Direct, [100.0, 200.0, 50.0]), path(Kind::Local, [90.0, 100.0, 40.0])];
         let format: Format = "{{.Path}}: {{.Requests}}, {{.Upload}}".parse().unwrap();
         let text = listing(&paths).render(&Output { format, quiet: false });
-        assert_eq!(text, "direct to n2: 100, 0\nmesh at n2: 90 (0.80), 0\n");
+        assert_eq!(text, "direct to n2: 100, -\nmesh at n2: 90 (0.90), -\n");
     }
 }

@@ -87,11 +87,12 @@ impl<'c> Servers<'c> {
             let tasks = self.client.tasks_of(&[&ids[0], &ids[1]], &[]).await?;
             let cause = |task: &shoal_api::Task| task.status.clone().unwrap_or_default().err;
             if let Some(task) = tasks.iter().find(|task| task.state() > TaskState::Running) {
+                let cause = Some(cause(task)).filter(|cause| !cause.is_empty());
                 bail!(
                     "the server does not start on {}: {}. That node needs this release at \
                      {binary} (see --binary), and port {direct_port} free (see --direct-port)",
                     node.hostname(),
-                    cause(task)
+                    cause.as_deref().unwrap_or("it has exited")
                 );
             }
             let running = tasks.iter().filter(|task| task.state() == TaskState::Running);
