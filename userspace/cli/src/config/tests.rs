@@ -133,7 +133,7 @@ fn a_value_that_does_not_parse_says_what_was_expected() {
     let error = load(Flags::default(), None, Some(&path), &Environment(&env)).unwrap_err();
     assert_eq!(
         error.to_string(),
-        "environment variable SHOAL_XDP=\"maybe\": expected auto, native, generic or off"
+        "environment variable SHOAL_XDP=\"maybe\": expected auto, boot, native, generic or off"
     );
 }
 
