@@ -270,6 +270,12 @@ fn compile(root: &Path, compiler: &Compiler) -> Result<Vec<(&'static str, PathBu
         let object = intermediate.join(name).with_extension("o");
         let mut objcopy = compiler.objcopy()?;
         run(objcopy.arg("--strip-debug").arg(release.join(built)).arg(&object))?;
+        if let Some(mangled) = mangled_name(&dumped(compiler, &object, ".BTF")?) {
+            bail!(
+                "the BTF of {name}.o holds {mangled}, which differs from checkout to checkout: \
+                 mark that item `#[unsafe(no_mangle)]`"
+            );
+        }
         made.push((name, object));
         Ok(())
     };
@@ -286,6 +292,13 @@ fn compile(root: &Path, compiler: &Compiler) -> Result<Vec<(&'static str, PathBu
     let seconds = started.elapsed().as_secs_f32();
     eprintln!("ebpf: programs built by {compiler} in {seconds:.1} s");
     Ok(made)
+}
+
+/// The first mangled symbol among the strings of a BTF section. It has a hash of its crate's path,
+/// so [`verify`] would pass in this checkout and fail in every other.
+fn mangled_name(btf: &[u8]) -> Option<&str> {
+    let mut strings = btf.split(|byte| *byte == 0).filter_map(|it| str::from_utf8(it).ok());
+    strings.find(|it| it.starts_with("_RN") || it.starts_with("_ZN"))
 }
 
 fn build_programs(
@@ -339,6 +352,13 @@ fn source(root: &Path) -> Result<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_mangled_name_in_the_btf_is_found() {
+        let name = "_RNvNvNtNtCsj1begwqRWWt_5shoal4maps5flows5value4KEYS";
+        assert_eq!(mangled_name(format!("\0FLOWS\0{name}\0").as_bytes()), Some(name));
+        assert_eq!(mangled_name(b"\0FLOWS\0ARRAY_KEYS\0"), None);
+    }
 
     #[test]
     fn the_programs_have_the_stack_that_is_recorded_and_leave_the_margin() {

@@ -63,8 +63,10 @@ impl Scratch {
 /// An array's first or second value, or null. The key is a constant, which takes no stack space.
 #[inline(always)]
 fn value<Map, Value>(map: &'static Map, index: usize) -> *mut Value {
-    static KEYS: [u32; 2] = [0, 1];
-    let (map, key) = (ptr::from_ref(map).cast_mut(), ptr::from_ref(&KEYS[index]));
+    // The BTF names it, and a mangled name depends on the checkout's path.
+    #[unsafe(no_mangle)]
+    static ARRAY_KEYS: [u32; 2] = [0, 1];
+    let (map, key) = (ptr::from_ref(map).cast_mut(), ptr::from_ref(&ARRAY_KEYS[index]));
     // SAFETY: it is a map, whose keys have four bytes.
     unsafe { bpf_map_lookup_elem(map.cast(), key.cast()) }.cast()
 }
