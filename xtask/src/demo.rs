@@ -9,6 +9,8 @@
 //! Each promise is printed with what was measured; a broken one makes the exit code 1. What the
 //! lab made is taken away whatever happens (`guard.rs`).
 
+mod dashboard;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::process::ExitCode;
@@ -47,6 +49,9 @@ pub struct Args {
     /// The host to kill: a name, or `leader`, which is the harder case.
     #[arg(long, default_value = "leader")]
     victim: String,
+    /// Kill nothing: keep the lab up under load, and print the address of `shoal dashboard`.
+    #[arg(long, conflicts_with = "victim")]
+    dashboard: bool,
     /// The lab's prefix, for demos beside each other.
     #[arg(long, default_value = PREFIX, hide = true)]
     prefix: String,
@@ -73,6 +78,9 @@ pub fn run(args: Args) -> Result<ExitCode> {
     let shoal = build::shoal(false)?;
     guard::guarded(&args.prefix, || {
         let lab = Lab::owned(&root(), &args.prefix, 3)?.with_binary(shoal);
+        if args.dashboard {
+            return dashboard::show(&lab);
+        }
         let mut demo = Demo { lab, started: Instant::now(), promises: Vec::new() };
         let outcome = demo.play(&args.victim);
         if let Err(error) = outcome {

@@ -6,6 +6,7 @@
 //!
 //! `tidy` keeps a hash of this module beside [`ABI_VERSION`]: whoever edits one looks at the other.
 
+mod connections;
 mod destinations;
 mod flow_sets;
 mod flows;
@@ -18,13 +19,13 @@ mod stages;
 mod wire;
 
 pub use self::{
-    destinations::*, flow_sets::*, flows::*, frontends::*, names::*, own_node::*, rings::*,
-    sizes::*, stages::*, wire::*,
+    connections::*, destinations::*, flow_sets::*, flows::*, frontends::*, names::*, own_node::*,
+    rings::*, sizes::*, stages::*, wire::*,
 };
 
 /// Grows with every change to this module; kept in [`Config::abi`] so that a daemon recognises the
 /// maps of another release.
-pub const ABI_VERSION: u32 = 35;
+pub const ABI_VERSION: u32 = 36;
 
 const _: () = {
     assert!(size_of::<Frontend>() == 12);
@@ -53,4 +54,7 @@ const _: () = {
     assert!(size_of::<Config>() == 52);
     assert!(size_of::<Request>() == 28);
     assert!(size_of::<Counter>() == 16);
+    assert!(size_of::<Connections>() == 160);
+    assert!(size_of::<FlowRecord>() == 80);
+    assert!(size_of::<FlowLogState>() == 8);
 };

@@ -7,13 +7,14 @@
 
 use crate::{
     Reason, Skb, Tables, Verdict,
-    abi::{Counter, Endpoint, FINISHED, Flow, FlowKey, Mark, OPEN, UNCONFIRMED},
+    abi::{Counter, Endpoint, FINISHED, Flow, FlowKey, HANDSHAKE, Mark, OPEN, UNCONFIRMED},
+    connection::Transition,
     flow::{Side, begins, flow_protocol, stamp},
     headers::read,
     ip::{Coverage, ETHERTYPE_IPV4, Family, Ip, V4, V6, tcp_flags},
     nat::rewrite,
     packet::{Packet, ethertype, macs_in_words},
-    protocol::{Protocol, TCP, UDP, both_ports},
+    protocol::{Protocol, SYN, TCP, UDP, both_ports},
 };
 
 /// Whether a hook must leave a packet for a local task's own address to this stage.
@@ -127,10 +128,17 @@ fn track<F: Family, P: Skb, T: Tables>(
     let is_alternate = key.client_port != flow.client_port;
     let there = tables.flow(&key);
     if begins || !is_known {
-        // One with its own port loses little by an eviction. Over a confirmed flow it must be
-        // confirmed, or that one would be found first.
-        if !is_alternate && there.is_none_or(|there| there.client_end & UNCONFIRMED != 0) {
+        // One with its own port loses little by an eviction.
+        if !is_alternate {
             flow.client_end |= UNCONFIRMED;
+        }
+        if begins {
+            let is_repeated = is_known
+                && there.is_some_and(|it| it.client_end & HANDSHAKE != 0 && it.task_end == OPEN);
+            if !is_repeated {
+                tables.observe(&key, &flow, Transition::first(SYN));
+            }
+            flow.client_end |= HANDSHAKE;
         }
         if !tables.remember(&key, &flow) {
             return Err(Reason::FlowLost);

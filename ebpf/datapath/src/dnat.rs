@@ -31,9 +31,10 @@ use crate::{
     Skb, Tables, Tunnel,
     abi::{
         Address, Backend, CLOSED, Caller, Config, Counter, Endpoint, FINISHED, Flow, FlowKey,
-        INGRESS_MARKS, OPEN, Request, UNCONFIRMED, VIA_INGRESS, VNI_DAISY_CHAIN,
+        HANDSHAKE, INGRESS_MARKS, OPEN, Request, UNCONFIRMED, VIA_INGRESS, VNI_DAISY_CHAIN,
     },
     bytes::{MacWords, mac_words},
+    connection::Transition,
     flow::{
         self, Side, awaits_last, begins, ending, flow_protocol, has_ended, is_acknowledged_by,
         is_same, is_udp, stamp,
@@ -409,6 +410,7 @@ fn track<T: Tables>(
             if !moved && !again && !is_confirmed {
                 let marked = if begins(flags) { marks | VIA_INGRESS } else { marks };
                 if flow.client_end > client_end || marked != marks {
+                    tables.observe(key, &flow, Transition::of(known, Side::Client, flags));
                     tables.end(key, Side::Client, flow.client_end | marked);
                 }
                 if is_udp(key) && known.task_end != flow.task_end {
@@ -416,10 +418,12 @@ fn track<T: Tables>(
                 }
                 return true;
             }
+            tables.observe(key, &flow, Transition::of(known, Side::Client, flags));
             if again {
-                flow.client_end |= marks & UNCONFIRMED;
+                flow.client_end |= UNCONFIRMED | HANDSHAKE;
             } else {
-                flow.client_end = flow.client_end.max(client_end) | marks & INGRESS_MARKS;
+                let kept = if is_confirmed { marks & INGRESS_MARKS } else { marks };
+                flow.client_end = flow.client_end.max(client_end) | kept;
                 if !is_udp(key) {
                     flow.task_end = known.task_end;
                 }
@@ -430,9 +434,10 @@ fn track<T: Tables>(
             if moved { Reason::FlowMoved } else { Reason::FlowNew }
         }
         None => {
-            // Confirmed over another one: in the overflow maps, that one would be found first.
-            if !entry.is_taken {
-                flow.client_end |= UNCONFIRMED;
+            flow.client_end |= UNCONFIRMED;
+            if begins(flags) {
+                tables.observe(key, &flow, Transition::first(flags));
+                flow.client_end |= HANDSHAKE;
             }
             if key.client_port == flow.client_port { entry.reason } else { Reason::FlowAlternate }
         }
@@ -454,8 +459,6 @@ struct Entry<'t> {
     /// What counts when it is put under its client's own port. [`Reason::FlowClash`] where there is
     /// no room for it.
     reason: Reason,
-    /// Another one is there, which it is put over.
-    is_taken: bool,
 }
 
 impl<'t> Entry<'t> {
@@ -467,24 +470,19 @@ impl<'t> Entry<'t> {
         match there {
             Some(known) if is_same(known, flow) => Self::known(known),
             Some(other) if !has_ended(other) => Self::free(Reason::FlowClash),
-            Some(_) => Self::over(Reason::FlowMoved),
+            Some(_) => Self::free(Reason::FlowMoved),
             None => Self::free(Reason::FlowNew),
         }
     }
 
     #[inline(always)]
     const fn known(flow: &'t Flow) -> Self {
-        Self { known: Some(flow), reason: Reason::FlowNew, is_taken: false }
+        Self { known: Some(flow), reason: Reason::FlowNew }
     }
 
     #[inline(always)]
     const fn free(reason: Reason) -> Self {
-        Self { known: None, reason, is_taken: false }
-    }
-
-    #[inline(always)]
-    const fn over(reason: Reason) -> Self {
-        Self { known: None, reason, is_taken: true }
+        Self { known: None, reason }
     }
 }
 
@@ -522,7 +520,7 @@ fn search_entry<'t, T: Tables>(
     let entry = Entry::of(if found.is_unused() { None } else { tables.flow(key) }, flow);
     match entry.reason {
         // The other one is idle, or no port is left.
-        Reason::FlowClash if is_udp(key) => Entry::over(Reason::FlowMoved),
+        Reason::FlowClash if is_udp(key) => Entry::free(Reason::FlowMoved),
         _ => entry,
     }
 }

@@ -1,7 +1,9 @@
 //! The state of a flow, a conntrack entry: whose it is, and whether it still lives.
 
 use crate::{
-    abi::{CLOSED, FINISHED, Flow, FlowKey, INGRESS_MARKS, NODE_LOCAL, OPEN, UNCONFIRMED},
+    abi::{
+        CLOSED, FINISHED, Flow, FlowKey, HANDSHAKE, INGRESS_MARKS, NODE_LOCAL, OPEN, UNCONFIRMED,
+    },
     hash,
     protocol::{ACK, FIN, Protocol, RST, SYN, UDP},
 };
@@ -49,10 +51,10 @@ pub(crate) fn is_same(known: &Flow, flow: &Flow) -> bool {
 }
 
 /// Marks beside how the client's end stands.
-const MARKS: u8 = UNCONFIRMED | INGRESS_MARKS;
+const MARKS: u8 = UNCONFIRMED | HANDSHAKE | INGRESS_MARKS;
 
 /// Bits that tell how an end stands.
-const ENDS: u8 = 0b11;
+pub(crate) const ENDS: u8 = 0b11;
 
 /// How the client's end stands, and the marks beside it.
 #[inline(always)]

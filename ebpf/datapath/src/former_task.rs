@@ -44,6 +44,6 @@ pub(crate) fn leads_to_service<F: Family, P: Packet, T: Tables>(
     if !begins {
         return tables.flow(&key).is_some();
     }
-    // For good among the unconfirmed ones: it is needed for seconds only.
+    // Never confirmed: it is needed for seconds only.
     tables.remember(&key, &Flow { frontend: key.task, client_end: UNCONFIRMED, ..Flow::default() })
 }

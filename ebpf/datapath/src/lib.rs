@@ -21,8 +21,8 @@
 //! networks, and [`reject_tc`] packets whose sender must hear of their loss.
 //!
 //! What they share: [`ingress`] chooses a backend, [`dnat`] takes a request to its task and
-//! [`reply`] its answer back, [`snat`] is the tasks' way to external networks, and [`tunnel`] the
-//! way between nodes.
+//! [`reply`] its answer back, [`connection`] counts how connections begin and end, [`snat`] is the
+//! tasks' way to external networks, and [`tunnel`] the way between nodes.
 //!
 //! Each decides by [`ip::Family`], so IPv4 and IPv6 share every line that is not about their
 //! headers.
@@ -39,6 +39,7 @@ mod begin_tc;
 mod bytes;
 pub mod checksum;
 mod client_port;
+pub mod connection;
 mod delivery;
 mod direct_tc;
 mod dnat;
@@ -108,6 +109,6 @@ pub use previous_owners::PreviousOwners;
 pub use reason::Reason;
 pub use reject_tc::reject_tc;
 pub use skb::{NO_ROUTE, Skb};
-pub use snat_port::{PortProbe, SpareProbe, allocate_port, find_port, rank_port};
+pub use snat_port::{PortProbe, SpareProbe, allocate_port, find_port, holds_port, rank_port};
 pub use tables::{Candidates, SnatEvent, Tables};
 pub use task_tc::task_tc;

@@ -218,7 +218,7 @@ fn is_own<F: Family, T: Tables>(ip: &Ip<F>, vni: u32, chosen: bool, tables: &T) 
     if tables.flow(&key).is_some() {
         return true;
     }
-    // For good among the unconfirmed ones: nobody but the task could fill that table with them.
+    // Never confirmed, so that a task's connections to itself evict nobody else's.
     let flow = Flow {
         frontend: service,
         frontend_port: key.task_port,

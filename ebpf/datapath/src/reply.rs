@@ -2,13 +2,14 @@
 
 use crate::{
     Skb, Tables, Verdict,
-    abi::{Config, Flow, FlowKey, SEVERAL_UPLINKS},
+    abi::{Config, Flow, FlowKey, HANDSHAKE, SEVERAL_UPLINKS},
     bytes::MacWords,
+    connection::Transition,
     flow::{Side, ending, flow_protocol, task_end, with_number},
     ip::{Family, Ip, tcp_flags},
     nat::rewrite,
     packet::put_macs,
-    protocol::both_ports,
+    protocol::{FIN, RST, SYN, both_ports},
 };
 
 /// Key of the flow that a packet from a task would be a reply of. From the packet and not from the
@@ -38,13 +39,19 @@ pub(crate) fn restore_frontend<F: Family, P: Skb, T: Tables>(
 ) -> bool {
     let frontend = F::narrow(&flow.frontend);
     let ports = both_ports(u16::from_be(flow.frontend_port), u16::from_be(flow.client_port));
-    let end = ending(tcp_flags(packet, ip));
-    if end > task_end(flow) {
-        let [sequence, _] = F::tcp_numbers(packet).unwrap_or_default();
-        let payload = ip.length.wrapping_sub(F::HEADER + F::tcp_header(packet));
-        // The end itself counts as one more byte.
-        let [next, ..] = payload.wrapping_add(u32::from(sequence) + 1).to_le_bytes();
-        tables.end(key, Side::Task, with_number(end, next));
+    let flags = tcp_flags(packet, ip);
+    if flags & (SYN | FIN | RST) != 0 {
+        if tables.observe(key, flow, Transition::of(flow, Side::Task, flags)) {
+            tables.end(key, Side::Client, flow.client_end & !HANDSHAKE);
+        }
+        let end = ending(flags);
+        if end > task_end(flow) {
+            let [sequence, _] = F::tcp_numbers(packet).unwrap_or_default();
+            let payload = ip.length.wrapping_sub(F::HEADER + F::tcp_header(packet));
+            // The end itself counts as one more byte.
+            let [next, ..] = payload.wrapping_add(u32::from(sequence) + 1).to_le_bytes();
+            tables.end(key, Side::Task, with_number(end, next));
+        }
     }
     rewrite(packet, ip, Side::Task, frontend, ports)
 }

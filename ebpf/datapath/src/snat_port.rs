@@ -270,8 +270,27 @@ pub fn rank_port<T: Tables>(tables: &T, key: &SnatKey, now: u32) -> u32 {
     let Some(entry) = tables.snat_entry(&key) else {
         return FREE;
     };
+    let (free_after, shortage_after) = idle_timeouts(&key, entry);
+    // Another CPU's packet may be of the next second.
+    match now.saturating_sub(entry.seen) {
+        idle if idle >= free_after => FREE,
+        idle if idle >= shortage_after => TAKEN + 1 + idle,
+        _ => TAKEN,
+    }
+}
+
+/// Whether a flow keeps its port at this second, even where no other port is free.
+#[must_use]
+pub fn holds_port(key: &SnatKey, entry: &SnatEntry, now: u32) -> bool {
+    now.saturating_sub(entry.seen) < idle_timeouts(key, entry).1
+}
+
+/// Seconds of silence after which a flow's port is free, and after which it may be taken in a
+/// shortage.
+#[inline(always)]
+fn idle_timeouts(key: &SnatKey, entry: &SnatEntry) -> (u32, u32) {
     let (is_tcp, is_answered) = (key.protocol == u32::from(TCP), entry.answered != 0);
-    let (free_after, shortage_after) = if has_ended(entry) {
+    if has_ended(entry) {
         (ENDED_IDLE, 0)
     } else if is_tcp && is_answered {
         (CONNECTION_IDLE, CONNECTION_IDLE)
@@ -281,12 +300,6 @@ pub fn rank_port<T: Tables>(tables: &T, key: &SnatKey, now: u32) -> u32 {
         (OTHER_IDLE, SHORTAGE_IDLE)
     } else {
         (OTHER_IDLE, SHORTAGE_UNANSWERED_IDLE)
-    };
-    // Another CPU's packet may be of the next second.
-    match now.saturating_sub(entry.seen) {
-        idle if idle >= free_after => FREE,
-        idle if idle >= shortage_after => TAKEN + 1 + idle,
-        _ => TAKEN,
     }
 }
 

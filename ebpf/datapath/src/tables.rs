@@ -7,6 +7,7 @@ use crate::{
         FragmentKey, Frontend, Mark, Node, PREVIOUS_OWNERS, Peer, PeerKey, Rejection, Request,
         SERVES, Slot, SnatEntry, SnatFlow, SnatKey, Uplink,
     },
+    connection::Transition,
     flow::Side,
 };
 
@@ -158,6 +159,10 @@ pub trait Tables {
 
     /// Notes in a remembered flow how one end ended it, and leaves the rest as it is.
     fn end(&self, key: &FlowKey, side: Side, how: u8);
+
+    /// [`observe`](crate::connection::observe) in these tables: the kernel has it as a function of
+    /// its own.
+    fn observe(&self, key: &FlowKey, flow: &Flow, transition: Transition) -> bool;
 
     /// Both ports of a packet of which a later part came.
     fn ports(&self, key: &FragmentKey) -> Option<u32>;

@@ -2,8 +2,9 @@
 #![allow(unsafe_code, reason = "aya's marker for plain bytes is an unsafe trait")]
 
 use crate::abi::{
-    Backend, Client, Config, Counter, Endpoint, EndpointKey, Flow, FlowKey, FlowSet, FlowShape,
-    FragmentKey, Frontend, Node, Peer, PeerKey, Ring, Slot, SnatEntry, SnatFlow, SnatKey, Uplink,
+    Backend, Client, Config, Connections, Counter, Endpoint, EndpointKey, Flow, FlowKey,
+    FlowLogState, FlowRecord, FlowSet, FlowShape, FragmentKey, Frontend, Node, Peer, PeerKey, Ring,
+    Slot, SnatEntry, SnatFlow, SnatKey, TaskKey, Uplink,
 };
 use crate::trace::Filter;
 
@@ -24,12 +25,15 @@ plain_bytes!(
     Backend,
     Client,
     Config,
+    Connections,
     Counter,
     Endpoint,
     EndpointKey,
     Filter,
     Flow,
     FlowKey,
+    FlowLogState,
+    FlowRecord,
     FlowSet,
     FlowShape,
     FragmentKey,
@@ -41,5 +45,16 @@ plain_bytes!(
     Peer,
     PeerKey,
     Slot,
+    TaskKey,
     Uplink,
 );
+
+impl FlowRecord {
+    /// Reads an item of the ring buffer; `None` if it has another size.
+    #[must_use]
+    pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        // SAFETY: there are enough bytes, and every bit pattern is a value.
+        (bytes.len() == size_of::<Self>())
+            .then(|| unsafe { bytes.as_ptr().cast::<Self>().read_unaligned() })
+    }
+}

@@ -5,6 +5,7 @@
 //! are lost with the entry that went, and nothing else. The end of a flow may be noted in such an
 //! entry of a hash map: a newcomer then finds a port free that is not, and costs one connection.
 
+mod connections;
 mod flows;
 mod global_functions;
 
@@ -27,6 +28,7 @@ use shoal_datapath::{
         SLOW_PATHS_MAX, SNAT_MAX, SNAT_PORTS_MAX, SNAT_UNANSWERED_MAX, Slot, SnatEntry, SnatFlow,
         SnatKey, UPLINKS_MAX, Uplink, node_hint,
     },
+    connection::Transition,
     hash::{big_slot, slot},
 };
 
@@ -94,7 +96,6 @@ static SERVICES: PerCpuArray<Counter, { SERVICES_MAX as usize }> = PerCpuArray::
 /// The map of one ring, an array of one value. It tells the sizes of key and value and not their
 /// types: those that the daemon makes have none, and Linux before 6.2 refuses them where this has.
 #[repr(C)]
-#[expect(dead_code, reason = "the loader reads the fields' types")]
 struct RingMap<const BYTES: usize> {
     r#type: *const [i32; BPF_MAP_TYPE_ARRAY as usize],
     key_size: *const [i32; size_of::<u32>()],
@@ -310,6 +311,12 @@ impl Tables for Maps {
     fn end(&self, key: &FlowKey, side: Side, how: u8) {
         // SAFETY: it is a reference.
         unsafe { flows::end_flow(key, side == Side::Client, how) };
+    }
+
+    #[inline(always)]
+    fn observe(&self, key: &FlowKey, flow: &Flow, transition: Transition) -> bool {
+        // SAFETY: they are references.
+        unsafe { global_functions::observe(key, flow, transition.0) }
     }
 
     #[inline(always)]

@@ -512,6 +512,31 @@ pub struct ServiceSpec {
     /// Jobs only. Unset means that the job runs whenever it is created or updated.
     #[prost(message, optional, tag = "10")]
     pub schedule: ::core::option::Option<Schedule>,
+    /// Replicated services only. If it is set, the leader decides `replicas`.
+    #[prost(message, optional, tag = "11")]
+    pub autoscale: ::core::option::Option<Autoscale>,
+}
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
+pub struct ScaleTarget {
+    #[prost(enumeration = "ScaleSignal", tag = "1")]
+    pub signal: i32,
+    /// What one task should carry.
+    #[prost(double, tag = "2")]
+    pub value: f64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Autoscale {
+    /// 0 means 1.
+    #[prost(uint64, tag = "1")]
+    pub min_replicas: u64,
+    #[prost(uint64, tag = "2")]
+    pub max_replicas: u64,
+    /// The one that needs most tasks decides.
+    #[prost(message, repeated, tag = "3")]
+    pub targets: ::prost::alloc::vec::Vec<ScaleTarget>,
+    /// How long the load must stay low before tasks are removed. Unset means 5 minutes.
+    #[prost(uint64, optional, tag = "4")]
+    pub scale_down_delay_ns: ::core::option::Option<u64>,
 }
 /// When a job runs.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1011,6 +1036,39 @@ impl UpdateOrder {
         }
     }
 }
+/// What a service is scaled on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ScaleSignal {
+    /// Percent of a task's CPU reservation, or of its limit if it has no reservation.
+    Cpu = 0,
+    /// Open TCP connections.
+    Connections = 1,
+    /// Accepted TCP connections per second.
+    Rate = 2,
+}
+impl ScaleSignal {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Cpu => "SCALE_SIGNAL_CPU",
+            Self::Connections => "SCALE_SIGNAL_CONNECTIONS",
+            Self::Rate => "SCALE_SIGNAL_RATE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SCALE_SIGNAL_CPU" => Some(Self::Cpu),
+            "SCALE_SIGNAL_CONNECTIONS" => Some(Self::Connections),
+            "SCALE_SIGNAL_RATE" => Some(Self::Rate),
+            _ => None,
+        }
+    }
+}
 /// What happens when a scheduled run is due while the previous one has not finished.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -1147,6 +1205,9 @@ pub struct NodeDescription {
     /// Which features the daemon has: each level includes those below it. 0 for older releases.
     #[prost(uint32, tag = "12")]
     pub feature_level: u32,
+    /// IP:PORT on which the node serves metrics. Empty if it serves none.
+    #[prost(string, tag = "13")]
+    pub metrics_addr: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NodeStatus {
@@ -1305,6 +1366,20 @@ pub struct JobStatus {
     #[prost(uint64, tag = "7")]
     pub last_skipped_at_ns: u64,
 }
+/// A decision of the autoscaler.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Scaling {
+    /// By the leader's clock.
+    #[prost(uint64, tag = "1")]
+    pub at_ns: u64,
+    #[prost(uint64, tag = "2")]
+    pub from: u64,
+    #[prost(uint64, tag = "3")]
+    pub to: u64,
+    /// The figures that led to it.
+    #[prost(string, tag = "4")]
+    pub reason: ::prost::alloc::string::String,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Service {
     #[prost(string, tag = "1")]
@@ -1337,6 +1412,8 @@ pub struct Service {
     /// One for each network of the spec. None with the endpoint mode `DNSRR`.
     #[prost(message, repeated, tag = "11")]
     pub virtual_ips: ::prost::alloc::vec::Vec<VirtualIp>,
+    #[prost(message, optional, tag = "12")]
+    pub last_scaling: ::core::option::Option<Scaling>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TaskStatus {
@@ -1867,6 +1944,477 @@ impl SchedulerFilter {
             "SCHEDULER_FILTER_PLATFORM" => Some(Self::Platform),
             "SCHEDULER_FILTER_HOST_PORT" => Some(Self::HostPort),
             "SCHEDULER_FILTER_MAX_REPLICAS" => Some(Self::MaxReplicas),
+            _ => None,
+        }
+    }
+}
+/// What a task does, or the sum of several. All but `open` and `memory_bytes` are per second.
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
+pub struct Usage {
+    /// TCP connections.
+    #[prost(double, tag = "1")]
+    pub accepted: f64,
+    #[prost(double, tag = "2")]
+    pub refused: f64,
+    #[prost(double, tag = "3")]
+    pub task_resets: f64,
+    #[prost(double, tag = "4")]
+    pub client_resets: f64,
+    #[prost(double, tag = "5")]
+    pub open: f64,
+    /// On all interfaces.
+    #[prost(double, tag = "6")]
+    pub received_bytes: f64,
+    #[prost(double, tag = "7")]
+    pub sent_bytes: f64,
+    /// TCP segments that the task sent, also as a client.
+    #[prost(double, tag = "8")]
+    pub segments: f64,
+    #[prost(double, tag = "9")]
+    pub retransmits: f64,
+    /// Handshakes that were timed, and the sum of their times.
+    #[prost(double, tag = "10")]
+    pub handshakes: f64,
+    #[prost(double, tag = "11")]
+    pub handshake_seconds: f64,
+    /// In cores.
+    #[prost(double, tag = "12")]
+    pub cpu: f64,
+    #[prost(double, tag = "13")]
+    pub memory_bytes: f64,
+}
+/// A node's figures since its last sample.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NodeSample {
+    #[prost(message, repeated, tag = "1")]
+    pub tasks: ::prost::alloc::vec::Vec<TaskSample>,
+    /// Only services with traffic.
+    #[prost(message, repeated, tag = "2")]
+    pub ingress: ::prost::alloc::vec::Vec<IngressSample>,
+    /// Only reasons that have occurred.
+    #[prost(message, repeated, tag = "3")]
+    pub drops: ::prost::alloc::vec::Vec<DropSample>,
+    #[prost(message, optional, tag = "4")]
+    pub host: ::core::option::Option<HostSample>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TaskSample {
+    #[prost(string, tag = "1")]
+    pub task_id: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub usage: ::core::option::Option<Usage>,
+}
+/// What clients send to a service through a node, per second.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct IngressSample {
+    #[prost(string, tag = "1")]
+    pub service_id: ::prost::alloc::string::String,
+    #[prost(double, tag = "2")]
+    pub packets: f64,
+    #[prost(double, tag = "3")]
+    pub bytes: f64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DropSample {
+    #[prost(string, tag = "1")]
+    pub reason: ::prost::alloc::string::String,
+    /// Per second.
+    #[prost(double, tag = "2")]
+    pub packets: f64,
+    /// Since the node's maps were created.
+    #[prost(uint64, tag = "3")]
+    pub total: u64,
+}
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
+pub struct HostSample {
+    /// Busy cores, with the time of the BPF programs.
+    #[prost(double, tag = "1")]
+    pub cpu: f64,
+    #[prost(double, tag = "2")]
+    pub memory_bytes: f64,
+    /// Open flows as a fraction of the flow table's capacity.
+    #[prost(double, tag = "3")]
+    pub flow_table_fill: f64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportUsageResponse {
+    /// Time until the leader wants the next sample.
+    #[prost(uint64, tag = "1")]
+    pub period_ns: u64,
+}
+/// A part of a sorted list.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Page {
+    #[prost(enumeration = "SortKey", tag = "1")]
+    pub sort: i32,
+    #[prost(bool, tag = "2")]
+    pub reverse: bool,
+    /// Only names that contain this.
+    #[prost(string, tag = "3")]
+    pub filter: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "4")]
+    pub offset: u32,
+    #[prost(uint32, tag = "5")]
+    pub limit: u32,
+}
+/// While somebody asks, nodes report more often.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OverviewRequest {
+    /// Restricts all lists and figures to one service, and to one node.
+    #[prost(string, tag = "1")]
+    pub service_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub node_id: ::prost::alloc::string::String,
+    /// Unset means that the list is not wanted.
+    #[prost(message, optional, tag = "3")]
+    pub services: ::core::option::Option<Page>,
+    #[prost(message, optional, tag = "4")]
+    pub nodes: ::core::option::Option<Page>,
+    #[prost(message, optional, tag = "5")]
+    pub tasks: ::core::option::Option<Page>,
+    /// Tasks to list with each node.
+    #[prost(uint32, tag = "6")]
+    pub tasks_per_node: u32,
+    /// Points of history to list with each service.
+    #[prost(uint32, tag = "7")]
+    pub points_per_service: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct OverviewResponse {
+    /// By the leader's clock.
+    #[prost(uint64, tag = "1")]
+    pub time_ns: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub services: ::prost::alloc::vec::Vec<ServiceOverview>,
+    #[prost(message, repeated, tag = "3")]
+    pub nodes: ::prost::alloc::vec::Vec<NodeOverview>,
+    #[prost(message, repeated, tag = "4")]
+    pub tasks: ::prost::alloc::vec::Vec<TaskOverview>,
+    /// Lengths of these lists, after the filter and before paging.
+    #[prost(uint32, tag = "5")]
+    pub matching_services: u32,
+    #[prost(uint32, tag = "6")]
+    pub matching_nodes: u32,
+    #[prost(uint32, tag = "7")]
+    pub matching_tasks: u32,
+    #[prost(message, optional, tag = "8")]
+    pub counts: ::core::option::Option<ClusterCounts>,
+    #[prost(message, optional, tag = "9")]
+    pub usage: ::core::option::Option<Usage>,
+    /// Of the requested service, or else of the cluster; the oldest first.
+    #[prost(message, repeated, tag = "10")]
+    pub history: ::prost::alloc::vec::Vec<HistoryPoint>,
+    /// The sums over all nodes.
+    #[prost(message, repeated, tag = "11")]
+    pub drops: ::prost::alloc::vec::Vec<DropSample>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClusterCounts {
+    #[prost(uint32, tag = "1")]
+    pub nodes: u32,
+    #[prost(uint32, tag = "2")]
+    pub ready_nodes: u32,
+    /// Ready nodes of which the leader has a recent sample.
+    #[prost(uint32, tag = "3")]
+    pub reporting_nodes: u32,
+    #[prost(uint32, tag = "4")]
+    pub services: u32,
+    /// Services that run fewer tasks than they should. Jobs never count.
+    #[prost(uint32, tag = "5")]
+    pub degraded_services: u32,
+    #[prost(uint64, tag = "6")]
+    pub running_tasks: u64,
+}
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
+pub struct HistoryPoint {
+    #[prost(uint64, tag = "1")]
+    pub time_ns: u64,
+    #[prost(double, tag = "2")]
+    pub accepted: f64,
+    #[prost(double, tag = "3")]
+    pub failures: f64,
+    #[prost(double, tag = "4")]
+    pub open: f64,
+    #[prost(double, tag = "5")]
+    pub bytes: f64,
+    #[prost(double, tag = "6")]
+    pub cpu: f64,
+    /// The mean; 0 if none was timed.
+    #[prost(double, tag = "7")]
+    pub handshake_seconds: f64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ServiceOverview {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(enumeration = "ServiceMode", tag = "3")]
+    pub mode: i32,
+    #[prost(string, tag = "4")]
+    pub image: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "5")]
+    pub ports: ::prost::alloc::vec::Vec<PortConfig>,
+    #[prost(uint64, tag = "6")]
+    pub running_tasks: u64,
+    #[prost(uint64, tag = "7")]
+    pub desired_tasks: u64,
+    /// Unset if none of its tasks has reported.
+    #[prost(message, optional, tag = "8")]
+    pub usage: ::core::option::Option<Usage>,
+    #[prost(message, optional, tag = "9")]
+    pub ingress: ::core::option::Option<IngressSample>,
+    #[prost(message, optional, tag = "10")]
+    pub update: ::core::option::Option<UpdateStatus>,
+    /// Running tasks that an unfinished update has yet to replace.
+    #[prost(uint64, tag = "11")]
+    pub outdated_tasks: u64,
+    #[prost(message, optional, tag = "12")]
+    pub autoscale: ::core::option::Option<Autoscale>,
+    #[prost(message, optional, tag = "13")]
+    pub last_scaling: ::core::option::Option<Scaling>,
+    #[prost(message, repeated, tag = "14")]
+    pub history: ::prost::alloc::vec::Vec<HistoryPoint>,
+    /// These two only for the requested service.
+    #[prost(btree_map = "string, string", tag = "15")]
+    pub labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    #[prost(string, tag = "16")]
+    pub previous_image: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NodeOverview {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(enumeration = "NodeRole", tag = "3")]
+    pub role: i32,
+    #[prost(bool, tag = "4")]
+    pub is_leader: bool,
+    #[prost(enumeration = "NodeState", tag = "5")]
+    pub state: i32,
+    #[prost(enumeration = "NodeAvailability", tag = "6")]
+    pub availability: i32,
+    #[prost(string, tag = "7")]
+    pub addr: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "8")]
+    pub nano_cpus: u64,
+    #[prost(uint64, tag = "9")]
+    pub memory_bytes: u64,
+    /// Tasks that have not ended.
+    #[prost(uint32, tag = "10")]
+    pub task_count: u32,
+    /// These three are unset if the node has not reported.
+    #[prost(message, optional, tag = "11")]
+    pub usage: ::core::option::Option<Usage>,
+    #[prost(message, optional, tag = "12")]
+    pub ingress: ::core::option::Option<IngressSample>,
+    #[prost(message, optional, tag = "13")]
+    pub host: ::core::option::Option<HostSample>,
+    /// Packets per second.
+    #[prost(double, tag = "14")]
+    pub drops: f64,
+    #[prost(message, repeated, tag = "15")]
+    pub tasks: ::prost::alloc::vec::Vec<TaskOverview>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TaskOverview {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub service_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub service_name: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub node_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub node_name: ::prost::alloc::string::String,
+    #[prost(enumeration = "TaskState", tag = "7")]
+    pub state: i32,
+    #[prost(enumeration = "TaskState", tag = "8")]
+    pub desired_state: i32,
+    #[prost(string, tag = "9")]
+    pub error: ::prost::alloc::string::String,
+    /// An unfinished update has yet to replace it.
+    #[prost(bool, tag = "10")]
+    pub is_outdated: bool,
+    /// Its node is down.
+    #[prost(bool, tag = "11")]
+    pub is_lost: bool,
+    /// Unset if it has not reported.
+    #[prost(message, optional, tag = "12")]
+    pub usage: ::core::option::Option<Usage>,
+}
+/// Answered from the manager's own store, so also without a quorum.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SummaryRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SummaryResponse {
+    /// This manager leads, with a quorum behind it.
+    #[prost(bool, tag = "1")]
+    pub is_leader: bool,
+    #[prost(uint64, tag = "2")]
+    pub term: u64,
+    #[prost(uint64, tag = "3")]
+    pub applied_index: u64,
+    #[prost(uint32, tag = "4")]
+    pub managers: u32,
+    /// Batches that this manager has committed as the leader, and the time that they took.
+    #[prost(uint64, tag = "5")]
+    pub commits: u64,
+    #[prost(uint64, tag = "6")]
+    pub commit_ns: u64,
+    #[prost(message, repeated, tag = "7")]
+    pub targets: ::prost::alloc::vec::Vec<ScrapeTarget>,
+    /// Only the leader sets the rest.
+    #[prost(uint32, tag = "8")]
+    pub reachable_managers: u32,
+    /// By the name of their state.
+    #[prost(btree_map = "string, uint64", tag = "9")]
+    pub nodes: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        u64,
+    >,
+    #[prost(btree_map = "string, uint64", tag = "10")]
+    pub tasks: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        u64,
+    >,
+    #[prost(message, repeated, tag = "11")]
+    pub services: ::prost::alloc::vec::Vec<ServiceSummary>,
+}
+/// A node that serves metrics to other hosts.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScrapeTarget {
+    /// IP:PORT.
+    #[prost(string, tag = "1")]
+    pub addr: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub node_name: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ServiceSummary {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(enumeration = "ServiceMode", tag = "2")]
+    pub mode: i32,
+    #[prost(uint64, tag = "3")]
+    pub running_tasks: u64,
+    #[prost(uint64, tag = "4")]
+    pub desired_tasks: u64,
+    /// Those of the task history that failed or were rejected in the last five minutes.
+    #[prost(uint64, tag = "5")]
+    pub failed_tasks: u64,
+    #[prost(enumeration = "UpdateState", tag = "6")]
+    pub update: i32,
+    #[prost(message, optional, tag = "7")]
+    pub autoscale: ::core::option::Option<Autoscale>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MetricsRequest {}
+/// In the OpenMetrics text format.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MetricsResponse {
+    #[prost(string, tag = "1")]
+    pub text: ::prost::alloc::string::String,
+}
+/// Which connections to this node's tasks to report. Empty means all.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FlowsRequest {
+    /// Names of services.
+    #[prost(string, repeated, tag = "1")]
+    pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// A network in CIDR notation.
+    #[prost(string, tag = "2")]
+    pub client: ::prost::alloc::string::String,
+    /// Only refused and reset connections.
+    #[prost(bool, tag = "3")]
+    pub failed: bool,
+}
+/// The first one says that logging has begun. One follows at least every second.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FlowsResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub events: ::prost::alloc::vec::Vec<FlowEvent>,
+    /// Events that came too fast since the last response.
+    #[prost(uint64, tag = "2")]
+    pub lost: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FlowEvent {
+    /// By the node's clock.
+    #[prost(uint64, tag = "1")]
+    pub time_ns: u64,
+    /// `accepted`, `refused`, `closed`, `client-reset`, `task-reset` or `stale`.
+    #[prost(string, tag = "2")]
+    pub event: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub service: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub task: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub task_id: ::prost::alloc::string::String,
+    /// ADDRESS:PORT of the client, and the same of what it connected to.
+    #[prost(string, tag = "6")]
+    pub client: ::prost::alloc::string::String,
+    #[prost(string, tag = "7")]
+    pub destination: ::prost::alloc::string::String,
+    /// Name of the node that it connected to. Empty on an overlay network.
+    #[prost(string, tag = "8")]
+    pub ingress_node: ::prost::alloc::string::String,
+    /// 0 if the handshake was not timed.
+    #[prost(uint64, tag = "9")]
+    pub handshake_ns: u64,
+}
+/// Names sort in ascending order, figures in descending order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum SortKey {
+    Name = 0,
+    Rate = 1,
+    Open = 2,
+    Failures = 3,
+    Handshake = 4,
+    Traffic = 5,
+    Cpu = 6,
+    Memory = 7,
+    Ingress = 8,
+}
+impl SortKey {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Name => "SORT_KEY_NAME",
+            Self::Rate => "SORT_KEY_RATE",
+            Self::Open => "SORT_KEY_OPEN",
+            Self::Failures => "SORT_KEY_FAILURES",
+            Self::Handshake => "SORT_KEY_HANDSHAKE",
+            Self::Traffic => "SORT_KEY_TRAFFIC",
+            Self::Cpu => "SORT_KEY_CPU",
+            Self::Memory => "SORT_KEY_MEMORY",
+            Self::Ingress => "SORT_KEY_INGRESS",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SORT_KEY_NAME" => Some(Self::Name),
+            "SORT_KEY_RATE" => Some(Self::Rate),
+            "SORT_KEY_OPEN" => Some(Self::Open),
+            "SORT_KEY_FAILURES" => Some(Self::Failures),
+            "SORT_KEY_HANDSHAKE" => Some(Self::Handshake),
+            "SORT_KEY_TRAFFIC" => Some(Self::Traffic),
+            "SORT_KEY_CPU" => Some(Self::Cpu),
+            "SORT_KEY_MEMORY" => Some(Self::Memory),
+            "SORT_KEY_INGRESS" => Some(Self::Ingress),
             _ => None,
         }
     }
@@ -3026,6 +3574,50 @@ pub mod control_client {
             req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Control", "Status"));
             self.inner.unary(req, path, codec).await
         }
+        pub async fn overview(
+            &mut self,
+            request: impl tonic::IntoRequest<super::OverviewRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::OverviewResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/Overview",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Control", "Overview"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn summary(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SummaryRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SummaryResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Control/Summary");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Control", "Summary"));
+            self.inner.unary(req, path, codec).await
+        }
         pub async fn watch(
             &mut self,
             request: impl tonic::IntoRequest<super::WatchRequest>,
@@ -3232,6 +3824,17 @@ pub mod control_server {
             &self,
             request: tonic::Request<super::StatusRequest>,
         ) -> std::result::Result<tonic::Response<super::StatusResponse>, tonic::Status>;
+        async fn overview(
+            &self,
+            request: tonic::Request<super::OverviewRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::OverviewResponse>,
+            tonic::Status,
+        >;
+        async fn summary(
+            &self,
+            request: tonic::Request<super::SummaryRequest>,
+        ) -> std::result::Result<tonic::Response<super::SummaryResponse>, tonic::Status>;
         /// Server streaming response type for the Watch method.
         type WatchStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::WatchResponse, tonic::Status>,
@@ -4426,6 +5029,92 @@ pub mod control_server {
                     };
                     Box::pin(fut)
                 }
+                "/shoal.v1.Control/Overview" => {
+                    #[allow(non_camel_case_types)]
+                    struct OverviewSvc<T: Control>(pub Arc<T>);
+                    impl<T: Control> tonic::server::UnaryService<super::OverviewRequest>
+                    for OverviewSvc<T> {
+                        type Response = super::OverviewResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::OverviewRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::overview(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = OverviewSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Control/Summary" => {
+                    #[allow(non_camel_case_types)]
+                    struct SummarySvc<T: Control>(pub Arc<T>);
+                    impl<T: Control> tonic::server::UnaryService<super::SummaryRequest>
+                    for SummarySvc<T> {
+                        type Response = super::SummaryResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SummaryRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::summary(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SummarySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 "/shoal.v1.Control/Watch" => {
                     #[allow(non_camel_case_types)]
                     struct WatchSvc<T: Control>(pub Arc<T>);
@@ -5090,6 +5779,30 @@ pub mod dispatcher_client {
                 .insert(GrpcMethod::new("shoal.v1.Dispatcher", "Attach"));
             self.inner.unary(req, path, codec).await
         }
+        pub async fn report_usage(
+            &mut self,
+            request: impl tonic::IntoRequest<super::NodeSample>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportUsageResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Dispatcher/ReportUsage",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Dispatcher", "ReportUsage"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -5134,6 +5847,13 @@ pub mod dispatcher_server {
             &self,
             request: tonic::Request<super::AttachRequest>,
         ) -> std::result::Result<tonic::Response<super::AttachResponse>, tonic::Status>;
+        async fn report_usage(
+            &self,
+            request: tonic::Request<super::NodeSample>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportUsageResponse>,
+            tonic::Status,
+        >;
     }
     #[derive(Debug)]
     pub struct DispatcherServer<T> {
@@ -5375,6 +6095,49 @@ pub mod dispatcher_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AttachSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Dispatcher/ReportUsage" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReportUsageSvc<T: Dispatcher>(pub Arc<T>);
+                    impl<T: Dispatcher> tonic::server::UnaryService<super::NodeSample>
+                    for ReportUsageSvc<T> {
+                        type Response = super::ReportUsageResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::NodeSample>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Dispatcher>::report_usage(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReportUsageSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -8057,6 +8820,49 @@ pub mod local_client {
             req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Local", "Traffic"));
             self.inner.unary(req, path, codec).await
         }
+        pub async fn metrics(
+            &mut self,
+            request: impl tonic::IntoRequest<super::MetricsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::MetricsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Local/Metrics");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Local", "Metrics"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Reports connections to this node's tasks as they begin and end, until the caller ends the call.
+        pub async fn flows(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FlowsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::FlowsResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Local/Flows");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Local", "Flows"));
+            self.inner.server_streaming(req, path, codec).await
+        }
         /// Finds a running task of this node.
         pub async fn find_task(
             &mut self,
@@ -8297,6 +9103,21 @@ pub mod local_server {
             &self,
             request: tonic::Request<super::TrafficRequest>,
         ) -> std::result::Result<tonic::Response<super::TrafficResponse>, tonic::Status>;
+        async fn metrics(
+            &self,
+            request: tonic::Request<super::MetricsRequest>,
+        ) -> std::result::Result<tonic::Response<super::MetricsResponse>, tonic::Status>;
+        /// Server streaming response type for the Flows method.
+        type FlowsStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::FlowsResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Reports connections to this node's tasks as they begin and end, until the caller ends the call.
+        async fn flows(
+            &self,
+            request: tonic::Request<super::FlowsRequest>,
+        ) -> std::result::Result<tonic::Response<Self::FlowsStream>, tonic::Status>;
         /// Finds a running task of this node.
         async fn find_task(
             &self,
@@ -8868,6 +9689,95 @@ pub mod local_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Local/Metrics" => {
+                    #[allow(non_camel_case_types)]
+                    struct MetricsSvc<T: Local>(pub Arc<T>);
+                    impl<T: Local> tonic::server::UnaryService<super::MetricsRequest>
+                    for MetricsSvc<T> {
+                        type Response = super::MetricsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::MetricsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Local>::metrics(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = MetricsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Local/Flows" => {
+                    #[allow(non_camel_case_types)]
+                    struct FlowsSvc<T: Local>(pub Arc<T>);
+                    impl<
+                        T: Local,
+                    > tonic::server::ServerStreamingService<super::FlowsRequest>
+                    for FlowsSvc<T> {
+                        type Response = super::FlowsResponse;
+                        type ResponseStream = T::FlowsStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::FlowsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Local>::flows(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FlowsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -10578,6 +11488,27 @@ pub mod leader_client {
             req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Leader", "Status"));
             self.inner.unary(req, path, codec).await
         }
+        pub async fn overview(
+            &mut self,
+            request: impl tonic::IntoRequest<super::OverviewRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::OverviewResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Leader/Overview");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Leader", "Overview"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -10616,6 +11547,13 @@ pub mod leader_server {
             &self,
             request: tonic::Request<super::StatusRequest>,
         ) -> std::result::Result<tonic::Response<super::StatusResponse>, tonic::Status>;
+        async fn overview(
+            &self,
+            request: tonic::Request<super::OverviewRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::OverviewResponse>,
+            tonic::Status,
+        >;
     }
     #[derive(Debug)]
     pub struct LeaderServer<T> {
@@ -10850,6 +11788,49 @@ pub mod leader_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = StatusSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Leader/Overview" => {
+                    #[allow(non_camel_case_types)]
+                    struct OverviewSvc<T: Leader>(pub Arc<T>);
+                    impl<T: Leader> tonic::server::UnaryService<super::OverviewRequest>
+                    for OverviewSvc<T> {
+                        type Response = super::OverviewResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::OverviewRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Leader>::overview(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = OverviewSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

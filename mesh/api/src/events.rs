@@ -161,6 +161,11 @@ fn service(attributes: &mut BTreeMap<&'static str, String>, old: &Service, new: 
     };
     let keys = ["replicas.old", "replicas.new"];
     Message::differ(attributes, keys, old.replicas(), new.replicas());
+    if let Some(scaling) =
+        new.last_scaling.as_ref().filter(|_| new.last_scaling != old.last_scaling)
+    {
+        attributes.insert("autoscale", scaling.reason.clone());
+    }
     Message::differ(attributes, ["image.old", "image.new"], image(old), image(new));
     let keys = ["updatestate.old", "updatestate.new"];
     Message::differ(attributes, keys, update(old), update(new));

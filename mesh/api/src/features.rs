@@ -31,6 +31,7 @@ impl Feature {
     const BRIDGE: Self = Self { name: "the network bridge", level: 1 };
     const EMPTY_LABEL: Self = Self { name: "a constraint on an empty label", level: 1 };
     const SCHEDULE: Self = Self { name: "--schedule", level: 1 };
+    const AUTOSCALE: Self = Self { name: "--scale-on", level: 1 };
     const RAFT_TIMING: Self = Self { name: "setting Raft's timing", level: 1 };
     const HEALTH_PORT: Self = Self { name: "--health-port", level: 1 };
 
@@ -57,6 +58,7 @@ impl Feature {
             (Self::DEVICES, container.is_some_and(|it| !it.devices.is_empty())),
             (Self::PRIVILEGES, privileges.is_some_and(|it| !it.is_default())),
             (Self::API_READ_ONLY, container.is_some_and(|it| it.api_read_only)),
+            (Self::AUTOSCALE, spec.autoscale.is_some()),
             (Self::BRIDGE, spec.networks().iter().any(NetworkAttachmentConfig::is_bridge)),
             (
                 Self::EMPTY_LABEL,

@@ -5,9 +5,12 @@
 //! or changed, so one that an older release stored changes nothing. Removing it resets the option.
 //! Only [`API`] is read on every write, so that no client's update can widen a task's rights.
 
-use crate::duration::nanos_or_never;
+use crate::duration::{nanos, nanos_or_never};
 use crate::validate::client_network;
-use crate::{Affinity, Schedule, ScheduleOverlap, ServiceSpec, Words as _, escape, schedule};
+use crate::{
+    Affinity, Autoscale, ScaleTarget, Schedule, ScheduleOverlap, ServiceSpec, Words as _,
+    autoscale, escape, schedule,
+};
 
 /// Names the stack of a service, container, network, secret, config or volume.
 pub const STACK: &str = "com.docker.stack.namespace";
@@ -77,11 +80,43 @@ const SCHEDULE_OVERLAP: Setting<ScheduleOverlap> = Setting {
     set: |spec, overlap| spec.schedule.get_or_insert_default().set_overlap(overlap),
 };
 
+const REPLICAS_MIN: Setting<u64> = Setting {
+    name: "replicas-min",
+    parse: autoscale::bound,
+    get: |spec| spec.autoscale.as_ref().map_or(0, |it| it.min_replicas),
+    set: |spec, min| spec.autoscale.get_or_insert_default().min_replicas = min,
+};
+
+const REPLICAS_MAX: Setting<u64> = Setting {
+    name: "replicas-max",
+    parse: autoscale::bound,
+    get: |spec| spec.autoscale.as_ref().map_or(0, |it| it.max_replicas),
+    set: |spec, max| spec.autoscale.get_or_insert_default().max_replicas = max,
+};
+
+const SCALE_ON: Setting<Vec<ScaleTarget>> = Setting {
+    name: "scale-on",
+    parse: autoscale::targets,
+    get: |spec| spec.autoscale.as_ref().map(|it| it.targets.clone()).unwrap_or_default(),
+    set: |spec, targets| spec.autoscale.get_or_insert_default().targets = targets,
+};
+
+const SCALE_DOWN_DELAY: Setting<Option<u64>> = Setting {
+    name: "scale-down-delay",
+    parse: |text| nanos(text).map(Some),
+    get: |spec| spec.autoscale.as_ref().and_then(|it| it.scale_down_delay_ns),
+    set: |spec, delay| spec.autoscale.get_or_insert_default().scale_down_delay_ns = delay,
+};
+
 /// The names that follow `shoal.`.
-pub const NAMES: [&str; 6] = [
+pub const NAMES: [&str; 10] = [
     AFFINITY.name,
     ALLOW_FROM.name,
+    REPLICAS_MAX.name,
+    REPLICAS_MIN.name,
     RESCHEDULE_AFTER.name,
+    SCALE_DOWN_DELAY.name,
+    SCALE_ON.name,
     SCHEDULE.name,
     SCHEDULE_TIMEZONE.name,
     SCHEDULE_OVERLAP.name,
@@ -98,7 +133,20 @@ pub fn apply(spec: &mut ServiceSpec, stored: Option<&ServiceSpec>) -> Result<(),
     ALLOW_FROM.apply(spec, stored)?;
     RESCHEDULE_AFTER.apply(spec, stored)?;
     apply_schedule(spec, stored)?;
+    apply_autoscale(spec, stored)?;
     api(spec)
+}
+
+fn apply_autoscale(
+    spec: &mut ServiceSpec,
+    stored: Option<&ServiceSpec>,
+) -> Result<(), InvalidLabel> {
+    SCALE_ON.apply(spec, stored)?;
+    REPLICAS_MIN.apply(spec, stored)?;
+    REPLICAS_MAX.apply(spec, stored)?;
+    SCALE_DOWN_DELAY.apply(spec, stored)?;
+    spec.autoscale.take_if(|autoscale| *autoscale == Autoscale::default());
+    Ok(())
 }
 
 /// Either label suffices to make the API read-only.

@@ -4,6 +4,7 @@
 //! sent over the wire, and fields can be added without breaking older nodes. This crate reads and
 //! checks objects. It makes no decisions about them and does no I/O.
 
+pub mod autoscale;
 mod cluster;
 pub mod constraint;
 pub mod defaults;
@@ -34,6 +35,7 @@ pub mod text;
 pub mod time;
 pub mod token;
 mod unschedulable;
+mod usage;
 pub mod validate;
 mod volume;
 mod words;

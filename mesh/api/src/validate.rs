@@ -82,6 +82,9 @@ pub enum Invalid {
     /// The schedule of a job is refused.
     #[error(transparent)]
     Schedule(#[from] crate::schedule::InvalidSchedule),
+    /// The autoscaling policy is refused.
+    #[error(transparent)]
+    Autoscale(#[from] crate::autoscale::InvalidAutoscale),
     /// Only replicated jobs can limit how many tasks run at a time.
     #[error("max-concurrent can only be used with replicated-job mode")]
     MaxConcurrent,
@@ -212,6 +215,7 @@ pub fn service_spec(spec: &ServiceSpec) -> Result<(), Invalid> {
     network::predefined(spec)?;
     mode(spec)?;
     crate::schedule::check(spec)?;
+    crate::autoscale::check(spec)?;
     spec.update.as_ref().map_or(Ok(()), task::update)?;
     spec.rollback.as_ref().map_or(Ok(()), task::update)?;
     Ok(spec.endpoint.as_ref().map_or(Ok(()), endpoint::check)?)
@@ -276,8 +280,9 @@ fn mode(spec: &ServiceSpec) -> Result<(), Invalid> {
         return Ok(());
     }
     let max = if spec.is_reachable() { MAX_BACKENDS } else { MAX_REPLICAS };
-    if spec.replicas > max {
-        return Err(Invalid::TooManyReplicas { replicas: spec.replicas, max });
+    let replicas = spec.autoscale.as_ref().map_or(spec.replicas, |it| it.max_replicas);
+    if replicas > max {
+        return Err(Invalid::TooManyReplicas { replicas, max });
     }
     Ok(())
 }

@@ -2,8 +2,8 @@
 
 use crate::{
     Affinity, AppArmorMode, BindPropagation, EndpointMode, FailureAction, MountType,
-    NodeAvailability, NodeRole, NodeState, Protocol, PublishMode, RestartCondition,
-    ScheduleOverlap, SeccompMode, ServiceMode, UpdateOrder, UpdateState,
+    NodeAvailability, NodeRole, NodeState, Protocol, PublishMode, RestartCondition, ScaleSignal,
+    ScheduleOverlap, SeccompMode, ServiceMode, SortKey, UpdateOrder, UpdateState,
 };
 
 /// An enum whose values have names.
@@ -57,16 +57,28 @@ words! {
     Protocol "protocol" { Tcp = "tcp", Udp = "udp" }
     PublishMode "publish mode" { Ingress = "ingress", Host = "host" }
     RestartCondition "RestartCondition" { Any = "any", OnFailure = "on-failure", None = "none" }
+    ScaleSignal "signal" { Cpu = "cpu", Connections = "connections", Rate = "rate" }
     ScheduleOverlap "overlap rule" { Skip = "skip", Queue = "queue", Replace = "replace" }
     SeccompMode "seccomp mode" { Default = "default", Unconfined = "unconfined", Custom = "custom" }
     ServiceMode "mode" {
         Replicated = "replicated", Global = "global",
         ReplicatedJob = "replicated-job", GlobalJob = "global-job",
     }
+    SortKey "sort key" {
+        Name = "name", Rate = "rate", Open = "open", Failures = "failures",
+        Handshake = "handshake", Traffic = "traffic", Cpu = "cpu", Memory = "memory",
+        Ingress = "ingress",
+    }
     UpdateOrder "update order" { StopFirst = "stop-first", StartFirst = "start-first" }
 }
 
 impl UpdateState {
+    /// Whether an update or a rollback runs or is paused.
+    #[must_use]
+    pub fn is_unfinished(self) -> bool {
+        matches!(self, Self::Updating | Self::Paused | Self::RollbackStarted | Self::RollbackPaused)
+    }
+
     /// Where an update stands; `None` where there was none.
     #[must_use]
     pub fn word(self) -> Option<&'static str> {

@@ -10,7 +10,7 @@ use shoal_api::id::IdSource;
 use shoal_api::time::Timestamp;
 use shoal_api::{
     Assignments, Batch, JoinRequest, NodeProgress, Obstacle, Reachability, SessionRequest,
-    TaskStatusUpdate, Write,
+    TaskSample, TaskStatusUpdate, Write,
 };
 
 use crate::answer::WriteAnswer;
@@ -116,6 +116,13 @@ pub enum Input {
         /// Statuses of the node's own tasks. Those of other nodes' tasks, and those that would go
         /// back to an earlier state, are ignored.
         updates: Vec<TaskStatusUpdate>,
+    },
+    /// A node reports what its tasks of autoscaled services carry.
+    Usage {
+        /// Node id of the caller's certificate. Samples of other nodes' tasks are ignored.
+        caller: String,
+        /// One for each task.
+        samples: Vec<TaskSample>,
     },
     /// The managers that answered this leader within its lease, the leader among them. Until the
     /// first of these inputs all managers count as reachable.
@@ -329,6 +336,9 @@ impl Control {
             Input::Restarts { session_id, caller } => {
                 let dispatcher = self.roles.dispatcher_mut();
                 return step.log.extend(dispatcher.restarts(draft, &session_id, &caller));
+            }
+            Input::Usage { caller, samples } => {
+                return self.roles.autoscaler_mut().heard(draft, &caller, samples);
             }
             Input::Reachable { node_ids } => {
                 self.reachable = Some(node_ids);

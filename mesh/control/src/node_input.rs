@@ -6,6 +6,8 @@
 //!
 //! `userspace/manager/tests/cluster/worker/entitlements.rs` lists every field with its decision.
 
+use std::net::SocketAddr;
+
 use shoal_api::escape::{terminal, terminal_lines, truncated};
 use shoal_api::generic_resource::Value;
 use shoal_api::validate::{self, Invalid, NAME_BYTES};
@@ -65,6 +67,11 @@ fn description(stated: NodeDescription) -> Result<NodeDescription, Invalid> {
         generic: stated.generic.into_iter().map(resource).collect(),
         subnets: names(&stated.subnets),
         feature_level: stated.feature_level,
+        metrics_addr: stated
+            .metrics_addr
+            .parse::<SocketAddr>()
+            .map(|it| it.to_string())
+            .unwrap_or_default(),
     })
 }
 

@@ -4,12 +4,11 @@
 //! it wrote, so a new service gets its tasks, their addresses and their nodes in one batch. All
 //! take another turn while one of them still changes something.
 
-use std::iter;
-
 use shoal_api::ServiceMode;
 use shoal_api::time::Timestamp;
 
 use crate::allocator::Allocator;
+use crate::autoscaler::Autoscaler;
 use crate::dispatcher::Dispatcher;
 use crate::draft::Draft;
 use crate::enforcer::Enforcer;
@@ -29,6 +28,8 @@ const ROUNDS: usize = 6;
 pub(crate) struct Roles {
     /// Has the first turn, since all others depend on which nodes are up.
     dispatcher: Seat<Dispatcher>,
+    /// Sets replicas before the orchestrators read them.
+    autoscaler: Seat<Autoscaler>,
     /// The others, in the order of their turns.
     others: Vec<Box<Seat<dyn Role>>>,
 }
@@ -37,6 +38,7 @@ impl Roles {
     pub(crate) fn new(dispatcher: Dispatcher) -> Self {
         Self {
             dispatcher: Seat::new(dispatcher),
+            autoscaler: Seat::new(Autoscaler::default()),
             others: vec![
                 // Marks tasks whose node no longer fits, and the orchestrators replace them.
                 seat(Enforcer::default()),
@@ -65,6 +67,11 @@ impl Roles {
     /// As [`dispatcher`](Self::dispatcher), for changes.
     pub(crate) fn dispatcher_mut(&mut self) -> &mut Dispatcher {
         &mut self.dispatcher.role
+    }
+
+    /// The autoscaler also takes the nodes' samples.
+    pub(crate) fn autoscaler_mut(&mut self) -> &mut Autoscaler {
+        &mut self.autoscaler.role
     }
 
     /// Makes all roles read the whole store.
@@ -96,13 +103,13 @@ impl Roles {
     /// When a role must have a turn even if nothing changes.
     pub(crate) fn deadline(&self) -> Option<Timestamp> {
         let others = self.others.iter().filter_map(|seat| seat.role.deadline());
-        others.chain(self.dispatcher.role.deadline()).min()
+        others.chain(self.dispatcher.role.deadline()).chain(self.autoscaler.role.deadline()).min()
     }
 
     /// Every role with its news, in the order of their turns.
     fn seats(&mut self) -> impl Iterator<Item = &mut Seat<dyn Role>> {
-        let first: &mut Seat<dyn Role> = &mut self.dispatcher;
-        iter::once(first).chain(self.others.iter_mut().map(|seat| &mut **seat))
+        let first: [&mut Seat<dyn Role>; 2] = [&mut self.dispatcher, &mut self.autoscaler];
+        first.into_iter().chain(self.others.iter_mut().map(|seat| &mut **seat))
     }
 }
 

@@ -32,6 +32,7 @@ pub(crate) fn create(
     }
     spec.join_ports();
     labels::apply(&mut spec, None).map_err(Invalid::from)?;
+    spec.keep_autoscaled_replicas(None);
     validate::service_spec(&spec)?;
     keep_login(&mut spec, None);
     if draft.service_by_name(&spec.name).is_some() {
@@ -74,7 +75,7 @@ pub(crate) fn update(
     let service = find(draft, &request.service_id)?;
     let before = draft.committed().service(&service.id);
     let written = before.is_none_or(|before| **before != service);
-    let spec = if request.rollback {
+    let mut spec = if request.rollback {
         let missing = || Refusal::NoPreviousSpec { id: request.service_id.clone() };
         service.previous_spec.clone().ok_or_else(missing)?
     } else {
@@ -84,6 +85,7 @@ pub(crate) fn update(
         labels::apply(&mut spec, service.spec.as_ref()).map_err(Invalid::from)?;
         spec
     };
+    spec.keep_autoscaled_replicas(service.spec.as_ref());
     validate::service_spec(&spec)?;
     if spec.mode() != service.mode() {
         return Err(Refusal::ModeChange);
@@ -167,16 +169,10 @@ fn update_status(
 fn replaces(service: &Service, spec: &ServiceSpec) -> bool {
     let old = service.spec.clone().unwrap_or_default();
     let platforms = |spec: &ServiceSpec| spec.placement().map(|it| it.platforms.clone());
-    let unfinished = [
-        UpdateState::Updating,
-        UpdateState::Paused,
-        UpdateState::RollbackStarted,
-        UpdateState::RollbackPaused,
-    ];
     !stands_for(&old, spec)
         || old.constraints() != spec.constraints()
         || platforms(&old).unwrap_or_default() != platforms(spec).unwrap_or_default()
-        || service.update_status.as_ref().is_some_and(|it| unfinished.contains(&it.state()))
+        || service.update_status.as_ref().is_some_and(|it| it.state().is_unfinished())
 }
 
 pub(crate) fn remove(

@@ -10,6 +10,7 @@ pub mod directory;
 pub mod keys;
 pub mod local_view;
 pub mod lower;
+pub mod meter;
 pub mod names;
 pub mod plan;
 pub mod ring;

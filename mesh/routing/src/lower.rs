@@ -12,6 +12,7 @@ pub use shoal_datapath::abi::{NAME_SERVER, NAME_SERVER_PORT};
 pub use shoal_datapath::probe;
 pub use shoal_datapath::trace::{Event, Filter};
 
+use crate::meter::Meter;
 use crate::plan::Plan;
 
 /// A task's interface on one network, as it should be.
@@ -127,6 +128,11 @@ pub trait Lower: Send + 'static {
     /// Reads what the kernel has stored of responses to reachability probes. `None` if it stores
     /// none.
     fn probe_responses(&self) -> Option<ProbeResponses> {
+        None
+    }
+
+    /// Reads what it counts. `None` if it counts nothing.
+    fn meter(&self) -> Option<Arc<dyn Meter>> {
         None
     }
 

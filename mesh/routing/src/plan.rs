@@ -253,6 +253,12 @@ impl State {
         self.nodes.values()
     }
 
+    /// The number of each ring, with the id and the name of its service.
+    pub fn ring_owners(&self) -> impl Iterator<Item = (u32, &str, &str)> {
+        let published = self.services.values().map(|it| (it.number, &*it.service_id, &*it.name));
+        published.chain(self.virtual_ips.values().map(|it| (it.number, &*it.service_id, &*it.name)))
+    }
+
     /// Names for the numbers in the tables, as of the last assignments.
     #[must_use]
     pub fn directory(&self) -> Directory {

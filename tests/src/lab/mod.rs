@@ -15,6 +15,7 @@
 //!   [`roots`] has what they run from; [`plain`] makes a task without Shoal, to compare with.
 
 pub mod asker;
+pub mod background;
 pub mod capture;
 pub mod daemon;
 mod delay_line;

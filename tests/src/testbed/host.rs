@@ -9,6 +9,7 @@ use shoal_datapath::abi::{
     Mark, Node, OVERHEAD, Peer, PeerKey, Rejection, Request, Slot, SnatEntry, SnatFlow, SnatKey,
     Stage, Uplink,
 };
+use shoal_datapath::connection::{Transition, observe};
 use shoal_datapath::ip::{Family, mapped, unmapped};
 use shoal_datapath::protocol::Protocol;
 use shoal_datapath::{
@@ -18,7 +19,7 @@ use shoal_datapath::{
 };
 
 use super::world::{INTERFACE, NOW, World};
-use super::{Case, Context, Hook, Outcome};
+use super::{Case, Context, Hook, Outcome, connections};
 
 /// Runs a case.
 pub fn run(case: &Case) -> Outcome {
@@ -65,6 +66,7 @@ pub fn run(case: &Case) -> Outcome {
         snat_ports: tables.snat_ports.into_inner(),
         marks: tables.marks.into_inner(),
         probes: tables.probes.into_inner(),
+        observed: tables.connections.observed(),
     }
 }
 
@@ -320,6 +322,7 @@ struct Memory<'w> {
     handover: OnceCell<Request>,
     rejection: OnceCell<Rejection>,
     probes: RefCell<BTreeMap<u16, u64>>,
+    connections: connections::Memory,
     reasons: RefCell<BTreeMap<Reason, Counter>>,
     services: RefCell<BTreeMap<u16, Counter>>,
 }
@@ -339,6 +342,7 @@ impl<'w> Memory<'w> {
             handover: OnceCell::new(),
             rejection: OnceCell::new(),
             probes: RefCell::default(),
+            connections: connections::Memory::new(world.watched),
             reasons: RefCell::default(),
             services: RefCell::default(),
         }
@@ -535,6 +539,10 @@ impl Tables for Memory<'_> {
 
     fn handover(&self) -> Option<&Request> {
         self.handover.get()
+    }
+
+    fn observe(&self, key: &FlowKey, flow: &Flow, transition: Transition) -> bool {
+        observe(&self.connections, key, flow, transition)
     }
 
     fn count(&self, reason: Reason, add: Counter) {

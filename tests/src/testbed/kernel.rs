@@ -28,7 +28,7 @@ use shoal_datapath::{Action, Reason, Verdict};
 use super::flow_maps::{self, Placement};
 use super::host::SEGMENT;
 use super::world::{NOW, World};
-use super::{Case, Hook, Outcome};
+use super::{Case, Hook, Outcome, connections};
 
 /// Hash maps that get [`SHRUNK_ENTRIES`] when the flow table has no more than that. Each case
 /// iterates over their keys, which makes the kernel scan every empty bucket.
@@ -80,6 +80,7 @@ pub struct Loaded {
     pub placement: Placement,
     /// The stages that hooks find.
     stages: Vec<Stage>,
+    flow_log: RingBuf<MapData>,
     /// What the programs tell, if they do.
     events: Option<RingBuf<MapData>>,
     /// What they say to developers, and where it is kept.
@@ -158,14 +159,16 @@ impl Loaded {
         }
         let sets = if flows <= SHRUNK_ENTRIES { SHRUNK_SETS } else { flows / FLOWS_PER_SET };
         let test = u32::from(test);
-        let ebpf = loader
+        let mut ebpf = loader
             .override_global("TEST", &test, true)
             .override_global("NOW", &NOW, true)
             .map_max_entries(maps::FLOW_SETS, sets)
             .load_file(object(name))
             .with_context(|| format!("cannot load ebpf/objects/{name}.o"))?;
+        let flow_log = ebpf.take_map(maps::FLOW_LOG).context("no flow log")?.try_into()?;
         Ok(Self {
             ebpf,
+            flow_log,
             world: None,
             placement: Placement::Sets,
             stages: Vec::new(),
@@ -266,6 +269,7 @@ impl Loaded {
         self.fill_hash(maps::PUBLISHED, world.published.clone().into_iter())?;
         self.fill_array(maps::PORT_MARKS, &marks(&old), &marks(world))?;
 
+        world.watched.iter().try_for_each(|watched| connections::fill(&mut self.ebpf, watched))?;
         self.fill_allowed(&old, world)?;
         self.fill_rings::<RING_SIZE>(maps::RINGS, &old, world)?;
         self.fill_rings::<BIG_RING_SIZE>(maps::BIG_RINGS, &old, world)?;
@@ -421,6 +425,11 @@ impl Loaded {
             snat_ports: self.hash(maps::SNAT_PORTS)?.iter().collect::<Result<_, _>>()?,
             marks: self.take_marks(case)?,
             probes: self.take_probes(case)?,
+            observed: case
+                .world
+                .watched
+                .map(|it| connections::take(&mut self.ebpf, &mut self.flow_log, &it))
+                .transpose()?,
         })
     }
 

@@ -13,6 +13,7 @@
 //! hosts, and so are GSO and partial checksums.
 
 pub mod cases;
+pub mod connections;
 pub mod flow_maps;
 pub mod host;
 pub mod kernel;
@@ -27,9 +28,10 @@ use std::fmt;
 use std::net::Ipv4Addr;
 
 use shoal_datapath::abi::{
-    Counter, Flow, FlowKey, FragmentKey, Mac, Mark, SEVERAL_UPLINKS, SnatEntry, SnatFlow, SnatKey,
-    UNCONFIRMED,
+    Counter, Flow, FlowKey, FragmentKey, HANDSHAKE, Mac, Mark, SEVERAL_UPLINKS, SnatEntry,
+    SnatFlow, SnatKey, UNCONFIRMED,
 };
+use shoal_datapath::protocol::{SYN, TCP};
 pub use shoal_datapath::trace::Hook;
 use shoal_datapath::{Reason, Verdict};
 
@@ -107,6 +109,8 @@ pub struct Outcome {
     pub marks: BTreeSet<(Mark, u16)>,
     /// Rounds of responses to probes, by node.
     pub probes: BTreeMap<u16, u64>,
+    /// What was counted and logged of the watched connection, if there is one.
+    pub observed: Option<connections::Observed>,
 }
 
 impl Case {
@@ -133,6 +137,7 @@ impl Case {
             snat_ports: BTreeMap::new(),
             marks: BTreeSet::new(),
             probes: BTreeMap::new(),
+            observed: None,
         };
         Self { name, hook, packet, context: Context::default(), world, expected }
     }
@@ -258,11 +263,23 @@ impl Case {
         self
     }
 
-    /// A client's flow that must be remembered afterwards: a new one as unconfirmed.
+    /// A client's flow that must be remembered afterwards: a new one as unconfirmed, and one that a
+    /// SYN begins as in its handshake, too.
     #[must_use]
     pub fn remembers(self, (key, flow): (FlowKey, Flow)) -> Self {
-        let mark = if self.world.flows.contains_key(&key) { 0 } else { UNCONFIRMED };
+        let is_known = self.world.flows.contains_key(&key);
+        let mark = match (self.is_syn(), is_known) {
+            (true, _) => UNCONFIRMED | HANDSHAKE,
+            (false, false) => UNCONFIRMED,
+            (false, true) => 0,
+        };
         self.keeps((key, Flow { client_end: flow.client_end | mark, ..flow }))
+    }
+
+    /// Whether the packet, with or without an Ethernet header, is an IPv4 SYN.
+    fn is_syn(&self) -> bool {
+        let ip = &self.packet[if self.packet[12..14] == [8, 0] { 14 } else { 0 }..];
+        ip.get(9) == Some(&TCP) && ip.get(33) == Some(&SYN)
     }
 
     /// A flow that must be remembered afterwards as it is.
@@ -394,6 +411,9 @@ impl fmt::Display for Difference<'_> {
         }
         if want.probes != got.probes {
             writeln!(f, "  probes {:?}, not {:?}", got.probes, want.probes)?;
+        }
+        if want.observed != got.observed {
+            writeln!(f, "  observed {:?}, not {:?}", got.observed, want.observed)?;
         }
         if want.packet != got.packet {
             writeln!(f, "  {} bytes, {} expected", got.packet.len(), want.packet.len())?;

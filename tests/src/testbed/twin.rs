@@ -29,7 +29,11 @@ pub fn of(case: &Case) -> Option<Case> {
     // Whom a task knows by another port, it knows by yet another one with IPv6.
     let is_aside = |(key, flow): (&FlowKey, &Flow)| key.client_port != flow.client_port;
     let mut flows = case.world.flows.iter().chain(&case.expected.flows);
-    if is_long || !case.world.rings.values().all(is_even) || flows.any(is_aside) {
+    if is_long
+        || case.world.watched.is_some()
+        || !case.world.rings.values().all(is_even)
+        || flows.any(is_aside)
+    {
         return None;
     }
     // The twin of a multicast address is none.

@@ -179,6 +179,8 @@ pub struct World {
     pub fragments: BTreeMap<FragmentKey, u32>,
     /// Until which millisecond flows take the VXLAN device, by their index.
     pub slow_paths: BTreeMap<u32, u32>,
+    /// The connection whose events are counted.
+    pub watched: Option<super::connections::Watched>,
 }
 
 /// An address as the tables have it.
@@ -311,6 +313,7 @@ impl World {
             flows: BTreeMap::new(),
             fragments: BTreeMap::new(),
             slow_paths: BTreeMap::new(),
+            watched: None,
             snat: BTreeMap::new(),
             snat_ports: BTreeMap::new(),
             published: BTreeMap::new(),
@@ -336,6 +339,7 @@ impl World {
             flows: BTreeMap::new(),
             fragments: BTreeMap::new(),
             slow_paths: BTreeMap::new(),
+            watched: None,
             snat: BTreeMap::new(),
             snat_ports: BTreeMap::new(),
             published: BTreeMap::new(),

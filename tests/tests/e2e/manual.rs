@@ -210,6 +210,11 @@ fn failures_are_met_as_their_page_says() {
 }
 
 #[test]
+fn a_cluster_is_watched_as_its_page_says() {
+    follow("mm", "monitoring.md");
+}
+
+#[test]
 fn troubles_are_found_as_their_page_says() {
     follow_and_expect("mr", &["10.88.0.100 - - ", "\"GET / HTTP/1.1\" 200"], "troubleshooting.md");
 }

@@ -42,6 +42,9 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 /// Ids of the other nodes, by their data-path addresses.
 pub(crate) type Nodes = BTreeMap<IpAddr, String>;
 
+/// Each service's name and the numbers of its rings, by its id.
+pub(crate) type RingOwners = BTreeMap<String, (String, Vec<u16>)>;
+
 /// Packets and bytes by reason.
 pub type Counters = BTreeMap<String, (u64, u64)>;
 
@@ -114,6 +117,7 @@ enum Command {
     Counters(Answer<Counters>),
     Choices(Answer<Vec<(String, String)>>),
     Directory(Answer<Directory>),
+    RingOwners(Answer<Arc<RingOwners>>),
     Trace(Filter, mpsc::Sender<TraceItem>, Answer<()>),
     /// Somebody who looked at packets is gone.
     Untrace,
@@ -208,6 +212,11 @@ impl Kernel {
     /// When the agent was shut down.
     pub async fn directory(&self) -> Result<Directory, KernelError> {
         self.ask(Command::Directory).await
+    }
+
+    /// Whose the rings are.
+    pub(crate) async fn ring_owners(&self) -> Result<Arc<RingOwners>, KernelError> {
+        self.ask(Command::RingOwners).await
     }
 
     /// Has the kernel tell of the packets that the filter takes, until what is returned is dropped.

@@ -8,3 +8,5 @@ pub(crate) const MANAGERS: &str = "managers.json";
 pub(crate) const ROUTES: &str = "routes.pb";
 /// Exists from a placeholder session until the agent starts.
 pub(crate) const STARTING: &str = "starting";
+/// What ended tasks have added to their services' metrics.
+pub(crate) const LEDGER: &str = "counters.json";

@@ -15,7 +15,7 @@ use crate::executor::docker::{self, Docker, attached};
 use crate::executor::mixed::{Mixed, Runtime};
 use crate::executor::native::{self, Native};
 use crate::executor::{Controller, Executor, ExecutorError, RunState};
-use crate::layout::{MANAGERS, ROUTES, STARTING, TASKS};
+use crate::layout::{LEDGER, MANAGERS, ROUTES, STARTING, TASKS};
 use crate::worker::KILL_TIMEOUT;
 
 /// Removes the tasks of a node whose agent does not run, and what the agent keeps on disk, as
@@ -88,7 +88,8 @@ pub(crate) fn remove_files(state_dir: &Path) {
     let managers = fs::remove_file(state_dir.join(MANAGERS));
     let routes = fs::remove_file(state_dir.join(ROUTES));
     let starting = fs::remove_file(state_dir.join(STARTING));
-    for removed in [tasks, attached, logs, managers, routes, starting] {
+    let ledger = fs::remove_file(state_dir.join(LEDGER));
+    for removed in [tasks, attached, logs, managers, routes, starting, ledger] {
         match removed {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 tracing::warn!(dir = %state_dir.display(), %error, "files of the agent are left");

@@ -42,6 +42,7 @@ mod sock_diag;
 mod task;
 mod task_access;
 mod traces;
+mod usage;
 mod volumes;
 mod worker;
 
@@ -56,6 +57,7 @@ use shoal_api::{SessionRequest, Standing};
 use shoal_loops::supervise;
 use shoal_routing::Lower;
 pub use shoal_routing::directory::{Directory, Task as TaskPlace};
+pub use shoal_routing::meter;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
@@ -73,7 +75,7 @@ pub use crate::executor::mixed::Runtime;
 use crate::executor::native::{self, Native};
 use crate::kernel::Setup;
 pub use crate::kernel::{Counters, Health, Kernel, KernelError};
-use crate::layout::{MANAGERS, STARTING, TASKS};
+use crate::layout::{LEDGER, MANAGERS, STARTING, TASKS};
 pub use crate::leaving::remove_tasks;
 pub use crate::lookup::{LookupError, RunningTask, own_tasks, running_task};
 use crate::managers::Managers;
@@ -93,6 +95,8 @@ use crate::session::{RestartNotice, Session};
 use crate::task::Sinks;
 pub use crate::task_access::{AccessError, TaskAccess};
 pub use crate::traces::TraceItem;
+use crate::usage::MeasuredTasks;
+pub use crate::usage::{Figures, FlowFilter, Sampler, ServiceFigures, Total, Totals};
 use crate::worker::Worker;
 
 /// How long a daemon that stops waits for the leader to hear of it.
@@ -125,6 +129,7 @@ pub struct Agent {
     tasks: TaskAccess,
     ways: PathStatus,
     peers: Peers,
+    sampler: Sampler,
     alone_since: watch::Receiver<Option<SystemTime>>,
     restart_notice: watch::Sender<RestartNotice>,
 }
@@ -197,6 +202,7 @@ impl Agent {
         let (notifications, conditions) = (Notifications::new(), Conditions::default());
         let own = config.private_addr.or_else(|| config.data_path_addr.parse().ok());
         let own = own.map(|address| SocketAddr::new(address, config.data_path_port));
+        let measured = MeasuredTasks::new(lower.meter());
         let (kernel, peers) = start_routing(
             &config.node_id,
             &config.state_dir,
@@ -205,7 +211,9 @@ impl Agent {
             (&notifications, &conditions),
         );
         let (reporter, observations) = (Reporter::default(), Observations::default());
-        let sinks = Sinks { files, reporter: reporter.clone(), conditions, observations };
+        let (ledger, name) = (config.state_dir.join(LEDGER), &config.description.hostname);
+        let sampler = Sampler::new(measured.clone(), kernel.clone(), ledger, name);
+        let sinks = Sinks { files, reporter: reporter.clone(), conditions, observations, measured };
         let publisher = Publisher {
             executor: Arc::clone(&executor),
             node_id: config.node_id.clone(),
@@ -258,6 +266,7 @@ impl Agent {
             reverse_tunnel,
             kernel: kernel.clone(),
             reporter,
+            sampler: sampler.clone(),
             data_path,
             obstacles,
             peers: peers.clone(),
@@ -276,6 +285,7 @@ impl Agent {
             tasks: access,
             ways,
             peers,
+            sampler,
             alone_since,
             restart_notice,
         })
@@ -329,6 +339,12 @@ impl Agent {
     #[must_use]
     pub fn peers(&self) -> Peers {
         self.peers.clone()
+    }
+
+    /// What this node's tasks do, to be kept apart from the agent.
+    #[must_use]
+    pub fn sampler(&self) -> Sampler {
+        self.sampler.clone()
     }
 
     /// Since when the node has had no session with a manager.

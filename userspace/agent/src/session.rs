@@ -42,6 +42,7 @@ use crate::peers::Peers;
 use crate::publisher::Publisher;
 use crate::reporter::Reporter;
 use crate::reverse_tunnel::ReverseTunnel;
+use crate::usage::{self, Sampler};
 use crate::worker::Worker;
 
 /// Delays between tries to find a manager. A node is silent after three seconds: several tries must
@@ -68,6 +69,7 @@ pub(crate) struct Session {
     pub(crate) reverse_tunnel: ReverseTunnel,
     pub(crate) kernel: Kernel,
     pub(crate) reporter: Reporter,
+    pub(crate) sampler: Sampler,
     pub(crate) obstacles: Arc<Obstacles>,
     pub(crate) data_path: DataPath,
     pub(crate) peers: Peers,
@@ -194,6 +196,7 @@ impl Session {
         let mut beats = JoinSet::new();
         beats.spawn(heartbeat.run(client.clone(), start.clone()));
         let reporter = self.reporter.clone();
+        let samples = usage::report(self.sampler.clone(), client.clone());
         let reports = report(client, &start, &reporter);
         let (publisher, reverse_tunnel) = (self.publisher.clone(), self.reverse_tunnel.clone());
         let logs = publisher.run(channel.clone(), addr, &start.session_id);
@@ -204,6 +207,7 @@ impl Session {
             ended = reports => ended,
             ended = assignments => ended,
             never = logs => match never {},
+            never = samples => match never {},
             never = users => match never {},
         };
         tracing::info!(%addr, session.id = %start.session_id, %ended, "session over");

@@ -33,6 +33,7 @@ use crate::readiness;
 use crate::reporter::Reporter;
 use crate::resolver::{self, Serving};
 use crate::secrets::Secrets;
+use crate::usage::MeasuredTasks;
 use crate::volumes::{VolumeGuard, Volumes};
 
 /// Tries to attach a new task's network before it is given up.
@@ -47,6 +48,7 @@ pub(crate) struct Sinks {
     pub(crate) reporter: Reporter,
     pub(crate) conditions: Conditions,
     pub(crate) observations: Observations,
+    pub(crate) measured: MeasuredTasks,
 }
 
 /// The loop of one task.
@@ -90,6 +92,7 @@ impl TaskLoop {
                 self.volume_guard = Some(self.volumes.keep(&self.task, &self.desired));
             }
             let end = self.live().await;
+            self.sinks.measured.end(&self.task.id);
             self.volume_guard = None;
             self.end(end);
         }
@@ -114,6 +117,7 @@ impl TaskLoop {
             RunState::Ended(exit) => return End::exited(exit),
             RunState::Running { pid } if self.status.state() >= TaskState::Running => {
                 self.advance(TaskState::Running, "started", pid);
+                self.sinks.measured.begin(&self.task, pid, true);
                 let health = self.health(true);
                 return self.running(true, health).await;
             }
@@ -201,6 +205,7 @@ impl TaskLoop {
     /// From the command's start on: the task runs for others once it can serve.
     async fn started(&mut self, pid: u32, adopted: bool) -> End {
         self.sinks.observations.observer(&self.task.id).started(pid);
+        self.sinks.measured.begin(&self.task, pid, adopted);
         let mut health = self.health(false);
         let mut desired = self.desired.clone();
         let evicted = self.evicted();

@@ -79,6 +79,9 @@ impl Worker {
             if status.state() >= TaskState::Accepted {
                 self.sinks.reporter.report(&task.id, status.clone());
             }
+            if matches!(status.state(), TaskState::Starting | TaskState::Running) {
+                self.sinks.measured.expect(&task);
+            }
             // An earlier release wrote down what this one does not.
             self.keep(&task);
             self.start(task, status);
@@ -237,7 +240,6 @@ mod tests {
     use crate::disk::TaskFiles;
     use crate::executor::{Controller, ExecutorError, Exit, Logs, MemoryFile, RunState};
     use crate::kernel::{Counters, Setup};
-    use crate::reporter::Reporter;
 
     /// Its tasks run and cannot be killed.
     #[derive(Clone, Default)]
@@ -318,8 +320,8 @@ mod tests {
 
     fn worker(dir: &std::path::Path, executor: Undying) -> Worker {
         let files = TaskFiles::open(dir.to_owned()).unwrap();
-        let (conditions, observations) = Default::default();
-        let sinks = Sinks { files, reporter: Reporter::default(), conditions, observations };
+        let (reporter, conditions, observations, measured) = Default::default();
+        let sinks = Sinks { files, reporter, conditions, observations, measured };
         let kernel = Kernel::start(NoKernel, Setup::new("n", dir));
         let eviction = DiskMonitor::watch(dir.to_owned());
         let obstacles = Arc::new(Obstacles::watch(dir.to_owned(), None));

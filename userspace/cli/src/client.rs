@@ -15,7 +15,8 @@ use shoal_api::local_client::LocalClient;
 use shoal_api::logs_client::LogsClient;
 use shoal_api::{
     Cluster, Config, GetClusterRequest, ListNodesResponse, ListRequest, ListTasksRequest, Network,
-    Node, NodeProgress, Secret, Service, ServiceStatus, StatusRequest, StatusResponse, Task,
+    Node, NodeProgress, OverviewRequest, OverviewResponse, Secret, Service, ServiceStatus,
+    StatusRequest, StatusResponse, Task,
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
@@ -140,6 +141,11 @@ impl Client {
         Ok(self.control().await?.status(request).await?.into_inner().nodes)
     }
 
+    /// The leader's figures.
+    pub async fn overview(&self, request: OverviewRequest) -> anyhow::Result<OverviewResponse> {
+        Ok(self.control().await?.overview(request).await.map_err(needs_upgrade)?.into_inner())
+    }
+
     /// The connection itself.
     pub async fn channel(&self) -> anyhow::Result<&Channel> {
         self.channel.get_or_try_init(|| self.connect()).await
@@ -183,6 +189,16 @@ impl Client {
             .connect_with_connector(connector)
             .await
             .with_context(|| format!("the Shoal daemon at unix://{shown} does not answer"))
+    }
+}
+
+/// Says what helps if the daemon does not know a call.
+pub fn needs_upgrade(status: tonic::Status) -> anyhow::Error {
+    match status.code() {
+        tonic::Code::Unimplemented => {
+            anyhow::anyhow!("the daemon runs an older release: restart it")
+        }
+        _ => status.into(),
     }
 }
 

@@ -101,6 +101,12 @@ pub struct Config {
     pub api_addr: Option<SocketAddr>,
     /// Certificates for that.
     pub api_tls: PathBuf,
+    /// Where metrics are served; `None`: nowhere.
+    pub metrics_addr: Option<SocketAddr>,
+    /// Holds the token that scrapers must send.
+    pub metrics_token_file: Option<PathBuf>,
+    /// Certificates, if scrapers must show one.
+    pub metrics_tls: Option<PathBuf>,
     /// A filter of `tracing-subscriber`.
     pub log_level: String,
     /// How lines look.
@@ -194,6 +200,9 @@ pub fn load(
         api_group: merged.api_group,
         api_addr: merged.api_addr,
         api_tls: merged.api_tls.unwrap_or_else(|| "/etc/shoal/tls".into()),
+        metrics_addr: merged.metrics_addr,
+        metrics_token_file: merged.metrics_token_file,
+        metrics_tls: merged.metrics_tls,
         log_level: merged.log_level.unwrap_or_else(|| "info".to_owned()),
         log_format: merged.log_format.unwrap_or_default(),
         offers: Offers::new(&merged.labels, &merged.node_generic_resources)?,

@@ -16,11 +16,13 @@ mod client;
 mod cluster;
 mod completion;
 pub mod config;
+mod dashboard;
 mod each;
 mod events;
 mod exec;
 mod filter;
 mod firewall;
+mod flows;
 mod human;
 mod image;
 mod info;
@@ -30,11 +32,13 @@ mod listing;
 mod login;
 mod logs;
 mod manual;
+mod metrics;
 mod migrate;
 mod network;
 mod node;
 mod node_api;
 mod node_runtime;
+mod overview;
 mod parse;
 mod preflight;
 mod publish;
@@ -47,6 +51,7 @@ mod service;
 mod stack;
 mod task;
 mod template;
+mod top;
 mod trace;
 mod usage;
 mod volume;
@@ -151,6 +156,17 @@ enum Verb {
     Config(secret::Config),
     /// Stream events of services, tasks, nodes, networks, secrets and configs.
     Events(events::Args),
+    /// Show the load of the cluster's services, tasks or nodes, live.
+    Top(top::Args),
+    /// Serve a read-only web dashboard of the cluster on this host's loopback.
+    Dashboard(dashboard::Args),
+    /// Stream TCP connections to services as they begin and end, across the cluster.
+    ///
+    /// Connections are recorded only while this command runs. On a worker, it shows those to the
+    /// node's own tasks.
+    Flows(flows::Args),
+    /// Print this node's metrics in the Prometheus text format, as `metrics_addr` serves them.
+    Metrics,
     /// Trace packets through this node's data plane, or explain the path of a client's packet.
     Trace(trace::Args),
     /// Measure the routing mesh on this cluster, beside the same server reached directly.
@@ -254,6 +270,10 @@ fn run(cli: Cli, host: HostVerbs) -> anyhow::Result<()> {
             Verb::Secret(verb) => secret::secret(&client, verb).await,
             Verb::Config(verb) => secret::config(&client, verb).await,
             Verb::Events(args) => events::run(&client, args).await,
+            Verb::Top(args) => top::run(&client, args).await,
+            Verb::Dashboard(args) => dashboard::run(client, args).await,
+            Verb::Flows(args) => flows::run(&client, args).await,
+            Verb::Metrics => metrics::run(&client).await,
             Verb::Bench(args) => bench::run(&client, &args).await,
             Verb::Trace(args) => trace::run(&client, args).await,
             Verb::Daemon { .. }

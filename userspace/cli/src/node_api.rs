@@ -1,6 +1,7 @@
 //! The Engine API of another node, proxied through the managers.
 //!
-//! The node may be compromised, so no response leaves this file unread, but a command's streams.
+//! The node may be compromised, so no response leaves this file unread, but a command's streams
+//! and the flow log, which is read message by message.
 
 use std::future::ready;
 use std::io;
@@ -8,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use bytes::Bytes;
+use futures::{Stream, TryStreamExt as _, stream};
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
@@ -18,10 +20,11 @@ use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use prost::Message;
 use serde_json::Value;
-use shoal_api::escape;
+use shoal_api::{FlowsRequest, FlowsResponse, escape};
 use shoal_proxy::Connection;
 use shoal_proxy::response::{self, ResponseError, deadline};
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
+use tokio_util::io::StreamReader;
 
 use crate::client::Client;
 
@@ -83,10 +86,34 @@ impl NodeApi {
         let request = Request::post(format!("/shoal.v1.Runtime/{method}"));
         let request = request.body(body(message.encode_to_vec()))?;
         let response = response::read(self.send(request), deadline(TIMEOUT)).await?;
-        let is_unknown = response.status() == StatusCode::NOT_FOUND && response.body().is_empty();
-        ensure!(!is_unknown, "its daemon is too old for this: upgrade it");
-        ensure!(response.status().is_success(), refusal(&response));
+        ensure!(response.status().is_success(), unserved(&response));
         R::decode(response.into_body()).context("the node's response cannot be read")
+    }
+
+    /// Calls the node's `Local.Flows`. The caller limits how long each response may take.
+    ///
+    /// # Errors
+    /// As [`call`](Self::call).
+    pub async fn flows(
+        mut self,
+        request: &FlowsRequest,
+    ) -> Result<impl Stream<Item = Result<FlowsResponse>> + use<>> {
+        /// Several times what a node sends at once.
+        const MESSAGE_MAX: u32 = 1 << 20;
+        let request = Request::post("/shoal.v1.Local/Flows").body(body(request.encode_to_vec()))?;
+        let response = self.send(request).await?;
+        if !response.status().is_success() {
+            return Err(unserved(&response::read(ready(Ok(response)), deadline(TIMEOUT)).await?));
+        }
+        let bytes =
+            StreamReader::new(response.into_body().into_data_stream().map_err(io::Error::other));
+        Ok(stream::try_unfold((bytes, self), |(mut bytes, connection)| async {
+            let length = bytes.read_u32().await.ok().context("the connection broke off")?;
+            ensure!(length <= MESSAGE_MAX, "the response is larger than 1 MiB");
+            let mut message = vec![0; length as usize];
+            bytes.read_exact(&mut message).await?;
+            Ok(Some((FlowsResponse::decode(&message[..])?, (bytes, connection))))
+        }))
     }
 
     /// Reads an object.
@@ -135,6 +162,14 @@ fn parse(body: &[u8]) -> Result<Value> {
     match body.is_empty() {
         true => Ok(Value::Null),
         false => serde_json::from_slice(body).context("the node answers with no JSON"),
+    }
+}
+
+/// Why the node did not serve a gRPC method.
+fn unserved(response: &Response<Bytes>) -> anyhow::Error {
+    match response.status() == StatusCode::NOT_FOUND && response.body().is_empty() {
+        true => anyhow!("its daemon is too old for this: upgrade it"),
+        false => refusal(response),
     }
 }
 

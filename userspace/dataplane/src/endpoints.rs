@@ -93,6 +93,12 @@ impl Dataplane {
             ..Endpoint::default()
         };
         self.tables.put_published(link.mac, &link.published)?;
+        // Only backends are connected to; and a task runs without figures rather than not at all.
+        if link.backend != 0
+            && let Err(error) = self.tables.count_connections(&endpoint, !held)
+        {
+            warn!(%error, task.id = %link.task_id, "the task's connections are not counted");
+        }
         self.tables.put_endpoint(link.mac, endpoint.with_backend(link.backend))?;
         info!(
             task.id = %link.task_id, interface = %name, address = %link.address, vni = link.vni,

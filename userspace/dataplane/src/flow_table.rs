@@ -6,7 +6,7 @@ use std::path::Path;
 
 use aya::maps::{Array, HashMap, IterableMap as _, MapData};
 use shoal_datapath::abi::{FLOWS_PER_SET, Flow, FlowKey, FlowSet, FlowShape, OVERFLOW_MIN, maps};
-use shoal_datapath::flow_table::{Access, Place, Set as _, SharedSet, Tick};
+use shoal_datapath::flow_table::{Access, Place, Set as _, SharedSet, Tick, is_weak};
 
 use crate::error::Error;
 use crate::maps::{failed, fd, io_failed, open, remove};
@@ -101,6 +101,19 @@ impl FlowTable {
     /// The table could not be mapped.
     pub fn flows_in_sets(&self) -> Result<Vec<(FlowKey, Flow)>, Error> {
         Ok(self.map_sets()?.iter().flat_map(SharedSet::flows).collect())
+    }
+
+    /// The number of flows that are confirmed and have not ended.
+    pub(crate) fn open_flows(&self) -> Result<usize, Error> {
+        let now = now();
+        let mut open = self.map_sets()?.iter().map(|set| set.open_flows(now)).sum();
+        let (map, name) = &self.overflow[0];
+        // Earlier releases left ended flows in it.
+        sys::walk_hash::<FlowKey, Flow>(map.map().fd().as_fd(), |keys, flows| {
+            open += keys.iter().zip(flows).filter(|(key, flow)| !is_weak(key, flow)).count();
+        })
+        .map_err(io_failed(name))?;
+        Ok(open)
     }
 
     /// Removes the flows whose key is `unwanted`, and returns their number.

@@ -15,6 +15,7 @@ use shoal_datapath::abi::{
     PeerKey, RING_SIZE, Rejection, Request, Ring, SERVES, Slot, SnatEntry, SnatFlow, SnatKey,
     Uplink, maps,
 };
+use shoal_datapath::connection::Transition;
 use shoal_datapath::hash::{ALTERNATE_PORTS, alternate_port, slot};
 use shoal_datapath::ingress::{Choice, Miss, Origin, choose};
 use shoal_datapath::ip::{Coverage, Family, Ip, V4, V6};
@@ -408,6 +409,10 @@ impl Tables for Live {
     }
 
     fn end(&self, _: &FlowKey, _: Side, _: u8) {}
+
+    fn observe(&self, _: &FlowKey, _: &Flow, _: Transition) -> bool {
+        false
+    }
 
     fn ports(&self, _: &FragmentKey) -> Option<u32> {
         None

@@ -23,6 +23,7 @@ mod local_routes;
 mod loopback;
 mod lower;
 mod maps;
+mod meter;
 mod neighbours;
 mod net;
 mod nodes;

@@ -28,6 +28,7 @@ use crate::kernel_release::has_gso_decap_fix;
 use crate::links::{Links, program_on, task_link};
 use crate::loopback;
 use crate::maps::take;
+use crate::meter::MapMeter;
 use crate::neighbours::Neighbours;
 use crate::net::{Interface, Net};
 use crate::nodes::Nodes;
@@ -53,6 +54,7 @@ const HOST_LINK: &str = "host-tc";
 pub struct Dataplane {
     pub(crate) options: Options,
     pub(crate) tables: Tables,
+    pub(crate) meter: Arc<MapMeter>,
     pub(crate) neighbours: Neighbours,
     pub(crate) net: Net,
     pub(crate) links: Arc<Mutex<Links>>,
@@ -145,6 +147,7 @@ impl Dataplane {
         let mut dataplane = Self {
             options,
             tables,
+            meter: Arc::new(MapMeter::open(&pins.maps())?),
             neighbours,
             net,
             links,

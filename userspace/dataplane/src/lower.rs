@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::os::fd::BorrowedFd;
+use std::sync::Arc;
 use std::time::Instant;
 
 use shoal_datapath::Reason;
@@ -9,6 +10,7 @@ use shoal_datapath::abi::{Backend, Frontend, Slot};
 use shoal_datapath::protocol::Protocol;
 use shoal_routing::diff::{Step, diff};
 use shoal_routing::lower::{Filter, ProbeResponses};
+use shoal_routing::meter::Meter;
 use shoal_routing::{Lower, Plan, TaskLink, TaskPort, Teller};
 use tracing::warn;
 
@@ -91,6 +93,10 @@ impl Lower for Dataplane {
 
     fn probe_responses(&self) -> Option<ProbeResponses> {
         Some(self.tables.probe_responses())
+    }
+
+    fn meter(&self) -> Option<Arc<dyn Meter>> {
+        Some(self.meter.clone())
     }
 
     fn wants_probe(&self) -> bool {

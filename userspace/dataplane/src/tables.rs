@@ -11,13 +11,16 @@ use std::sync::Arc;
 
 use aya::Ebpf;
 use aya::maps::lpm_trie::{Key, LpmTrie};
-use aya::maps::{Array, HashMap, IterableMap, Map, MapData, PerCpuArray};
+use aya::maps::{
+    Array, HashMap, IterableMap, Map, MapData, PerCpuArray, PerCpuHashMap, PerCpuValues,
+};
+use aya::util::nr_cpus;
 use parking_lot::Mutex;
 use shoal_datapath::Reason;
 use shoal_datapath::abi::{
-    Address, BACKENDS_MAX, BIG_RING_SIZE, Backend, Client, Config, Counter, Endpoint, EndpointKey,
-    FRONTENDS_MAX, Frontend, LEFT_TO_HOST, Mac, Peer, PeerKey, RING_SIZE, SERVES, Slot, SnatEntry,
-    SnatKey, maps,
+    Address, BACKENDS_MAX, BIG_RING_SIZE, Backend, Client, Config, Connections, Counter, Endpoint,
+    EndpointKey, FRONTENDS_MAX, Frontend, LEFT_TO_HOST, Mac, Peer, PeerKey, RING_SIZE, SERVES,
+    Slot, SnatEntry, SnatKey, TaskKey, maps,
 };
 use shoal_datapath::ip::{mapped, unmapped};
 use shoal_routing::Plan;
@@ -41,6 +44,7 @@ pub(crate) struct Tables {
     big_rings: Rings<BIG_RING_SIZE>,
     backends: Array<MapData, Backend>,
     endpoints: HashMap<MapData, EndpointKey, Endpoint>,
+    connections: PerCpuHashMap<MapData, TaskKey, Connections>,
     peers: HashMap<MapData, PeerKey, Peer>,
     /// Only to be read here: see `addresses`.
     serving: HashMap<MapData, Address, u32>,
@@ -92,6 +96,7 @@ impl Tables {
             big_rings: Rings::take(ebpf, pins, maps::BIG_RINGS)?,
             backends: take(ebpf, maps::BACKENDS)?,
             endpoints: take(ebpf, maps::ENDPOINTS)?,
+            connections: take(ebpf, maps::CONNECTIONS)?,
             peers: take(ebpf, maps::PEERS)?,
             serving: open(&pins.join(maps::ADDRESSES), maps::ADDRESSES)?,
             flows: FlowTable::open(pins)?,
@@ -217,7 +222,28 @@ impl Tables {
         self.endpoints.insert(key, endpoint, 0).map_err(failed(maps::ENDPOINTS))
     }
 
+    /// Gives an endpoint its connection counters.
+    ///
+    /// * `is_new` - they start from zero even if an earlier task of that address has left some.
+    pub(crate) fn count_connections(
+        &mut self,
+        endpoint: &Endpoint,
+        is_new: bool,
+    ) -> Result<(), Error> {
+        let task = TaskKey::new(endpoint.vni, &endpoint.address);
+        if !is_new && self.connections.get(&task, 0).is_ok() {
+            return Ok(());
+        }
+        let cpus = nr_cpus().map_err(|(_, error)| io_failed(maps::CONNECTIONS)(error))?;
+        let zeros = PerCpuValues::try_from(vec![Connections::default(); cpus]);
+        let zeros = zeros.map_err(io_failed(maps::CONNECTIONS))?;
+        self.connections.insert(task, zeros, 0).map_err(failed(maps::CONNECTIONS))
+    }
+
     pub(crate) fn drop_endpoint(&mut self, mac: Mac) -> Result<(), Error> {
+        if let Ok(Endpoint { vni, address, .. }) = self.endpoints.get(&endpoint_key(mac), 0) {
+            gone(self.connections.remove(&TaskKey::new(vni, &address)), maps::CONNECTIONS)?;
+        }
         remove(&mut self.endpoints, &endpoint_key(mac), maps::ENDPOINTS)?;
         let is_its =
             |owner: &u64| SnatEntry { owner: *owner, ..SnatEntry::default() }.task().0 == mac;

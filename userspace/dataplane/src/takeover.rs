@@ -9,7 +9,8 @@ use std::path::Path;
 
 use aya::maps::{Array, MapData, MapInfo};
 use shoal_datapath::abi::{
-    ABI_VERSION, Config, Flow, FlowKey, FlowSet, FlowShape, SnatEntry, SnatFlow, SnatKey, maps,
+    ABI_VERSION, Config, Connections, Flow, FlowKey, FlowSet, FlowShape, SnatEntry, SnatFlow,
+    SnatKey, TaskKey, maps,
 };
 use tracing::warn;
 
@@ -22,10 +23,12 @@ use crate::options::Options;
 use crate::pins::Pins;
 use crate::xdp_root::NATIVE;
 
-/// The maps of flows, with the bytes of a key and of a value. No plan could fill them again, and a
-/// flow that has not the first port that it would get does not come back with its next packet. So
-/// they pass from release to release, and one whose entries change their meaning needs a new name.
-const FLOW_MAPS: [(&str, [usize; 2]); 8] = [
+/// The maps of flows and their counters, with the bytes of a key and of a value. No plan could fill
+/// them again, and a flow that has not the first port that it would get does not come back with its
+/// next packet. So they pass from release to release, and one whose entries change their meaning
+/// needs a new name.
+const FLOW_MAPS: [(&str, [usize; 2]); 9] = [
+    (maps::CONNECTIONS, [size_of::<TaskKey>(), size_of::<Connections>()]),
     (maps::FLOW_SETS, [size_of::<u32>(), size_of::<FlowSet>()]),
     (maps::FLOW_SHAPE, [size_of::<u32>(), size_of::<FlowShape>()]),
     (maps::FLOWS, [size_of::<FlowKey>(), size_of::<Flow>()]),

@@ -96,6 +96,8 @@ impl From<cluster::ServiceSpec> for ServiceSpec {
             max_concurrent: _,
             // Shown in the job's status, so that the spec comes back as it was sent.
             schedule: _,
+            // Docker's clients set it by labels.
+            autoscale: _,
         } = spec;
         Self {
             name,
@@ -148,6 +150,7 @@ impl ServiceSpec {
             update,
             rollback,
             schedule: stored.and_then(|stored| stored.schedule.clone()),
+            autoscale: stored.and_then(|stored| stored.autoscale.clone()),
         };
         spec.set_reschedule_after_ns(stored.and_then(cluster::ServiceSpec::reschedule_after_ns));
         Ok(spec)

@@ -241,6 +241,7 @@ impl Manager {
             line: rpc::to_leader::Line::default(),
             logs: Arc::default(),
             proxy: Arc::default(),
+            samples: Arc::default(),
             snapshots: Semaphore::new(rpc::raft::SNAPSHOTS),
             links: links.clone(),
             timing: timing.clone(),

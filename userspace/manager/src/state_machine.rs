@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -39,6 +40,25 @@ pub struct View {
     pub events: Events,
     /// Bytes of the store.
     pub size: Size,
+    /// What this manager has committed as the leader.
+    pub commits: Commits,
+}
+
+/// Batches, and the time from their proposal until they were applied.
+#[derive(Default)]
+pub struct Commits {
+    /// How many.
+    pub count: AtomicU64,
+    /// How long, in all.
+    pub nanos: AtomicU64,
+}
+
+impl Commits {
+    /// Counts one.
+    pub fn add(&self, took: Duration) {
+        self.count.fetch_add(1, Relaxed);
+        self.nanos.fetch_add(u64::try_from(took.as_nanos()).unwrap_or_default(), Relaxed);
+    }
 }
 
 impl View {

@@ -20,11 +20,13 @@ use crate::shell::{root, run, target};
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Files of the source, and where they go.
-const FILES: [(&str, &str); 7] = [
+const FILES: [(&str, &str); 9] = [
     ("packaging/shoal.service", "usr/lib/systemd/system/shoal.service"),
     ("packaging/shoal-xdp.service", "usr/lib/systemd/system/shoal-xdp.service"),
     ("packaging/shoal.toml", "etc/shoal/shoal.toml"),
     ("packaging/debian/copyright", "usr/share/doc/shoal/copyright"),
+    ("examples/monitoring/alerts.yml", "usr/share/shoal/alerts.yml"),
+    ("examples/monitoring/dashboard.json", "usr/share/shoal/grafana-dashboard.json"),
     ("LICENSE-APACHE", "usr/share/doc/shoal/LICENSE-APACHE"),
     ("LICENSE-MIT", "usr/share/doc/shoal/LICENSE-MIT"),
     ("docs/installation.md", "usr/share/doc/shoal/installation.md"),

@@ -69,7 +69,7 @@ const PROGRAMS: [Tool; 4] = [
     ("pgbouncer", "pgbouncer"),
 ];
 /// Packages that would run a server from now on, and its unit.
-const SERVERS: [(&str, &str); 9] = [
+const SERVERS: [(&str, &str); 10] = [
     ("docker-registry", "docker-registry"),
     ("docker.io", "docker"),
     ("docker.io", "docker.socket"),
@@ -78,6 +78,7 @@ const SERVERS: [(&str, &str); 9] = [
     ("nginx", "nginx"),
     ("pgbouncer", "pgbouncer"),
     ("postgresql", "postgresql"),
+    ("prometheus", "prometheus"),
     ("redis-server", "redis-server"),
 ];
 /// What the audit of the lock files needs.
@@ -162,6 +163,11 @@ pub fn for_kernels() -> Result<()> {
     packages(&QEMU)?;
     kernels::fetch(qemu::OLDEST)?;
     kernels::fetch(qemu::NEWEST)
+}
+
+/// What scrapes a lab, and what opens its dashboard.
+pub fn for_monitoring() -> Result<()> {
+    packages(&[("prometheus", "prometheus"), ("chromedriver", "chromium-driver")])
 }
 
 /// What fuzzing needs, beside a nightly compiler.

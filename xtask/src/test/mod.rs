@@ -224,6 +224,7 @@ fn install(needs: Needs) -> Result<()> {
     match needs {
         Needs::Nothing | Needs::NativeXdp | Needs::Containers | Needs::FormerReleases => Ok(()),
         Needs::Traefik => setup::traefik().map(drop),
+        Needs::Monitoring => setup::for_monitoring(),
         Needs::Package => setup::for_package(),
         Needs::Machines { .. } => setup::for_machines(),
         Needs::Kernels => setup::for_kernels().and_then(|()| setup::debian_root()),
@@ -235,7 +236,7 @@ fn prepare(needs: Needs) -> Result<Vec<Vec<(&'static str, OsString)>>> {
     install(needs)?;
     let native_xdp = ("SHOAL_XDP", OsString::from("native"));
     match needs {
-        Needs::Nothing => {}
+        Needs::Nothing | Needs::Monitoring => {}
         Needs::NativeXdp => return Ok(vec![vec![native_xdp]]),
         Needs::Containers => return Ok(vec![vec![("SHOAL_RUNTIME", "docker".into())]]),
         Needs::Traefik => return Ok(vec![vec![("SHOAL_TRAEFIK", setup::traefik()?.into())]]),

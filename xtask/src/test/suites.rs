@@ -40,6 +40,8 @@ pub enum Needs {
     Containers,
     /// Traefik, which Debian does not have.
     Traefik,
+    /// Prometheus and Chromium.
+    Monitoring,
     /// The Debian package, and a root to install it in.
     Package,
     /// That, and virtual machines.
@@ -54,7 +56,7 @@ pub enum Needs {
 }
 
 /// In the order from fast to slow.
-pub const SUITES: [Suite; 14] = [
+pub const SUITES: [Suite; 15] = [
     Suite {
         name: "unit",
         tests: "not (binary(=datapath_kernel) | binary(=kernels) | binary(/^e2e/) \
@@ -86,6 +88,7 @@ pub const SUITES: [Suite; 14] = [
             "LICENSE-MIT",
             "README.md",
             "docs/installation.md",
+            "examples/monitoring",
             "userspace/node/src/daemon/advertise.rs",
             "tests/src/debian.rs",
             "tests/tests/package.rs",
@@ -107,7 +110,7 @@ pub const SUITES: [Suite; 14] = [
     },
     Suite {
         name: "cluster",
-        tests: "binary(/^e2e/) - test(/^(docker|examples)::/) - test(/former_release/)",
+        tests: "binary(/^e2e/) - test(/^(docker|examples|monitoring)::/) - test(/former_release/)",
         when: When::Rotating("all()"),
         needs: Needs::Nothing,
         needs_root: true,
@@ -179,6 +182,15 @@ pub const SUITES: [Suite; 14] = [
         budget: 240,
     },
     Suite {
+        name: "monitoring",
+        tests: "binary(=e2e) & test(/^monitoring::/)",
+        when: When::OnRequest,
+        needs: Needs::Monitoring,
+        needs_root: true,
+        tests_per_cpu: 1,
+        budget: 360,
+    },
+    Suite {
         name: "upgrade",
         tests: "binary(=e2e) & test(/former_release/)",
         when: When::OnRequest,
@@ -198,7 +210,7 @@ pub const SUITES: [Suite; 14] = [
     },
     Suite {
         name: "containers",
-        tests: "binary(/^e2e/) - test(/^(docker|examples|lab)::/) - test(/former_release/)",
+        tests: "binary(/^e2e/) - test(/^(docker|examples|lab|monitoring)::/) - test(/former_release/)",
         when: When::OnRequest,
         needs: Needs::Containers,
         needs_root: true,

@@ -6,7 +6,7 @@ use super::File;
 
 /// Each crate and the crates of the workspace it may use. A crate that is not here is a problem:
 /// whoever adds one decides where it stands.
-const TABLE: [(&str, &[&str]); 27] = [
+const TABLE: [(&str, &[&str]); 28] = [
     ("base2histogram", &[]),
     ("shoal-datapath", &[]),
     ("shoal-programs", &["shoal-datapath"]),
@@ -16,6 +16,7 @@ const TABLE: [(&str, &[&str]); 27] = [
     ("shoal-identity", &["shoal-api"]),
     ("shoal-routing", &["shoal-api", "shoal-datapath"]),
     ("shoal-loops", &[]),
+    ("shoal-metrics", &[]),
     ("shoal-dataplane", &["shoal-routing", "shoal-datapath", "shoal-loops"]),
     ("shoal-transport", &["shoal-identity", "shoal-api"]),
     ("shoal-proxy", &["shoal-api"]),
@@ -47,6 +48,7 @@ const TABLE: [(&str, &[&str]); 27] = [
         "shoal-cli",
         &[
             "shoal-stack",
+            "shoal-metrics",
             "shoal-docker-model",
             "shoal-shim",
             "shoal-proxy",
@@ -60,6 +62,7 @@ const TABLE: [(&str, &[&str]); 27] = [
         "shoal-node",
         &[
             "shoal-cli",
+            "shoal-metrics",
             "shoal-shim",
             "shoal-manager",
             "shoal-agent",

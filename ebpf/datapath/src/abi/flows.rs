@@ -13,6 +13,8 @@ pub const CLOSED: u8 = 2;
 /// Mark beside one of these, at the client's end: its first packet is all that came. Such a flow is
 /// evicted before any that is confirmed.
 pub const UNCONFIRMED: u8 = 0x80;
+/// Mark there, too: the flow began with a SYN, and its handshake is not complete.
+pub const HANDSHAKE: u8 = 0x10;
 /// Mark there, too: replies go back through the ingress node, never by direct server return. The
 /// client may be behind an interface that only that node has, or has retransmitted its SYN.
 pub const VIA_INGRESS: u8 = 0x40;
@@ -54,7 +56,7 @@ pub struct Flow {
     /// The client's own port, network order. The key's is another one where the client uses its
     /// port for two frontends at a time.
     pub client_port: u16,
-    /// [`OPEN`], [`FINISHED`] or [`CLOSED`] by the client, with [`UNCONFIRMED`] and
+    /// [`OPEN`], [`FINISHED`] or [`CLOSED`] by the client, with [`UNCONFIRMED`], [`HANDSHAKE`] and
     /// [`INGRESS_MARKS`]. A byte of its own, because both ends may be written at once.
     pub client_end: u8,
     /// The same by the task, and above that the lowest six bits of the number by which the client

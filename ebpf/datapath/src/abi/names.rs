@@ -73,8 +73,18 @@ pub mod maps {
     pub const FLOW_SCRATCH: &str = "FLOW_SCRATCH";
     /// Why a packet is rejected, per CPU.
     pub const REJECTION: &str = "REJECTION";
+    /// Counters of each local task's connections, per CPU.
+    pub const CONNECTIONS: &str = "CONNECTIONS";
+    /// When the handshakes that are being timed began.
+    pub const HANDSHAKES: &str = "HANDSHAKES";
+    /// The tasks whose connections are logged, each with the bits of the wanted events.
+    pub const LOGGED: &str = "LOGGED";
+    /// The ring buffer for those events.
+    pub const FLOW_LOG: &str = "FLOW_LOG";
+    /// Whether it is in use.
+    pub const FLOW_LOG_STATE: &str = "FLOW_LOG_STATE";
     /// All of them.
-    pub const ALL: [&str; 33] = [
+    pub const ALL: [&str; 38] = [
         FRONTENDS,
         ADDRESSES,
         UPLINKS,
@@ -108,6 +118,11 @@ pub mod maps {
         HANDOVER,
         FLOW_SCRATCH,
         REJECTION,
+        CONNECTIONS,
+        HANDSHAKES,
+        LOGGED,
+        FLOW_LOG,
+        FLOW_LOG_STATE,
     ];
 }
 

@@ -94,6 +94,11 @@ impl Header {
         self.0 & ((1 << Self::TAG_BITS) - 1)
     }
 
+    /// Whether its flow is confirmed, and has neither ended nor expired.
+    pub(super) const fn is_open(self, now: Tick) -> bool {
+        self.tag() != 0 && self.class() >= Class::Brief as u32 && self.remaining(now) <= LONGEST
+    }
+
     /// Ticks until its expiry, and a large number after it. The field wraps after 26 days, so a
     /// dead entry passes for a live one during a sixteenth of the time.
     #[inline(always)]

@@ -3,7 +3,7 @@
 use core::array;
 use core::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed, Ordering::SeqCst};
 
-use super::{Header, Set, Way, words};
+use super::{Header, Set, Tick, Way, words};
 use crate::{
     Side,
     abi::{Address, Flow, FlowEntry, FlowKey, FlowSet, WAYS},
@@ -33,6 +33,12 @@ impl SharedSet {
     pub fn flows(&self) -> impl Iterator<Item = (FlowKey, Flow)> {
         let used = Way::all().filter(move |way| self.header(*way).tag() != 0);
         used.map(move |way| (self.key(way), self.flow(way)))
+    }
+
+    /// The number of its flows that are confirmed, and have neither ended nor expired.
+    #[must_use]
+    pub fn open_flows(&self, now: Tick) -> usize {
+        self.headers.iter().filter(|header| Header(header.load(Relaxed)).is_open(now)).count()
     }
 
     /// Frees the entries whose key is `unwanted`, and returns their number.

@@ -62,7 +62,7 @@ impl Scratch {
 
 /// An array's first or second value, or null. The key is a constant, which takes no stack space.
 #[inline(always)]
-fn value<Map, Value>(map: &'static Map, index: usize) -> *mut Value {
+pub fn value<Map, Value>(map: &'static Map, index: usize) -> *mut Value {
     // The BTF names it, and a mangled name depends on the checkout's path.
     #[unsafe(no_mangle)]
     static ARRAY_KEYS: [u32; 2] = [0, 1];
@@ -73,7 +73,7 @@ fn value<Map, Value>(map: &'static Map, index: usize) -> *mut Value {
 
 /// Volatile, or the copy would go through the stack or be made byte by byte.
 #[inline(always)]
-fn copy<T>(from: *const T, to: *mut T) {
+pub fn copy<T>(from: *const T, to: *mut T) {
     const { assert!(align_of::<T>() == 8) };
     for at in 0..size_of::<T>() / 8 {
         // SAFETY: all callers pass references, or pointers into maps.

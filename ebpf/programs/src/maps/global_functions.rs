@@ -8,6 +8,7 @@
 use shoal_datapath::{
     Candidates,
     abi::{Flow, FlowKey, SnatEntry, SnatKey},
+    connection::{self, Transition},
 };
 
 use super::{Maps, flows::Scratch};
@@ -49,6 +50,20 @@ pub unsafe extern "C" fn find_client_port(
     };
     let Some(asked) = Scratch::Search.with(key) else { return 0 };
     shoal_datapath::find_client_port(&Maps, &mut asked.key, flow, begins).0
+}
+
+/// See [`observe`](connection::observe). Takes a [`Transition`]'s word.
+///
+/// # Safety
+/// As above.
+#[unsafe(no_mangle)]
+#[inline(never)]
+pub unsafe extern "C" fn observe(key: *const FlowKey, flow: *const Flow, transition: u32) -> bool {
+    // SAFETY: as the caller promises.
+    let (Some(key), Some(flow)) = (unsafe { (key.as_ref(), flow.as_ref()) }) else {
+        return false;
+    };
+    connection::observe(&Maps, key, flow, Transition(transition))
 }
 
 /// See [`find_port`](shoal_datapath::find_port).

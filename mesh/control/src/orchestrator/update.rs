@@ -175,7 +175,8 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
     /// Restores the previous spec with its ports and networks. Returns whether that was possible.
     fn roll_back(&mut self, message: String) -> bool {
         let mut service = Service::clone(&self.service);
-        let Some(spec) = service.previous_spec.take() else { return false };
+        let Some(mut spec) = service.previous_spec.take() else { return false };
+        spec.keep_autoscaled_replicas(service.spec.as_ref());
         let chosen = ports::choose(self.draft, &service.id, spec.ports(), &service.ports);
         let Ok(chosen) = chosen else { return false };
         // A network may be gone or full, and a secret may be gone.

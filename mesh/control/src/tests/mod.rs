@@ -3,6 +3,7 @@
 //! `Bed` commits every batch at the next index, as Raft would, and has one session per node.
 
 mod allocator;
+mod autoscaler;
 mod bootstrap;
 mod cluster;
 mod cost;
@@ -26,6 +27,7 @@ mod replicated_cost;
 mod replicated_model;
 mod requests;
 mod restart;
+mod samples;
 mod scheduler;
 mod scheduler_model;
 mod secrets;

@@ -8,6 +8,7 @@
 mod agents;
 mod cluster;
 mod follower;
+mod overview;
 
 use std::time::{Duration, Instant};
 
@@ -45,6 +46,10 @@ pub struct Row {
     pub task_move: Cost,
     /// Five minutes of an update that asks for more than any node has.
     pub stuck_update: Cost,
+    /// The leader takes one sample from each node.
+    pub samples_seconds: f64,
+    /// It answers the dashboard's first request.
+    pub overview_seconds: f64,
     /// Tasks that ran on the failed node.
     pub failed_tasks: usize,
     /// What each node was sent from its session's start, on the average and at most.
@@ -103,6 +108,8 @@ pub fn run(size: Size) -> Result<Row> {
     })?;
     row.node_bytes = cluster.agents.bytes().sum::<u64>() / nodes as u64;
     row.node_bytes_most = cluster.agents.bytes().max().unwrap_or_default();
+    [row.samples_seconds, row.overview_seconds] =
+        overview::cost(&cluster.leader, tasks)?.map(|took| took.as_secs_f64());
 
     let task = cluster.leader.tasks().next().context("there are tasks")?.clone();
     row.task_move = measure(&mut cluster, "the task's replacement runs", 1, |cluster| {

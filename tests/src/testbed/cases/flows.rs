@@ -51,7 +51,7 @@ fn squatters(count: u8, entry: Entry) -> Vec<Entry> {
 }
 
 /// The client's flow through node 2, as both ends left it.
-fn ours(client_end: u8, task_end: u8) -> Entry {
+pub(super) fn ours(client_end: u8, task_end: u8) -> Entry {
     let (key, flow) = flow(Protocol::Tcp, 90, THERE, 9090, 2);
     (key, Flow { client_end, task_end, ..flow })
 }
@@ -89,7 +89,7 @@ fn with(name: &'static str, flows: &[Entry], packet: &Packet) -> Case {
         .through(VNI_INGRESS, THERE)
 }
 
-fn delivered(name: &'static str, flows: &[Entry], flags: u8, port: u16) -> Case {
+pub(super) fn delivered(name: &'static str, flows: &[Entry], flags: u8, port: u16) -> Case {
     with(name, flows, &request(flags))
         .is(Verdict::peer(INTERFACE), Reason::MeshDelivered)
         .becomes(&at_task(flags, port))
@@ -99,7 +99,7 @@ fn refused(name: &'static str, flows: &[Entry]) -> Case {
     with(name, flows, &request(SYN)).is(Verdict::DROP, Reason::FlowClash)
 }
 
-fn replied(name: &'static str, flow: Entry, flags: u8) -> Case {
+pub(super) fn replied(name: &'static str, flow: Entry, flags: u8) -> Case {
     let (key, value) = flow;
     let reply = frame(GATEWAY_MAC, TASK_MAC).payload(b"200 OK");
     let from = reply.clone().ipv4(TASK, CLIENT);
@@ -111,7 +111,7 @@ fn replied(name: &'static str, flow: Entry, flags: u8) -> Case {
 }
 
 /// A flow of which only the first packet came.
-fn unconfirmed((key, flow): Entry) -> Entry {
+pub(super) fn unconfirmed((key, flow): Entry) -> Entry {
     (key, Flow { client_end: flow.client_end | UNCONFIRMED, ..flow })
 }
 
@@ -219,7 +219,7 @@ fn later_alternates() -> Vec<Case> {
             SYN | ACK,
             port(0),
         )
-        .remembers(at_alternate(0, own))
+        .keeps(unconfirmed(at_alternate(0, own)))
         .counts(Reason::FlowAlternate),
         replied("a reply to a later alternate port gets the own", at_alternate(last, own), ACK),
     ]
@@ -343,7 +343,7 @@ fn ports_and_ends() -> Vec<Case> {
             ACK,
             40_000,
         )
-        .remembers(own)
+        .keeps(unconfirmed(own))
         .counts(Reason::FlowMoved),
         with("another published port is another frontend", &[own], &request_to(9091, SYN))
             .is(Verdict::peer(INTERFACE), Reason::MeshDelivered)
@@ -517,10 +517,10 @@ fn datagrams() -> Vec<Case> {
             alternate(0),
         ),
         arrives("a datagram takes the port of an idle flow over", vec![silent(4, first)], 40_000)
-            .remembers(second)
+            .keeps(unconfirmed(second))
             .counts(Reason::FlowMoved),
         arrives("and that of a busy one if no other is left", all.chain([first]).collect(), 40_000)
-            .remembers(second)
+            .keeps(unconfirmed(second))
             .counts(Reason::FlowMoved),
         arrives("each datagram renews its flow's stamp", vec![silent(2, second)], 40_000)
             .keeps(second),

@@ -1,6 +1,7 @@
 //! The cases, by hook.
 
 mod allowed;
+mod connections;
 mod errors;
 mod flows;
 mod former_tasks;
@@ -57,6 +58,7 @@ pub fn all() -> Vec<Case> {
         rejections::cases(),
         snat_ports::cases(),
         former_tasks::cases(),
+        connections::cases(),
     ]
     .concat();
     let twins: Vec<Case> = cases.iter().filter_map(twin::of).collect();

@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 
 use shoal_datapath::abi::{
-    CLOSED, DAISY_CHAINED, FINISHED, Flow, FlowKey, Mac, Mark, NO_PREVIOUS_OWNERS, Peer,
+    CLOSED, DAISY_CHAINED, FINISHED, Flow, FlowKey, HANDSHAKE, Mac, Mark, NO_PREVIOUS_OWNERS, Peer,
     VNI_INGRESS,
 };
 use shoal_datapath::ip::mapped;
@@ -355,12 +355,15 @@ fn by_both_addresses() -> Vec<Case> {
             "a new connection to the task itself ends the translation of one that is over",
             ended(REMOTE_PEER, [FINISHED; 2]),
         )
-        .keeps(direct(REMOTE_PEER)),
+        .remembers(direct(REMOTE_PEER)),
         arrives(
             "a new connection to the task itself gets an alternate port beside one that lives",
             ended(REMOTE_PEER, [FINISHED, 0]),
         )
-        .keeps(aside(direct(REMOTE_PEER)))
+        .keeps({
+            let (key, flow) = aside(direct(REMOTE_PEER));
+            (key, Flow { client_end: FINISHED | HANDSHAKE, ..flow })
+        })
         .marks(Mark::Alternate, 40_000)
         .counts(Reason::FlowAlternate)
         .becomes(&at_task(REMOTE_PEER).tcp_with(SYN, alternate, 80)),
@@ -368,7 +371,7 @@ fn by_both_addresses() -> Vec<Case> {
             "a new connection from the same node ends the translation of one that is over",
             ended(ASKER, [CLOSED, 0]),
         )
-        .keeps(direct(ASKER)),
+        .remembers(direct(ASKER)),
         leaves("a connection to the task itself is remembered when it begins", &from_here)
             .is(Verdict::peer(INTERFACE), Reason::TaskDelivered)
             .remembers(direct(ASKER))

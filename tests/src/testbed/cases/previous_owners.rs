@@ -14,7 +14,7 @@ use shoal_datapath::protocol::{ACK, FIN, Protocol, RST, SYN};
 use shoal_datapath::{PreviousOwners, Reason, Verdict};
 
 use super::super::{Case, Hook, packet::Packet, packet::frame, world::*};
-use super::flows::ACKNOWLEDGED;
+use super::flows::{ACKNOWLEDGED, unconfirmed};
 use super::from_client;
 
 type Entry = (FlowKey, Flow);
@@ -121,7 +121,7 @@ fn strays() -> Vec<Case> {
         )),
         first("a search that ends here may replace a flow that ended", ACK, near, &[other(CLOSED)])
             .reaches_task(ACK)
-            .remembers(ours)
+            .keeps(unconfirmed(ours))
             .counts(Reason::FlowMoved),
         first("a search that ends where all ports are taken drops", ACK, near, &all_taken)
             .is(Verdict::DROP, Reason::FlowClash),

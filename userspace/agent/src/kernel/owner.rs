@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::routes::Routes;
 use super::saved::Saved;
-use super::{Command, Health, KernelError, Nodes, Setup};
+use super::{Command, Health, KernelError, Nodes, RingOwners, Setup};
 use crate::backoff::Backoff;
 use crate::traces::Traces;
 
@@ -50,6 +50,8 @@ pub(super) struct Owner<L> {
     state: State,
     /// Those of `state`; `None` until it has any.
     routes: Option<Arc<Routes>>,
+    /// Those of `state`, once somebody has asked.
+    ring_owners: Option<Arc<RingOwners>>,
     /// Whether `state` is from a manager, and not from disk.
     is_assigned: bool,
     saved: Saved,
@@ -76,6 +78,7 @@ impl<L: Lower> Owner<L> {
             setup,
             state: State::default(),
             routes: None,
+            ring_owners: None,
             is_assigned: false,
             outputs,
             repairs: 0,
@@ -178,6 +181,11 @@ impl<L: Lower> Owner<L> {
             Command::Directory(done) => {
                 let _ = done.send(Ok(self.state.directory()));
             }
+            Command::RingOwners(done) => {
+                let owners =
+                    self.ring_owners.get_or_insert_with(|| Arc::new(ring_owners(&self.state)));
+                let _ = done.send(Ok(Arc::clone(owners)));
+            }
             Command::Trace(filter, to, done) => {
                 self.traces.add(filter, to);
                 let teller = self.traces.teller();
@@ -219,6 +227,7 @@ impl<L: Lower> Owner<L> {
     }
 
     fn read_routes(&mut self) {
+        self.ring_owners = None;
         self.routes = Some(Arc::new(Routes::of(&self.state, &self.setup.node_id)));
         self.read_local_view();
     }
@@ -355,6 +364,16 @@ impl<L: Lower> Owner<L> {
         self.tell();
         self.resync_at = Some(Instant::now() + self.setup.resync_every);
     }
+}
+
+fn ring_owners(state: &State) -> RingOwners {
+    let mut owners = RingOwners::new();
+    for (number, id, name) in state.ring_owners() {
+        let (_, rings) =
+            owners.entry(id.to_owned()).or_insert_with(|| (name.to_owned(), Vec::new()));
+        rings.extend(u16::try_from(number));
+    }
+    owners
 }
 
 fn lower_error(error: impl std::error::Error) -> KernelError {

@@ -168,6 +168,14 @@ settings! {{
     /// Directory with the client CA (ca.pem), server certificate (cert.pem) and key (key.pem) for
     /// mutual TLS on `--api-addr`.
     api_tls: PathBuf, "SHOAL_API_TLS", "DIR", "/etc/shoal/tls";
+    /// TCP address on which Prometheus metrics are served. Any but a loopback address requires
+    /// `--metrics-token-file` or `--metrics-tls`.
+    metrics_addr: SocketAddr, "SHOAL_METRICS_ADDR", "IP:PORT", "";
+    /// File with the bearer token that scrapers of `--metrics-addr` must send.
+    metrics_token_file: PathBuf, "SHOAL_METRICS_TOKEN_FILE", "FILE", "";
+    /// Directory with the client CA (ca.pem), server certificate (cert.pem) and key (key.pem) for
+    /// mutual TLS on `--metrics-addr`.
+    metrics_tls: PathBuf, "SHOAL_METRICS_TLS", "DIR", "";
     /// Log level: error, warn, info, debug or trace; can be set per module.
     log_level: String, "SHOAL_LOG_LEVEL", "FILTER", "info";
     /// Log output format.

@@ -165,6 +165,9 @@ fn the_file_of_the_package_names_every_setting_with_its_default() {
         api_socket: said.api_socket.clone(),
         api_group: said.api_group.clone(),
         api_addr: said.api_addr,
+        metrics_addr: said.metrics_addr,
+        metrics_token_file: said.metrics_token_file.clone(),
+        metrics_tls: said.metrics_tls.clone(),
         flows_max: said.flows_max,
         ..default
     };

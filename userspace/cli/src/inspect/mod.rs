@@ -150,6 +150,9 @@ impl Document for Service {
         if let Some(update) = self.update_status.as_ref().and_then(update_status) {
             rest["UpdateStatus"] = update;
         }
+        if let Some(scaling) = &self.last_scaling {
+            rest["LastScaling"] = crate::overview::scaling(scaling);
+        }
         if let Some(job) = &self.job_status {
             rest["JobStatus"] = job_status(job, &json!({ "Index": job.iteration }), rfc3339);
         }

@@ -34,6 +34,14 @@ pub fn service(spec: &ServiceSpec) -> Value {
             "Overlap": schedule.overlap().word(),
         });
     }
+    if let Some(autoscale) = &spec.autoscale {
+        document["Autoscale"] = json!({
+            "MinReplicas": autoscale.min(),
+            "MaxReplicas": autoscale.max_replicas,
+            "ScaleOn": Value::from_iter(autoscale.targets.iter().map(ToString::to_string)),
+            "ScaleDownDelay": u64::try_from(autoscale.scale_down_delay().as_nanos()).unwrap_or(u64::MAX),
+        });
+    }
     for config in ["/UpdateConfig", "/RollbackConfig"] {
         fill(&mut document, config, json!({ "Monitor": 0 }));
         if let Some(ratio) = document.pointer_mut(&format!("{config}/MaxFailureRatio")) {

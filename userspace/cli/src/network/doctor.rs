@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::bail;
 use ipnetwork::Ipv4Network;
+use serde_json::{Value, json};
 use shoal_api::{
     KernelReport, ListNodesResponse, Network, Node, NodeProgress, NodeState, Obstacle, Task,
     TaskState,
@@ -57,22 +58,7 @@ type Finding = (State, String);
 /// # Errors
 /// Something is wrong, or what the daemon answered.
 pub async fn run(client: &Client, output: &Output) -> anyhow::Result<()> {
-    let deadline = Instant::now() + SETTLE_TIMEOUT;
-    let mut goals = BTreeMap::new();
-    let (nodes, findings) = loop {
-        let listed = client.list_nodes().await?;
-        let nodes = listed.nodes.clone();
-        let mut progress = client.kernels().await?;
-        hold_to_first(&mut goals, &mut progress);
-        let mut findings = examine(&nodes, &progress);
-        examine_managers(&listed, &mut findings);
-        examine_tasks(&nodes, &client.tasks().await?, &mut findings);
-        examine_subnets(&nodes, &client.networks().await?, &mut findings);
-        if !may_pass(&findings) || Instant::now() >= deadline {
-            break (nodes, findings);
-        }
-        sleep(PAUSE).await;
-    };
+    let (nodes, findings) = settled(client).await?;
     let mut listing = Listing::new(COLUMNS);
     for (node, findings) in nodes.iter().zip(&findings) {
         for (state, finding) in findings {
@@ -94,6 +80,40 @@ pub async fn run(client: &Client, output: &Output) -> anyhow::Result<()> {
     match findings.iter().filter(is_wrong).count() {
         0 => Ok(()),
         wrong => bail!("something is wrong with {wrong} of {} nodes", nodes.len()),
+    }
+}
+
+/// The same findings as JSON, each with the fields of `--format json`.
+///
+/// # Errors
+/// What the daemon answered.
+pub async fn documents(client: &Client) -> anyhow::Result<Vec<Value>> {
+    let (nodes, findings) = settled(client).await?;
+    let all = nodes.iter().zip(findings).flat_map(|(node, findings)| {
+        findings.into_iter().map(|(state, finding)| {
+            json!({ "Node": node.hostname(), "NodeID": node.id, "State": state.word(), "Finding": finding })
+        })
+    });
+    Ok(all.collect())
+}
+
+/// The nodes and the findings of each, once those that may pass have had their time.
+async fn settled(client: &Client) -> anyhow::Result<(Vec<Node>, Vec<Vec<Finding>>)> {
+    let deadline = Instant::now() + SETTLE_TIMEOUT;
+    let mut goals = BTreeMap::new();
+    loop {
+        let listed = client.list_nodes().await?;
+        let nodes = listed.nodes.clone();
+        let mut progress = client.kernels().await?;
+        hold_to_first(&mut goals, &mut progress);
+        let mut findings = examine(&nodes, &progress);
+        examine_managers(&listed, &mut findings);
+        examine_tasks(&nodes, &client.tasks().await?, &mut findings);
+        examine_subnets(&nodes, &client.networks().await?, &mut findings);
+        if !may_pass(&findings) || Instant::now() >= deadline {
+            return Ok((nodes, findings));
+        }
+        sleep(PAUSE).await;
     }
 }
 

@@ -12,7 +12,7 @@ use crate::resolve::resolve;
 use crate::say;
 
 mod create;
-mod doctor;
+pub mod doctor;
 mod inspect;
 mod stats;
 

@@ -6,6 +6,7 @@
 mod commands;
 mod counters;
 mod markdown;
+mod metrics;
 mod settings;
 
 use std::path::PathBuf;
@@ -26,6 +27,7 @@ pub fn run(args: &Args, shoal: &Command) -> anyhow::Result<()> {
         ("cli.md", commands::page(shoal)),
         ("configuration.md", settings::page(shoal)),
         ("counters.md", counters::page()),
+        ("metrics.md", metrics::page()),
     ];
     for (name, page) in pages {
         let path = args.dir.join(name);

@@ -28,6 +28,9 @@ fn write(out: &mut String, service: &Value, now_ns: u64) -> Result {
     };
     section(out, "Labels", spec.labels.iter().map(label))?;
     mode(out, &spec.mode)?;
+    if let Some(given) = service["Spec"].get("Autoscale") {
+        autoscale(out, given, &service["LastScaling"])?;
+    }
     if let Some(given) = service["Spec"].get("Schedule") {
         schedule(out, given, &service["JobStatus"], now_ns)?;
     }
@@ -99,6 +102,19 @@ fn mode(out: &mut String, mode: &Mode) -> Result {
         let replicas = mode.replicated.as_ref().and_then(|it| it.replicas);
         writeln!(out, "Service Mode:\tReplicated\n Replicas:\t{}", replicas.unwrap_or(0))
     }
+}
+
+fn autoscale(out: &mut String, policy: &Value, last: &Value) -> Result {
+    let targets: Vec<&str> = policy["ScaleOn"].as_array().into_iter().flatten().map(word).collect();
+    writeln!(out, "Autoscale:\t{} to {} replicas", policy["MinReplicas"], policy["MaxReplicas"])?;
+    writeln!(out, " Scale On:\t{}", targets.join(", "))?;
+    let delay = go_duration(policy["ScaleDownDelay"].as_u64().unwrap_or_default());
+    writeln!(out, " Scale Down Delay:\t{delay}")?;
+    if last.is_object() {
+        let (time, reason) = (word(&last["Time"]), word(&last["Reason"]));
+        writeln!(out, " Last Scaling:\t{} to {} at {time}: {reason}", last["From"], last["To"])?;
+    }
+    Ok(())
 }
 
 fn schedule(out: &mut String, schedule: &Value, job: &Value, now_ns: u64) -> Result {

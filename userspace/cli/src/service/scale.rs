@@ -68,6 +68,9 @@ fn scaled(service: &Service, replicas: u64) -> anyhow::Result<Change> {
         "scale can only be used with replicated or replicated-job mode"
     );
     let spec = service.spec.clone().unwrap_or_default();
+    if let Some(policy) = &spec.autoscale {
+        anyhow::bail!(policy.refusal());
+    }
     Ok(Change::Spec(Box::new(ServiceSpec { replicas, ..spec })))
 }
 

@@ -5,7 +5,7 @@
 //! file states it or it is kept here.
 
 use shoal_api::{
-    ContainerSpec, EndpointSpec, ResourceRequirements, SeccompMode, ServiceSpec, TaskSpec,
+    ContainerSpec, EndpointSpec, ResourceRequirements, SeccompMode, ServiceSpec, TaskSpec, labels,
 };
 
 /// Copies those fields from the stored spec to the one that the files describe.
@@ -20,6 +20,15 @@ pub fn carry_over(old: &ServiceSpec, new: &mut ServiceSpec) {
     new.endpoint = (endpoint != EndpointSpec::default()).then_some(endpoint);
     if let (Some(old), Some(new)) = (&old.task, &mut new.task) {
         task(old, new);
+    }
+    new.autoscale.clone_from(&old.autoscale);
+    // Unless the file ends autoscaling, its replicas are no change. A wrong label is refused later.
+    let mut labelled = new.clone();
+    if old.autoscale.is_some()
+        && labels::apply(&mut labelled, Some(old)).is_ok()
+        && labelled.autoscale.is_some()
+    {
+        new.replicas = old.replicas;
     }
 }
 

@@ -34,3 +34,16 @@ fn swap_goes_with_the_memory_limit_and_swappiness_stays() {
     let resources = spec.task.unwrap().resources.clone().unwrap();
     assert_eq!((resources.swap_bytes, resources.memory_swappiness), (None, Some(10)));
 }
+
+#[test]
+fn the_replicas_of_a_file_do_not_undo_the_autoscaler() {
+    let plain = "services:\n  web:\n    image: a\n    ports: ['80:80']\n    deploy:\n";
+    let labels = "      labels: {shoal.replicas-max: '9', shoal.scale-on: rate=5}\n";
+    let (plain, labelled) =
+        (format!("{plain}      replicas: 2\n"), format!("{plain}      replicas: 2\n{labels}"));
+    let mut old = stack(&labelled).services.remove(0).spec;
+    labels::apply(&mut old, None).unwrap();
+    old.replicas = 7;
+    assert_eq!(deployed(&labelled, &old), old);
+    assert_eq!(deployed(&plain, &old).replicas, 2, "without the labels it is not autoscaled");
+}

@@ -302,6 +302,8 @@ pub fn stored() -> ServiceSpec {
         mode: ServiceMode::Replicated.into(),
         max_concurrent: None,
         schedule: None,
+        // Docker's JSON has it only as labels; `carry_over_tests` has it.
+        autoscale: None,
         update: Some(update),
         rollback: Some(update),
     }
@@ -332,6 +334,7 @@ fn every_field_is_set() {
     is_set.retain(|_, is_set| !*is_set);
     // The comments at these fields give the reasons.
     let unset = [
+        "autoscale",
         "endpoint.ports.count",
         "max_concurrent",
         "schedule",

@@ -39,7 +39,7 @@ pub fn all(daemon: Daemon) -> Router {
 }
 
 /// Those that users on other nodes may ask of this one, through the managers: commands in its
-/// tasks, images for them, its volumes, and dry runs.
+/// tasks, images for them, its volumes, dry runs, and its flow log.
 pub fn for_others(daemon: Daemon) -> Router {
     Router::new()
         .route("/_ping", get(system::ping))

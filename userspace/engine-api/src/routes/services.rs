@@ -122,6 +122,13 @@ async fn complete(
     let mut spec = sent.into_cluster(stored)?;
     docker::keep_newer_fields(&mut spec, stored, version.0);
     let mut warnings: Vec<String> = service_warnings(&spec).into_iter().map(|it| it.text).collect();
+    // Not refused: `docker stack deploy` sends the file's number each time.
+    if stored.is_some_and(|stored| stored.replicas != spec.replicas) {
+        let mut labelled = spec.clone();
+        let _ = shoal_api::labels::apply(&mut labelled, stored);
+        let kept = labelled.autoscale.filter(|_| spec.autoscale.is_some());
+        warnings.extend(kept.map(|it| format!("the replicas are ignored, since {}", it.refusal())));
+    }
     let Some(task) = spec.task.as_deref_mut() else { return Ok((spec, warnings)) };
     identify(daemon, &mut task.networks).await?;
     let Some(container) = &mut task.container else { return Ok((spec, warnings)) };

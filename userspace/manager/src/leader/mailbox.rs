@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use shoal_api::{
-    HeartbeatRequest, NodeProgress, SessionMessage, SessionRequest, TaskStatusUpdate, Write,
-    WriteResult,
+    HeartbeatRequest, NodeProgress, SessionMessage, SessionRequest, TaskSample, TaskStatusUpdate,
+    Write, WriteResult,
 };
 use shoal_control::Refusal;
 use tokio::sync::{mpsc, oneshot};
@@ -68,6 +68,15 @@ pub enum Command {
         updates: Vec<TaskStatusUpdate>,
         /// Answered when the states have committed.
         reply: Reply,
+    },
+    /// What tasks of autoscaled services carry.
+    Usage {
+        /// Node id of the caller's certificate.
+        caller: String,
+        /// The tasks.
+        samples: Vec<TaskSample>,
+        /// Answered when the loop has taken them.
+        reply: oneshot::Sender<()>,
     },
     /// Raft has let a member go that the store wants no more.
     MemberRemoved {

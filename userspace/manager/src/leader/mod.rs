@@ -239,6 +239,10 @@ impl<P: Platform> Leader<P> {
                     self.inputs.push(beat);
                 }
             }
+            Command::Usage { caller, samples, reply } => {
+                reply.send(()).ok();
+                self.inputs.push(Input::Usage { caller, samples });
+            }
             Command::MemberRemoved { raft_id } => {
                 self.inputs.push(Input::MemberRemoved { raft_id });
             }
@@ -290,9 +294,11 @@ impl<P: Platform> Leader<P> {
         }
         let mut committed = None;
         if let Some(batch) = step.batch {
+            let proposed_at = self.env.now();
             let (outcome, stalled) = detect_stall(&self.env, self.propose(batch)).await;
             self.stalled |= stalled;
             let outcome = outcome?;
+            self.view.commits.add(self.env.since(proposed_at));
             if let Some(conflict) = outcome.conflict {
                 // Only a fault in a role can do this; what it staged is dropped and made anew.
                 error!(conflict, "the store refused the leader's own batch");

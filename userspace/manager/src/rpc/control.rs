@@ -13,10 +13,11 @@ use shoal_api::{
     CreateServiceResponse, FindRequest, FindResponse, GetClusterRequest, GetClusterResponse,
     GetConfigRequest, GetConfigResponse, GetUnlockKeyRequest, GetUnlockKeyResponse,
     ListConfigsResponse, ListNetworksResponse, ListNodesResponse, ListRequest, ListSecretsResponse,
-    ListServicesResponse, ListTasksRequest, ListTasksResponse, Predefined, RemoveConfigRequest,
-    RemoveConfigResponse, RemoveNetworkRequest, RemoveNetworkResponse, RemoveNodeRequest,
-    RemoveNodeResponse, RemoveSecretRequest, RemoveSecretResponse, RemoveServiceRequest,
-    RemoveServiceResponse, Service, StatusRequest, StatusResponse, Task, UpdateClusterRequest,
+    ListServicesResponse, ListTasksRequest, ListTasksResponse, OverviewRequest, OverviewResponse,
+    Predefined, RemoveConfigRequest, RemoveConfigResponse, RemoveNetworkRequest,
+    RemoveNetworkResponse, RemoveNodeRequest, RemoveNodeResponse, RemoveSecretRequest,
+    RemoveSecretResponse, RemoveServiceRequest, RemoveServiceResponse, Service, StatusRequest,
+    StatusResponse, SummaryRequest, SummaryResponse, Task, UpdateClusterRequest,
     UpdateClusterResponse, UpdateClusterWrite, UpdateConfigRequest, UpdateConfigResponse,
     UpdateNodeRequest, UpdateNodeResponse, UpdateSecretRequest, UpdateSecretResponse,
     UpdateServiceRequest, UpdateServiceResponse, WatchRequest, Write,
@@ -25,7 +26,7 @@ use shoal_control::{Refusal, Store, check_features};
 use tonic::{Request, Response, Status};
 
 use super::watching::{self, Watch};
-use super::{Shared, caller, find, status, to_leader};
+use super::{Shared, caller, figures, find, status, to_leader};
 
 /// The service.
 pub struct ControlRpc(pub Arc<Shared>);
@@ -342,6 +343,22 @@ impl Control for ControlRpc {
         let nodes = to_leader::progress(&self.0, request.into_inner()).await?;
         let applied_index = *self.0.view.events.applied().borrow();
         Ok(Response::new(StatusResponse { leader_id: self.leader_id(), applied_index, nodes }))
+    }
+
+    async fn overview(
+        &self,
+        request: Request<OverviewRequest>,
+    ) -> Result<Response<OverviewResponse>, Status> {
+        caller::manager(&self.0, &request).await?;
+        to_leader::overview(&self.0, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn summary(
+        &self,
+        request: Request<SummaryRequest>,
+    ) -> Result<Response<SummaryResponse>, Status> {
+        caller::manager(&self.0, &request).await?;
+        figures::summary(&self.0).await.map(Response::new)
     }
 
     type WatchStream = Watch;

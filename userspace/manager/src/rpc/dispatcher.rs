@@ -12,12 +12,13 @@ use shoal_api::write::Write as Kind;
 use shoal_api::write_result::Result as Of;
 use shoal_api::{
     AttachRequest, AttachResponse, AttachWrite, Caller, HeartbeatRequest, HeartbeatResponse,
-    SessionMessage, SessionRequest, UpdateTaskStatusRequest, UpdateTaskStatusResponse, Write,
+    NodeSample, ReportUsageResponse, SessionMessage, SessionRequest, UpdateTaskStatusRequest,
+    UpdateTaskStatusResponse, Write,
 };
 use tokio::sync::{mpsc, oneshot};
 use tonic::{Request, Response, Status};
 
-use super::{Shared, caller, status, to_leader};
+use super::{Shared, caller, figures, status, to_leader};
 use crate::leader::{Command, Mailbox, SESSION_QUEUE};
 
 /// The service.
@@ -111,6 +112,17 @@ impl Dispatcher for DispatcherRpc {
             Some(Of::TaskId(task_id)) => Ok(Response::new(AttachResponse { task_id })),
             _ => Err(status::unexpected()),
         }
+    }
+
+    async fn report_usage(
+        &self,
+        request: Request<NodeSample>,
+    ) -> Result<Response<ReportUsageResponse>, Status> {
+        let Caller { node_id, .. } = caller::member(&self.0, &request)?;
+        if !self.0.mailbox.is_open() {
+            return Err(not_here(&self.0));
+        }
+        figures::heard(&self.0, node_id, request.into_inner()).await.map(Response::new)
     }
 }
 

@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use shoal_api::leader_server::Leader;
 use shoal_api::{
-    AnnounceRequest, AnnounceResponse, ForwardRequest, ReadIndexRequest, ReadIndexResponse,
-    StatusRequest, StatusResponse, WriteResult,
+    AnnounceRequest, AnnounceResponse, ForwardRequest, OverviewRequest, OverviewResponse,
+    ReadIndexRequest, ReadIndexResponse, StatusRequest, StatusResponse, WriteResult,
 };
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use super::serve::{self, Unserved};
-use super::{Shared, caller, status, to_leader};
+use super::{Shared, caller, figures, status, to_leader};
 use crate::leader::Command;
 
 /// `Leader`.
@@ -67,6 +67,17 @@ impl Leader for LeaderRpc {
         let leader_id = self.0.node_id.clone();
         let reachable = caught.reachable.into_iter().collect();
         Ok(Response::new(ReadIndexResponse { index: caught.index, leader_id, reachable }))
+    }
+
+    async fn overview(
+        &self,
+        request: Request<OverviewRequest>,
+    ) -> Result<Response<OverviewResponse>, Status> {
+        caller::colleague(&self.0, &request)?;
+        if !self.0.mailbox.is_open() {
+            return Err(self.not_leader());
+        }
+        figures::overview(&self.0, request.into_inner()).await.map(Response::new)
     }
 
     async fn status(

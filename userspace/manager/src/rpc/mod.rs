@@ -5,6 +5,7 @@ mod ca;
 mod caller;
 mod control;
 mod dispatcher;
+mod figures;
 mod find;
 mod leader;
 mod logs;
@@ -28,9 +29,9 @@ use shoal_api::proxy_broker_server::ProxyBrokerServer;
 use shoal_api::proxy_server::ProxyServer;
 use shoal_api::raft_server::RaftServer;
 use shoal_api::{Caller, IssuedCertificate, NodeRole, Write, WriteResult, write};
-use shoal_control::Claim;
+use shoal_control::{Claim, Samples};
 use shoal_transport::Credentials;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Mutex, Semaphore, watch};
 use tonic::Status;
 use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
@@ -70,6 +71,8 @@ pub struct Shared {
     pub logs: Arc<LogBroker>,
     /// Joins users with the nodes that they want to speak to, while this manager leads.
     pub proxy: Arc<ProxyBroker>,
+    /// What the nodes measure, while this manager leads.
+    pub samples: Arc<Mutex<Samples>>,
     /// Snapshots that may be taken in at once.
     pub snapshots: Semaphore,
     /// To the other managers.

@@ -42,6 +42,11 @@ pub fn no_leader() -> Status {
     Status::unavailable(NO_LEADER)
 }
 
+/// The leader's release does not have the call.
+pub fn old_leader() -> Status {
+    Status::failed_precondition("the leader runs a release without live figures: upgrade it")
+}
+
 /// This manager's disk takes no writes.
 pub fn disk(trouble: &str) -> Status {
     Status::unavailable(format!("this manager cannot write to its disk: {trouble}"))

@@ -13,15 +13,16 @@ use openraft::raft::ReadPolicy;
 use parking_lot::Mutex;
 use shoal_api::leader_client::LeaderClient;
 use shoal_api::{
-    Caller, ForwardRequest, NodeProgress, ReadIndexRequest, StatusRequest, Write, WriteResult,
+    Caller, ForwardRequest, NodeProgress, OverviewRequest, OverviewResponse, ReadIndexRequest,
+    StatusRequest, Write, WriteResult,
 };
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
-use tonic::Status;
 use tonic::transport::Channel;
+use tonic::{Code, Status};
 
 use super::serve::{self, Unserved};
-use super::{Shared, status};
+use super::{Shared, figures, status};
 use crate::leader::Command;
 use crate::{members, network};
 
@@ -184,6 +185,29 @@ pub async fn progress(
             let answer = answer_by(shared, deadline);
             match timeout_at(answer, client.status(request)).await {
                 Ok(Ok(response)) => return Ok(response.into_inner().nodes),
+                failed => keep_or_hang_up(shared, failed.ok().and_then(Result::err)),
+            }
+        }
+        pause(shared, deadline).await?;
+    }
+}
+
+/// The leader's overview of the cluster.
+pub async fn overview(
+    shared: &Shared,
+    request: OverviewRequest,
+) -> Result<OverviewResponse, Status> {
+    let deadline = Instant::now() + shared.timing.current().read;
+    loop {
+        if shared.mailbox.is_open() {
+            return figures::overview(shared, request).await;
+        }
+        if let Some(mut client) = client(shared, deadline).await {
+            match timeout_at(deadline, client.overview(request.clone())).await {
+                Ok(Ok(response)) => return Ok(response.into_inner()),
+                Ok(Err(status)) if status.code() == Code::Unimplemented => {
+                    return Err(status::old_leader());
+                }
                 failed => keep_or_hang_up(shared, failed.ok().and_then(Result::err)),
             }
         }

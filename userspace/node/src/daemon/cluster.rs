@@ -23,7 +23,8 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::Context as _;
 use shoal_agent::{
-    Agent, AttachedContainers, Kernel, LookupError, PathStatus, Peers, TaskAccess, TunnelHandler,
+    Agent, AttachedContainers, Kernel, LookupError, PathStatus, Peers, Sampler, TaskAccess,
+    TunnelHandler,
 };
 use shoal_api::{
     FindTaskResponse, ListOwnTasksRequest, ListOwnTasksResponse, NodeDescription, NodeRole, Task,
@@ -92,6 +93,8 @@ pub struct MembershipView {
     pub ways: Option<PathStatus>,
     /// What this node's probes find.
     pub peers: Option<Peers>,
+    /// What its tasks do.
+    pub sampler: Option<Sampler>,
     /// Since when the node has had no manager.
     pub alone_since: Option<watch::Receiver<Option<SystemTime>>>,
     /// A manager that waits for its unlock key.
@@ -255,7 +258,7 @@ impl Cluster {
         {
             let mut seen = self.seen();
             (seen.kernel, seen.attached_containers, seen.ways) = (None, None, None);
-            (seen.peers, seen.alone_since, seen.tasks) = (None, None, None);
+            (seen.peers, seen.alone_since, seen.tasks, seen.sampler) = (None, None, None, None);
         }
         if let Some(agent) = agent {
             agent.shutdown().await;

@@ -32,6 +32,7 @@ pub fn description(config: &Config) -> NodeDescription {
         no_ipv6: !gives_ipv6(),
         runtime: String::new(),
         feature_level: shoal_api::features::LEVEL,
+        metrics_addr: config.metrics_addr.map(|addr| addr.to_string()).unwrap_or_default(),
         subnets: subnets(&routes().unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot list this host's routes: networks may overlap them");
             BTreeSet::new()

@@ -3,17 +3,17 @@
 use std::pin::Pin;
 use std::time::{Duration, UNIX_EPOCH};
 
-use shoal_agent::{AccessError, AttachedContainers, PrepareError, TaskAccess};
+use shoal_agent::{AccessError, AttachedContainers, FlowFilter, PrepareError, TaskAccess};
 use shoal_api::local_server::Local as Service;
 use shoal_api::{
     BackupPiece, BackupRequest, ConnectContainerRequest, ConnectContainerResponse, Counter,
-    ExplainRequest, ExplainResponse, FindTaskRequest, FindTaskResponse, InfoRequest, InfoResponse,
-    InitRequest, InitResponse, JoinClusterRequest, JoinClusterResponse, LeaveRequest,
-    LeaveResponse, ListOwnTasksRequest, ListOwnTasksResponse, LocalState, PrepareContainerRequest,
-    PrepareContainerResponse, ReadOwnLogsRequest, RestoreRequest, RestoreResponse,
-    SignalOwnTaskRequest, SignalOwnTaskResponse, StopOwnTaskRequest, StopOwnTaskResponse,
-    SubscribeLogsResponse, TraceEvent, TraceRequest, TrafficRequest, TrafficResponse,
-    UnlockRequest, UnlockResponse,
+    ExplainRequest, ExplainResponse, FindTaskRequest, FindTaskResponse, FlowsRequest,
+    FlowsResponse, InfoRequest, InfoResponse, InitRequest, InitResponse, JoinClusterRequest,
+    JoinClusterResponse, LeaveRequest, LeaveResponse, ListOwnTasksRequest, ListOwnTasksResponse,
+    LocalState, MetricsRequest, MetricsResponse, PrepareContainerRequest, PrepareContainerResponse,
+    ReadOwnLogsRequest, RestoreRequest, RestoreResponse, SignalOwnTaskRequest,
+    SignalOwnTaskResponse, StopOwnTaskRequest, StopOwnTaskResponse, SubscribeLogsResponse,
+    TraceEvent, TraceRequest, TrafficRequest, TrafficResponse, UnlockRequest, UnlockResponse,
 };
 use shoal_cli::sentence::sentence;
 use tokio_stream::wrappers::ReceiverStream;
@@ -22,18 +22,20 @@ use tonic::{Request, Response, Status, Streaming};
 use tracing::warn;
 
 use super::cluster::{AddressRequest, Cluster, MembershipView, availability, role};
+use super::metrics::Metrics;
 use super::packets;
 use super::state::{Phase, Role};
 
 /// Answers the command line.
 pub struct Local {
     cluster: Cluster,
+    metrics: Metrics,
 }
 
 impl Local {
     /// For this node.
-    pub fn new(cluster: Cluster) -> Self {
-        Self { cluster }
+    pub fn new(cluster: Cluster, metrics: Metrics) -> Self {
+        Self { cluster, metrics }
     }
 
     /// Those that this host's engine runs on networks of the cluster.
@@ -45,10 +47,12 @@ impl Local {
     }
 
     fn tasks(&self) -> Result<TaskAccess, Status> {
-        self.cluster.look().tasks.ok_or_else(|| {
-            Status::unavailable("this node's agent does not run: `shoal info` says why")
-        })
+        self.cluster.look().tasks.ok_or_else(no_agent)
     }
+}
+
+fn no_agent() -> Status {
+    Status::unavailable("this node's agent does not run: `shoal info` says why")
 }
 
 /// Why a task cannot be reached.
@@ -188,6 +192,29 @@ impl Service for Local {
         _: Request<TrafficRequest>,
     ) -> Result<Response<TrafficResponse>, Status> {
         Ok(Response::new(packets::traffic(&self.cluster).await.map_err(refusal)?))
+    }
+
+    async fn metrics(
+        &self,
+        _: Request<MetricsRequest>,
+    ) -> Result<Response<MetricsResponse>, Status> {
+        Ok(Response::new(MetricsResponse { text: self.metrics.text().await }))
+    }
+
+    type FlowsStream = Pin<Box<dyn Stream<Item = Result<FlowsResponse, Status>> + Send>>;
+
+    async fn flows(
+        &self,
+        request: Request<FlowsRequest>,
+    ) -> Result<Response<Self::FlowsStream>, Status> {
+        let FlowsRequest { services, client, failed } = request.into_inner();
+        let network = (!client.is_empty()).then(|| client.parse()).transpose();
+        let network =
+            network.map_err(|_| Status::invalid_argument(format!("{client:?} is no network")))?;
+        let sampler = self.cluster.look().sampler.ok_or_else(no_agent)?;
+        let responses = sampler.flows(FlowFilter { services, client: network, failed });
+        let responses = ReceiverStream::new(responses.map_err(Status::resource_exhausted)?);
+        Ok(Response::new(Box::pin(responses.map(|it| it.map_err(Status::unavailable)))))
     }
 
     async fn find_task(

@@ -9,6 +9,7 @@
 
 mod advertise;
 mod certificates;
+mod client_tls;
 mod cluster;
 mod engine_api;
 mod host;
@@ -18,6 +19,7 @@ mod local;
 mod log_writer;
 mod manager_gateway;
 mod membership;
+mod metrics;
 mod netlink;
 mod notify;
 mod packets;
@@ -100,6 +102,7 @@ async fn run(config: Config) -> anyhow::Result<()> {
     let socket = sockets::LocalSocket::bind(&config.socket)?;
     let engine_api = engine_api::EngineApi::bind(&config)?;
     let task_api = engine_api::ForTasks::bind(&config)?;
+    let metrics_server = metrics::Server::bind(&config)?;
     let images = images::of(&config);
     let runtime = runtime::choose(&config).await;
     let service_manager = ServiceManager::new(config.notify_socket.clone());
@@ -108,7 +111,8 @@ async fn run(config: Config) -> anyhow::Result<()> {
     let answers = engine_api::Answers::new(&config);
     let runtimes = Runtimes::new(&config.state_dir, runtime.runtime, config.docker_socket.clone());
     let cluster = Cluster::new(config, runtime, state, images.clone(), answers.answer());
-    let local = local::Local::new(cluster.clone());
+    let metrics = metrics::Metrics::new(cluster.clone());
+    let local = local::Local::new(cluster.clone(), metrics.clone());
     let services = sockets::services(local, images::Images(images), runtimes, cluster.gate());
     answers.begin(services.clone());
     tokio::select! {
@@ -119,6 +123,7 @@ async fn run(config: Config) -> anyhow::Result<()> {
     let serving = socket.serve(services.clone());
     let task_api = task_api.serve(&services);
     let engine_api = engine_api.map(|api| api.serve(services));
+    let scrapes = metrics_server.map(|it| tokio::spawn(supervise("metrics", it.serve(metrics))));
     info!(socket = %socket.path().display(), version = env!("CARGO_PKG_VERSION"), "daemon serves");
     let moving = tokio::spawn(supervise("address", cluster.clone().follow_address()));
     service_manager.ready();
@@ -139,7 +144,7 @@ async fn run(config: Config) -> anyhow::Result<()> {
         warn!("a part of the daemon does not end in order");
     }
     serving.abort();
-    task_api.iter().for_each(JoinHandle::abort);
+    task_api.iter().chain(&scrapes).for_each(JoinHandle::abort);
     drop(engine_api);
     drop(socket);
     match reason {

@@ -313,4 +313,12 @@ impl Dispatcher for Service {
         }
         Ok(Response::new(UpdateTaskStatusResponse {}))
     }
+
+    /// As a manager of an older release responds.
+    async fn report_usage(
+        &self,
+        _: Request<shoal_api::NodeSample>,
+    ) -> Result<Response<shoal_api::ReportUsageResponse>, Status> {
+        Err(Status::unimplemented(""))
+    }
 }

@@ -6,6 +6,7 @@
 //!
 //! Source: docker/cli, cli/command/service/{opts,update}.go.
 
+pub mod autoscale;
 pub mod container;
 pub mod health;
 pub mod later;
@@ -48,6 +49,8 @@ pub struct Flags {
     /// default. The default is 0s, or 5m for global services and tasks with a node-local volume.
     #[arg(long, value_name = "DURATION", value_parser = reschedule_after)]
     reschedule_after: Option<RescheduleAfter>,
+    #[command(flatten)]
+    autoscale: autoscale::Flags,
     #[command(flatten)]
     schedule: schedule::Flags,
     #[command(flatten)]
@@ -164,6 +167,11 @@ impl Flags {
     /// # Errors
     /// A flag that means nothing in the spec's mode, or without another flag; in Docker's words.
     pub fn apply(&self, spec: &mut ServiceSpec) -> anyhow::Result<()> {
+        let was_autoscaled = spec.autoscale.is_some();
+        self.autoscale.apply(spec)?;
+        if let Some(policy) = spec.autoscale.as_ref().filter(|_| was_autoscaled) {
+            anyhow::ensure!(self.replicas.is_none(), policy.refusal());
+        }
         self.apply_mode(spec)?;
         if let Some(mode) = self.endpoint_mode {
             spec.endpoint.get_or_insert_default().mode = mode.into();

@@ -94,6 +94,10 @@ impl Attack {
                 UpdateTaskStatusRequest { session_id, updates }.encode_to_vec()
             }
             "Dispatcher/Attach" => attach(&self.attached).encode_to_vec(),
+            "Dispatcher/ReportUsage" => {
+                let tasks = vec![shoal_api::TaskSample { task_id, usage: None }];
+                shoal_api::NodeSample { tasks, ..<_>::default() }.encode_to_vec()
+            }
             "LogBroker/Listen" | "ProxyBroker/Listen" => Vec::new(),
             "LogBroker/Publish" => {
                 let context = Some(LogContext { node_id, task_id, ..LogContext::default() });
@@ -148,6 +152,13 @@ impl Attack {
             assert!(object.len() < 17 << 10, "an object has {} bytes", object.len());
             assert!(!has(&object, ESCAPE) && !has(&object, NOT_ENTITLED));
         }
+        let tasks = Some(shoal_api::Page { limit: 9, ..<_>::default() });
+        let request = shoal_api::OverviewRequest { tasks, ..<_>::default() };
+        let overview = control.overview(request).await.unwrap().into_inner();
+        let victims = overview.tasks.iter().find(|it| it.id == self.scene.victim.task.id);
+        assert_eq!(victims.unwrap().usage, None);
+        assert_eq!(overview.usage, overview.usage.map(shoal_api::Usage::sanitized));
+        assert!(overview.encoded_len() < 17 << 10 && !has(&overview.encode_to_vec(), ESCAPE));
     }
 
     /// Sets one field after the other to each value; of an ignored message, all fields at once.

@@ -3,10 +3,11 @@
 use prost::bytes::Buf as _;
 use prost::encoding::{WireType, decode_key, decode_varint, encode_key, encode_varint};
 
-const PROTOS: [&str; 6] = [
+const PROTOS: [&str; 7] = [
     include_str!("../../../../../mesh/api/proto/shoal/v1/dispatcher.proto"),
     include_str!("../../../../../mesh/api/proto/shoal/v1/logs.proto"),
     include_str!("../../../../../mesh/api/proto/shoal/v1/manager.proto"),
+    include_str!("../../../../../mesh/api/proto/shoal/v1/metrics.proto"),
     include_str!("../../../../../mesh/api/proto/shoal/v1/objects.proto"),
     include_str!("../../../../../mesh/api/proto/shoal/v1/proxy.proto"),
     include_str!("../../../../../mesh/api/proto/shoal/v1/specs.proto"),
@@ -107,6 +108,11 @@ pub fn with(message: &[u8], path: &[Field], value: &Value) -> Vec<u8> {
             encoded.extend(delimited(field.number, &entry));
         }
         Value::Text(text) => encoded.extend(delimited(field.number, text.as_bytes())),
+        // All bits set are not a number.
+        Value::Number(bits) if field.kind == "double" => {
+            encode_key(field.number, WireType::SixtyFourBit, &mut encoded);
+            encoded.extend(bits.to_le_bytes());
+        }
         Value::Number(number) => {
             encode_key(field.number, WireType::Varint, &mut encoded);
             encode_varint(*number, &mut encoded);

@@ -247,6 +247,7 @@ impl Cluster {
             seen.tasks = Some(agent.tasks());
             seen.ways = Some(agent.ways());
             seen.peers = Some(agent.peers());
+            seen.sampler = Some(agent.sampler());
             seen.alone_since = Some(agent.alone_since());
         }
         self.0.running.lock().await.agent = Some(agent);

@@ -1,0 +1,255 @@
+//! The autoscaler: sets the replicas of services from what their tasks report.
+//!
+//! Every 15 s it divides a service's total load by the target for one task. The total does not
+//! depend on the number of tasks, so new ones that are still idle cause no further step.
+//!
+//! * Up at once, but to at most twice the replicas of a minute ago, and not while tasks wait for a
+//!   node.
+//! * Down to the highest need within the scale-down delay. A missing report counts as a need for
+//!   all present tasks, and a new leader first watches for the whole delay.
+//! * Not at all during an update.
+//!
+//! Reports stay in this role's memory. Only a decision is written, with its figures.
+//!
+//! Source: the algorithm of Kubernetes' Horizontal Pod Autoscaler, as its documentation gives it.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use shoal_api::time::Timestamp;
+use shoal_api::{
+    Autoscale, ScaleSignal, ScaleTarget, Scaling, Service, Task, TaskSample, TaskState, Usage,
+};
+
+use crate::draft::{Draft, Touched};
+use crate::id::Id;
+use crate::log::LogLine;
+use crate::role::{Role, StepContext};
+use crate::store::Store;
+
+/// How long a sample stands. A busy node takes up to 15 s between two.
+pub(crate) const SAMPLE_LIFETIME: Duration = Duration::from_secs(40);
+/// Between two decisions.
+const PERIOD: Duration = Duration::from_secs(15);
+/// A load that is within this fraction of its target changes nothing.
+const TOLERANCE: f64 = 0.1;
+/// Replicas at most double within this time.
+const DOUBLING_TIME: Duration = Duration::from_secs(60);
+/// A task's CPU counts only after this time: starting takes CPU that no further task relieves.
+const WARM_UP: Duration = Duration::from_secs(30);
+
+/// The autoscaler.
+#[derive(Debug, Default)]
+pub(crate) struct Autoscaler {
+    services: BTreeMap<Id, Scaled>,
+    next_at: Option<Timestamp>,
+}
+
+/// What is remembered of one service.
+#[derive(Debug, Default)]
+struct Scaled {
+    loads: BTreeMap<Id, Load>,
+    /// The first decision of this leader.
+    since: Option<Timestamp>,
+    /// Needs within the scale-down delay that no later one has reached: the highest is the first.
+    needs: VecDeque<(Timestamp, u64)>,
+    /// The replicas before each decision within [`DOUBLING_TIME`].
+    replicas: VecDeque<(Timestamp, u64)>,
+}
+
+/// The reports of one task.
+#[derive(Debug, Default)]
+struct Load {
+    sum: Usage,
+    reports: u32,
+    at: Timestamp,
+    /// They were used for a decision, and stand only until the next report.
+    is_used: bool,
+}
+
+/// What one target asks for.
+struct Need {
+    replicas: u64,
+    target: ScaleTarget,
+    /// Over all tasks, in the target's unit.
+    total: f64,
+    /// Some task's load is not known.
+    is_partial: bool,
+}
+
+impl Autoscaler {
+    /// Takes a node's samples. Those of other nodes' tasks are ignored.
+    pub(crate) fn heard(&mut self, draft: &Draft<'_>, node_id: &str, samples: Vec<TaskSample>) {
+        for TaskSample { task_id, usage } in samples {
+            let Some(task) = draft.task(&task_id).filter(|it| it.node_id == node_id) else {
+                continue;
+            };
+            let Some(scaled) = self.services.get_mut(&Id::of(&task.service_id)) else { continue };
+            let load = scaled.loads.entry(Id::of(&task_id)).or_default();
+            if load.is_used {
+                *load = Load::default();
+            }
+            load.sum += usage.unwrap_or_default().sanitized();
+            (load.reports, load.at) = (load.reports.saturating_add(1), draft.now());
+        }
+    }
+
+    fn follow(&mut self, store: &Store, id: Id) {
+        if store.service(&id).is_some_and(|service| policy(service).is_some()) {
+            self.services.entry(id).or_default();
+        } else {
+            self.services.remove(&id);
+        }
+    }
+}
+
+impl Role for Autoscaler {
+    fn reset(&mut self, store: &Store) {
+        let stored = store.services().map(|service| Id::of(&service.id));
+        let all: BTreeSet<Id> = stored.chain(self.services.keys().copied()).collect();
+        all.into_iter().for_each(|id| self.follow(store, id));
+    }
+
+    fn step(
+        &mut self,
+        draft: &mut Draft<'_>,
+        news: &BTreeSet<Touched>,
+        context: &mut StepContext<'_>,
+    ) {
+        for touched in news {
+            if let Touched::Service(id) = touched {
+                self.follow(draft, *id);
+            }
+        }
+        let now = draft.now();
+        if self.services.is_empty() {
+            self.next_at = None;
+            return;
+        }
+        if now < *self.next_at.get_or_insert(now + PERIOD) {
+            return;
+        }
+        self.next_at = Some(now + PERIOD);
+        for (id, scaled) in &mut self.services {
+            let Some(service) = draft.service(id).cloned() else { continue };
+            let Some(scaling) = scaled.decide(draft, &service) else { continue };
+            // Without room, the next decision is the same.
+            if draft.has_room() {
+                let Scaling { from, to, reason, .. } = &scaling;
+                let name = service.name();
+                let line = format!("service {name} scales from {from} to {to} replicas: {reason}");
+                context.log.push(LogLine::info(line));
+                let mut service = Service::clone(&service);
+                service.spec.get_or_insert_default().replicas = scaling.to;
+                service.last_scaling = Some(scaling);
+                draft.put(service);
+            }
+        }
+    }
+
+    fn deadline(&self) -> Option<Timestamp> {
+        self.next_at
+    }
+}
+
+/// The policy of a service that is autoscaled.
+pub(crate) fn policy(service: &Service) -> Option<&Autoscale> {
+    service.spec.as_ref()?.autoscale.as_ref().filter(|_| !service.pending_delete)
+}
+
+impl Scaled {
+    fn decide(&mut self, draft: &Draft<'_>, service: &Service) -> Option<Scaling> {
+        let (now, policy, replicas) = (draft.now(), policy(service)?, service.replicas());
+        let tasks = draft.tasks_of_service(&service.id).map(|task| &**task);
+        let tasks: Vec<&Task> =
+            tasks.filter(|it| it.desired_state() <= TaskState::Running).collect();
+        let pending = tasks.iter().filter(|task| task.state() <= TaskState::Pending).count() as u64;
+        self.loads.retain(|_, load| now.since(load.at) <= SAMPLE_LIFETIME);
+        let need_of = |target: &ScaleTarget| self.need(service, *target, &tasks, pending, now);
+        let needs: Vec<Need> = policy.targets.iter().map(need_of).collect();
+        self.loads.values_mut().for_each(|load| load.is_used = true);
+
+        let is_updating =
+            service.update_status.as_ref().is_some_and(|it| it.state().is_unfinished());
+        let highest = needs.iter().max_by_key(|need| need.replicas)?;
+        let needed = policy.bound(match needs.iter().any(|need| need.is_partial) {
+            _ if is_updating => replicas,
+            true => highest.replicas.max(replicas),
+            false => highest.replicas,
+        });
+        let ceiling = self.ceiling(replicas, now);
+        let floor = self.floor(needed, policy.scale_down_delay(), now);
+        let to = match needed > replicas {
+            true if pending > 0 => replicas,
+            true => needed.min(ceiling).max(replicas),
+            false => floor.unwrap_or(replicas).min(replicas),
+        };
+        let reason = || highest.describe(replicas);
+        (to != replicas).then(|| Scaling {
+            at_ns: now.nanos(),
+            from: replicas,
+            to,
+            reason: reason(),
+        })
+    }
+
+    /// * `pending` - tasks that have no node, and so are known to carry nothing.
+    fn need(
+        &self,
+        service: &Service,
+        target: ScaleTarget,
+        tasks: &[&Task],
+        pending: u64,
+        now: Timestamp,
+    ) -> Need {
+        let cpu_basis = service.spec.as_ref().and_then(shoal_api::ServiceSpec::cpu_basis);
+        let carried = |task: &&Task| {
+            let is_running = task.state() == TaskState::Running;
+            let load = self.loads.get(&Id::of(&task.id)).filter(|_| is_running)?;
+            let sum = match target.signal() {
+                ScaleSignal::Cpu if now.since(Timestamp(task.running_at_ns)) < WARM_UP => None,
+                ScaleSignal::Cpu => cpu_basis.map(|basis| 100.0 * load.sum.cpu / basis),
+                ScaleSignal::Connections => Some(load.sum.open),
+                ScaleSignal::Rate => Some(load.sum.accepted),
+            };
+            Some(sum? / f64::from(load.reports))
+        };
+        let known: Vec<f64> = tasks.iter().filter_map(carried).collect();
+        let (total, present) = (known.iter().sum::<f64>().abs(), service.replicas());
+        let exact = total / target.value;
+        #[expect(clippy::cast_possible_truncation, reason = "it is whole, and the cast saturates")]
+        let rounded = exact.ceil() as u64;
+        let is_near = (exact / present as f64 - 1.0).abs() <= TOLERANCE;
+        Need {
+            replicas: if is_near { present } else { rounded },
+            target,
+            total,
+            is_partial: known.is_empty() || known.len() as u64 + pending < present,
+        }
+    }
+
+    /// Notes the present replicas, and returns the most that there may be now.
+    fn ceiling(&mut self, replicas: u64, now: Timestamp) -> u64 {
+        self.replicas.retain(|(at, _)| now.since(*at) < DOUBLING_TIME);
+        self.replicas.push_back((now, replicas));
+        self.replicas.iter().map(|(_, replicas)| 2 * replicas).min().unwrap_or(replicas)
+    }
+
+    /// Notes a need, and returns the highest within the delay, once all of that was watched.
+    fn floor(&mut self, needed: u64, delay: Duration, now: Timestamp) -> Option<u64> {
+        self.needs.retain(|(at, need)| now.since(*at) <= delay && *need > needed);
+        self.needs.push_back((now, needed));
+        let is_watched = now.since(*self.since.get_or_insert(now)) >= delay;
+        self.needs.front().map(|(_, need)| *need).filter(|_| is_watched)
+    }
+}
+
+impl Need {
+    /// `rate 812.5/s per task, target 500/s`.
+    fn describe(&self, replicas: u64) -> String {
+        let (signal, target) = (self.target.signal(), self.target.value);
+        let (name, unit) = (signal.word(), signal.unit());
+        let each = (10.0 * self.total / replicas.max(1) as f64).round() / 10.0;
+        format!("{name} {each}{unit} per task, target {target}{unit}")
+    }
+}

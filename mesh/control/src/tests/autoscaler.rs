@@ -1,0 +1,156 @@
+//! The autoscaler in simulated time, with tasks that share a load.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use shoal_api::id::IdSource;
+use shoal_api::{Autoscale, TaskSample, TaskState, Usage, autoscale};
+
+use super::{Bed, spec};
+use crate::{Control, Input};
+
+/// Between two reports of a node.
+const REPORT: u64 = 5;
+const MINUTE: u64 = 60;
+
+/// `web` with two replicas, each for 100 connections a second.
+struct Scaled {
+    bed: Bed,
+    dice: IdSource,
+    /// How far a report is from the truth, as a fraction.
+    noise: f64,
+    /// The node whose reports are lost.
+    silent: Option<&'static str>,
+}
+
+impl Scaled {
+    fn new(seed: u64, noise: f64) -> Self {
+        let (mut bed, mut web) = (Bed::upgraded(3), spec("web", 2, &[(8080, 80)]));
+        let targets = autoscale::targets("rate=100/s").unwrap();
+        web.autoscale =
+            Some(Autoscale { min_replicas: 2, max_replicas: 20, targets, ..<_>::default() });
+        bed.create(web).unwrap();
+        Self { bed, dice: IdSource::seeded(seed), noise, silent: None }
+    }
+
+    fn replicas(&self) -> u64 {
+        self.bed.service("web").replicas()
+    }
+
+    /// Carries a load for some seconds. Gives each change of the replicas with its time.
+    fn carry(&mut self, rate: f64, seconds: u64) -> Vec<(u64, u64)> {
+        let mut changes = Vec::new();
+        for second in (1..=seconds / REPORT).map(|report| report * REPORT) {
+            let before = self.replicas();
+            self.report(rate);
+            self.bed.pass(Duration::from_secs(REPORT));
+            changes.extend((self.replicas() != before).then(|| (second, self.replicas())));
+        }
+        changes
+    }
+
+    fn report(&mut self, rate: f64) {
+        self.bed.run_all("web");
+        let tasks = self.bed.live("web");
+        for task in tasks.iter().filter(|task| Some(task.node_id.as_str()) != self.silent) {
+            let error = self.noise * ((self.dice.next_u64() % 2_001) as f64 / 1_000.0 - 1.0);
+            let accepted = rate * (1.0 + error) / tasks.len() as f64;
+            let usage = Some(Usage { accepted, ..Usage::default() });
+            let samples = vec![TaskSample { task_id: task.id.clone(), usage }];
+            self.bed.step(vec![Input::Usage { caller: task.node_id.clone(), samples }]);
+        }
+    }
+}
+
+#[test]
+fn a_noisy_load_that_doubles_and_halves_moves_the_replicas_one_way_each_time() {
+    for seed in 0..4 {
+        let mut web = Scaled::new(seed, 0.3);
+        assert_eq!(web.carry(170.0, 6 * MINUTE), []);
+        for (rate, range) in [(340.0, 4..=4), (680.0, 7..=8), (340.0, 4..=4), (170.0, 2..=2)] {
+            let mut steps = vec![web.replicas()];
+            steps.extend(web.carry(rate, 12 * MINUTE).iter().map(|(_, replicas)| replicas));
+            // Noise may ask for one replica too many, which goes after the delay.
+            if matches!(steps[..], [.., before, peak, last] if before < peak && last + 1 == peak) {
+                steps.pop();
+            }
+            let is_one_way = steps.is_sorted() || steps.iter().rev().is_sorted();
+            assert!(is_one_way && range.contains(&web.replicas()), "{seed}, {rate}: {steps:?}");
+            assert_eq!(web.bed.live("web").len() as u64, web.replicas());
+        }
+    }
+}
+
+#[test]
+fn replicas_double_each_minute_up_to_the_bound_and_fall_after_the_delay() {
+    let mut web = Scaled::new(0, 0.0);
+    assert_eq!(web.carry(9_000.0, 4 * MINUTE), [(15, 4), (75, 8), (135, 16), (195, 20)]);
+    let reason = web.bed.service("web").last_scaling.unwrap().reason;
+    assert_eq!(reason, "rate 562.5/s per task, target 100/s");
+    assert_eq!(web.carry(0.0, 6 * MINUTE), [(315, 2)]);
+}
+
+#[test]
+fn reports_write_nothing() {
+    let mut web = Scaled::new(0, 0.05);
+    web.carry(200.0, REPORT);
+    let version = web.bed.service("web").version();
+    assert_eq!(web.carry(200.0, 10 * MINUTE), []);
+    assert_eq!(web.bed.service("web").version(), version);
+}
+
+#[test]
+fn missing_reports_let_it_scale_up_but_never_down() {
+    let mut web = Scaled::new(0, 0.0);
+    web.carry(300.0, MINUTE);
+    web.silent = Some("n2");
+    assert_eq!((web.carry(0.0, 10 * MINUTE), web.replicas()), (vec![], 3));
+    assert_eq!(web.carry(900.0, 15), [(15, 6)]);
+    web.silent = None;
+    assert_eq!(web.carry(0.0, 6 * MINUTE), [(315, 2)]);
+}
+
+#[test]
+fn a_new_leader_watches_for_the_whole_delay_before_it_scales_down() {
+    let mut web = Scaled::new(0, 0.0);
+    web.carry(400.0, MINUTE);
+    assert_eq!(web.carry(0.0, 4 * MINUTE), []);
+    let bed = &mut web.bed;
+    bed.control = Control::new(&bed.store, IdSource::seeded(9), bed.now, &BTreeMap::new());
+    ["n1", "n2", "n3"].into_iter().for_each(|node| bed.upgrade(node));
+    assert_eq!(web.carry(0.0, 6 * MINUTE), [(315, 2)]);
+}
+
+#[test]
+fn a_node_cannot_report_for_the_tasks_of_another() {
+    let mut web = Scaled::new(0, 0.0);
+    web.carry(200.0, REPORT);
+    let task = web.bed.live("web").into_iter().find(|task| task.node_id != "n3").unwrap();
+    let usage = Some(Usage { accepted: 1e6, ..Usage::default() });
+    let samples = vec![TaskSample { task_id: task.id, usage }];
+    web.bed.step(vec![Input::Usage { caller: "n3".into(), samples }]);
+    assert_eq!(web.carry(200.0, MINUTE), []);
+}
+
+#[test]
+fn an_update_keeps_the_chosen_replicas_and_holds_them_until_it_ends() {
+    let mut web = Scaled::new(0, 0.0);
+    web.carry(400.0, MINUTE);
+    let update = |spec: &mut shoal_api::ServiceSpec| {
+        spec.replicas = 2;
+        spec.task.as_mut().unwrap().force_update += 1;
+    };
+    web.bed.update("web", update).unwrap();
+    // Its first old task does not stop.
+    assert_eq!((web.carry(800.0, 15), web.replicas()), (vec![], 4));
+    while web.bed.service("web").update_status.unwrap().state().is_unfinished() {
+        assert_eq!(web.replicas(), 4);
+        let ending = web.bed.all("web").into_iter();
+        for task in ending.filter(|it| it.desired_state() > TaskState::Running) {
+            web.bed.report(&task, TaskState::Shutdown);
+        }
+        web.carry(800.0, REPORT);
+    }
+    web.carry(800.0, MINUTE);
+    assert_eq!(web.replicas(), 8);
+}

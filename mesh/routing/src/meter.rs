@@ -1,0 +1,61 @@
+//! The interface by which the agent reads what one node's data plane counts.
+//!
+//! Unlike [`Lower`](crate::Lower) it may be used from any thread, so that neither a scrape nor a
+//! flow log holds up a plan.
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+
+pub use shoal_datapath::Reason;
+pub use shoal_datapath::abi::{
+    ConnectionEvent, Connections, Counter, FlowRecord, HANDSHAKE_BOUNDS, TaskKey,
+};
+
+/// How full a table is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Fill {
+    /// Entries that are in use, without those that only wait to be overwritten.
+    pub used: u64,
+    /// How many it was made for.
+    pub capacity: u64,
+}
+
+/// How full the tables are that traffic fills.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Occupancy {
+    /// Flows to this node's tasks.
+    pub flows: Fill,
+    /// Their egress flows.
+    pub snat: Fill,
+    /// Their interfaces.
+    pub endpoints: Fill,
+    /// SNAT ports towards the destination that has most. Each destination has all ports to itself.
+    pub snat_ports: Fill,
+}
+
+/// One node's counters. What cannot be read is `None`.
+pub trait Meter: Debug + Send + Sync {
+    /// The connections of a task on one of its networks, since it was attached.
+    fn connections(&self, task: TaskKey) -> Option<Connections>;
+
+    /// What clients have sent to a ring through this node.
+    fn ingress(&self, ring: u16) -> Option<Counter>;
+
+    /// The packets that were counted for a reason.
+    fn reason(&self, reason: Reason) -> Option<Counter>;
+
+    /// Walks the tables, which takes milliseconds.
+    fn occupancy(&self) -> Option<Occupancy>;
+
+    /// Logs connection events for the next few seconds, and no others.
+    ///
+    /// * `tasks` - each with the [bits](ConnectionEvent::bit) of its events. None ends the log.
+    ///
+    /// # Errors
+    /// Which map could not be written.
+    fn log_flows(&self, tasks: &BTreeMap<TaskKey, u32>) -> Result<(), String>;
+
+    /// Takes the records that were logged, with their times since the Unix epoch, and the number
+    /// of those that were lost.
+    fn take_flows(&self) -> (Vec<FlowRecord>, u64);
+}

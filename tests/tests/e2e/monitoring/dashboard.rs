@@ -1,0 +1,137 @@
+//! `shoal dashboard` in a browser.
+
+use std::time::{Duration, Instant};
+
+use anyhow::ensure;
+use serde_json::json;
+use shoal_tests::cluster::Cluster;
+use shoal_tests::lab::CLIENT;
+use shoal_tests::lab::asker::Asker;
+use shoal_tests::lab::background::Background;
+use shoal_tests::needs_root;
+
+use super::browser::Browser;
+
+const MARKUP: &str = "<img src=x onerror=document.title='ran'><b>bold</b>";
+/// The codes of these keys in `WebDriver`.
+const TAB: char = '\u{e004}';
+const ENTER: char = '\u{e007}';
+
+/// The dashboard of `n1` on the client's loopback, as through an SSH tunnel, and its address.
+fn serve(cluster: &Cluster) -> (Background, String) {
+    let mut shoal = cluster.lab.command("n1", "shoal");
+    let dashboard = cluster.must(cluster.lab.background(CLIENT, shoal.arg("dashboard")));
+    let url = cluster.must(dashboard.line_with("#token="));
+    (dashboard, url)
+}
+
+fn sees(
+    cluster: &Cluster,
+    browser: &Browser<'_>,
+    selector: &str,
+    holds: impl Fn(&[String]) -> bool,
+) {
+    cluster.wait(selector, 60, || {
+        let texts = browser.texts(selector)?;
+        ensure!(holds(&texts), "{texts:?} in {:?}", browser.texts("body")?);
+        Ok(())
+    });
+}
+
+fn containing(text: &str) -> impl Fn(&[String]) -> bool {
+    move |texts| texts.iter().any(|it| it.contains(text))
+}
+
+#[test]
+fn the_page_shows_traffic_a_killed_node_and_markup_as_text() {
+    needs_root!();
+    let cluster = &Cluster::up_with("db", 1, 2);
+    let ((dashboard, url), browser) = (serve(cluster), &cluster.must(Browser::start(&cluster.lab)));
+    cluster.must(browser.open(&url));
+    sees(cluster, browser, ".empty", containing("No services yet"));
+
+    let label = format!("note={MARKUP}");
+    let (image, binary) = cluster.must(cluster.lab.image());
+    let script = format!("echo \"{MARKUP}\"; exec sleep 1d");
+    let create = ["service", "create", "-q", "--name", "web", "--replicas", "3", "-p", "8080:80"];
+    let tools = cluster.lab.image_of_tools();
+    cluster.shoal(&[&create[..], &["--label", &label, &image, &binary, "responder"]].concat());
+    cluster.shoal(&["service", "create", "-qd", "--name", "talk", tools, "sh", "-c", &script]);
+    let hosts = ["n1", "n2"].map(String::from);
+    let asker = Asker::start(&cluster.lab, &hosts, 8080, Duration::from_millis(50));
+    let rate = |text: &String| text.strip_suffix("/s").and_then(|it| it.parse::<f64>().ok());
+    sees(cluster, browser, "td.rate", |it| matches!(it.last().and_then(rate), Some(30.0..50.0)));
+
+    // By keyboard alone: to the filter, past the headings that sort, into the service.
+    let visit = |name: &str| {
+        cluster.must(browser.press(&format!("/{name}")));
+        sees(cluster, browser, "td .name", |it| it == [name]);
+        cluster.wait("the link to have the focus", 20, || {
+            browser.press(&TAB.to_string())?;
+            ensure!(browser.texts("td :focus")? == [name]);
+            browser.press(&ENTER.to_string())
+        });
+        sees(cluster, browser, "h1", |it| it == [name]);
+    };
+    let is_all_text = || {
+        let found = browser
+            .evaluate("[document.title, document.querySelectorAll('main :is(img, b)').length]");
+        assert_eq!(cluster.must(found), json!(["Shoal", 0]));
+    };
+    visit("web");
+    sees(cluster, browser, "[aria-label=Ingress] .name", |it| {
+        it.len() == 2 && !containing("n3")(it)
+    });
+    sees(cluster, browser, "[aria-label=Tasks] .figure", |it| {
+        it.iter().filter_map(rate).filter(|rate| *rate > 3.0).count() == 3
+    });
+    sees(cluster, browser, ".details dd", containing(MARKUP));
+    is_all_text();
+    cluster.must(browser.evaluate("location.hash = ''"));
+    sees(cluster, browser, "td .name", |it| it.len() == 2);
+    visit("talk");
+    sees(cluster, browser, ".log", containing(MARKUP));
+    is_all_text();
+    cluster.must(asker.stop());
+
+    cluster.must(browser.evaluate("location.hash = ''"));
+    sees(cluster, browser, ".node:not(.down) .name", |it| it == ["n1", "n2", "n3"]);
+    cluster.must(cluster.lab.cut("n3").and_then(|()| cluster.lab.kill_host("n3")));
+    sees(cluster, browser, ".node.down .name", |it| it == ["n3"]);
+    sees(cluster, browser, ".node:not(.down) .chip.running", |it| {
+        it.iter().filter(|name| name.starts_with("web.")).count() == 3
+    });
+    cluster.must(browser.evaluate("location.hash = 'view=health'"));
+    sees(cluster, browser, "[aria-label=Findings] .name", containing("n3"));
+    assert_eq!(cluster.must(browser.errors()), json!([]));
+
+    drop(dashboard);
+    sees(cluster, browser, "[role=alert]", containing("Disconnected"));
+}
+
+#[test]
+fn the_page_opens_within_two_seconds_with_100_000_tasks() {
+    needs_root!();
+    let cluster = &Cluster::up("dl", 1);
+    for service in 0..10 {
+        let name = format!("--name=waits-{service}");
+        let flags = [&name, "--replicas=10000", "--constraint=node.labels.absent==true"];
+        cluster.shoal(&[&["service", "create", "-qd"], &flags[..], &["rootfs:/", "true"]].concat());
+    }
+    cluster.wait("all tasks to exist", 180, || {
+        let metrics = cluster.lab.shoal("n1", &["metrics"])?;
+        ensure!(metrics.contains("shoal_tasks{state=\"pending\"} 100000"), "they do not");
+        Ok(())
+    });
+    let ((_dashboard, url), browser) =
+        (serve(cluster), &cluster.must(Browser::start(&cluster.lab)));
+    let begun = Instant::now();
+    cluster.must(browser.open(&url));
+    sees(cluster, browser, "td .name", |it| it.len() == 10);
+    let overview = begun.elapsed();
+    cluster.must(browser.evaluate("document.querySelector('td .name').click()"));
+    sees(cluster, browser, ".pager", containing("1–25 of 10,000"));
+    let times = [overview, begun.elapsed() - overview];
+    println!("the overview and a service open in {times:.2?}");
+    assert!(times.iter().all(|time| *time < Duration::from_secs(2)), "{times:?}");
+}

@@ -1,0 +1,21 @@
+//! What this node's tasks do, measured: for `/metrics`, for the leader, and for `shoal flows`.
+//!
+//! The counters live in the kernel, so they go on while the daemon is down. They are read only when
+//! somebody asks, and on threads that may block.
+
+mod drift;
+mod flow_log;
+mod host;
+mod ledger;
+mod report;
+mod sampler;
+mod source;
+mod tasks;
+mod totals;
+
+pub use self::flow_log::FlowFilter;
+pub use self::ledger::ServiceFigures;
+pub(crate) use self::report::report;
+pub use self::sampler::{Figures, Sampler};
+pub(crate) use self::tasks::MeasuredTasks;
+pub use self::totals::{Total, Totals};

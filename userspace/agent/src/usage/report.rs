@@ -1,0 +1,39 @@
+//! Sends the leader this node's samples, as often as it asks.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use shoal_api::dispatcher_client::DispatcherClient;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::Code;
+use tonic::transport::Channel;
+
+use super::Sampler;
+
+/// Bounds of the time between two samples, whatever a leader says.
+const PERIOD_MIN: Duration = Duration::from_secs(2);
+const PERIOD_MAX: Duration = Duration::from_secs(15);
+/// A node with many tasks samples less often, to spend about this fraction of a core on it.
+const CPU_SHARE: u32 = 200;
+
+/// Reports for the life of one session. No failure ends that: figures are worth less than tasks.
+pub(crate) async fn report(sampler: Sampler, mut client: DispatcherClient<Channel>) -> Infallible {
+    let mut wanted = PERIOD_MIN;
+    loop {
+        let began = Instant::now();
+        let sample = sampler.sample().await;
+        let cost = began.elapsed();
+        if let Ok(Some(sample)) = sample {
+            match timeout(PERIOD_MAX, client.report_usage(sample)).await {
+                Ok(Ok(response)) => wanted = Duration::from_nanos(response.into_inner().period_ns),
+                // A manager of an older release.
+                Ok(Err(status)) if status.code() == Code::Unimplemented => {
+                    std::future::pending::<()>().await;
+                }
+                Ok(Err(status)) => tracing::debug!(%status, "a sample was not taken"),
+                Err(_late) => tracing::debug!("a sample was not answered"),
+            }
+        }
+        sleep(wanted.max(cost * CPU_SHARE).clamp(PERIOD_MIN, PERIOD_MAX)).await;
+    }
+}

@@ -1,0 +1,141 @@
+//! The tasks that are measured, each with its latest reading. Their loops add and remove them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Instant;
+
+use parking_lot::{Mutex, MutexGuard};
+use shoal_api::Task;
+use shoal_routing::meter::Meter;
+
+use super::drift::Drift;
+use super::source::{Reading, Source};
+use super::totals::Totals;
+
+/// All of them; clones share them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct MeasuredTasks {
+    state: Arc<Mutex<State>>,
+    pub(super) meter: Option<Arc<dyn Meter>>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct State {
+    pub(super) running: BTreeMap<String, Measured>,
+    /// Tasks that have ended since the ledger last looked. `None` while there is no ledger.
+    pub(super) ended: Option<Vec<Ended>>,
+    /// Grows whenever a task begins or ends.
+    pub(super) generation: u64,
+}
+
+/// A task that runs.
+#[derive(Debug)]
+pub(super) struct Measured {
+    pub(super) name: String,
+    pub(super) service: String,
+    /// `None` until a task of an earlier daemon is known to be still there.
+    pub(super) source: Option<Arc<Source>>,
+    pub(super) totals: Totals,
+    pub(super) open: u64,
+    pub(super) memory_bytes: u64,
+    /// The totals that the leader was last told of. `None` for an adopted task until it was read.
+    pub(super) reported: Option<(Instant, Totals)>,
+    /// An earlier daemon started it, and its totals have not been read since.
+    pub(super) is_unread: bool,
+    drift: Drift,
+}
+
+/// The last word of a task.
+#[derive(Debug)]
+pub(super) struct Ended {
+    pub(super) id: String,
+    pub(super) service: String,
+    pub(super) totals: Totals,
+}
+
+impl MeasuredTasks {
+    pub(crate) fn new(meter: Option<Arc<dyn Meter>>) -> Self {
+        Self { state: Arc::default(), meter }
+    }
+
+    /// An earlier daemon has started the task. Its service has no figures until it is known whether
+    /// it still runs.
+    pub(crate) fn expect(&self, task: &Task) {
+        self.put(task, None, None);
+    }
+
+    /// The task's command runs.
+    ///
+    /// * `adopted` - since before this daemon.
+    pub(crate) fn begin(&self, task: &Task, pid: u32, adopted: bool) {
+        let reported = (!adopted).then(|| (Instant::now(), Totals::default()));
+        self.put(task, Some(Arc::new(Source::new(task, pid))), reported);
+    }
+
+    fn put(&self, task: &Task, source: Option<Arc<Source>>, reported: Option<(Instant, Totals)>) {
+        // A user's container is no part of a service.
+        if task.service_id.is_empty() {
+            return;
+        }
+        let (name, service) = (task.name(), task.service_name.clone());
+        let (totals, open, memory_bytes, drift) = Default::default();
+        let is_unread = reported.is_none();
+        let measured = Measured {
+            name,
+            service,
+            source,
+            totals,
+            open,
+            memory_bytes,
+            reported,
+            is_unread,
+            drift,
+        };
+        let mut state = self.state.lock();
+        state.running.insert(task.id.clone(), measured);
+        state.generation += 1;
+    }
+
+    /// The task has ended, and its interfaces are still there.
+    pub(crate) fn end(&self, task_id: &str) {
+        let mut state = self.state.lock();
+        let Some(task) = state.running.remove(task_id) else { return };
+        state.generation += 1;
+        if let Some((ended, source)) = state.ended.as_mut().zip(task.source) {
+            let totals = task.totals.updated(source.lasting(self.meter.as_deref()));
+            ended.push(Ended { id: task_id.to_owned(), service: task.service, totals });
+            // Nobody scrapes any more. The ledger starts these services anew if somebody does.
+            if ended.len() > ENDED_MAX {
+                state.ended = None;
+            }
+        }
+    }
+
+    /// Reads all tasks. Their loops can go on meanwhile.
+    pub(super) fn read(&self) {
+        let source = |(id, task): (&String, &Measured)| Some((id.clone(), task.source.clone()?));
+        let sources: Vec<_> = self.state.lock().running.iter().filter_map(source).collect();
+        let read = |(id, source): (String, Arc<Source>)| (id, source.read(self.meter.as_deref()));
+        let readings: Vec<_> = sources.into_iter().map(read).collect();
+        let (mut state, now) = (self.state.lock(), Instant::now());
+        for (id, reading) in readings {
+            state.running.get_mut(&id).into_iter().for_each(|task| task.take(&reading, now));
+        }
+    }
+
+    pub(super) fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock()
+    }
+}
+
+/// Ended tasks that wait for the next scrape.
+const ENDED_MAX: usize = 10_000;
+
+impl Measured {
+    fn take(&mut self, reading: &Reading, now: Instant) {
+        self.totals = self.totals.updated(reading.totals);
+        self.memory_bytes = reading.memory_bytes;
+        self.open = self.drift.open(self.totals.unended(), reading.established, now);
+        self.is_unread = false;
+    }
+}

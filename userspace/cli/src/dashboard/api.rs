@@ -1,0 +1,137 @@
+//! What the dashboard's page may read. None of it has a secret, a variable or a command line.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use shoal_api::{
+    LogMessage, LogOptions, LogSelector, LogStream, OverviewRequest, Page, SortKey,
+    SubscribeLogsRequest, Words as _, escape,
+};
+use tokio::sync::{Mutex, watch};
+use tokio::time::{Instant, timeout_at};
+
+use super::events::{self, Events};
+use crate::client::Client;
+use crate::human::rfc3339;
+use crate::network::doctor;
+use crate::overview;
+
+/// Rows of one list, tasks of one node, and points of a row's history.
+const ROWS_MAX: u32 = 200;
+const TASKS_PER_NODE: u32 = 48;
+const POINTS_PER_SERVICE: u32 = 36;
+/// Tasks whose output is shown, lines of all of them, and bytes of one line.
+const LOG_TASKS: usize = 20;
+const LOG_LINES: usize = 200;
+const LINE_BYTES: usize = 2 << 10;
+/// After this time, the lines that have come are shown.
+const LOG_TIMEOUT: Duration = Duration::from_secs(3);
+/// The findings are read from all tasks, so pages share them for this time.
+const FINDINGS_FOR: Duration = Duration::from_secs(15);
+
+type Query = BTreeMap<String, String>;
+
+pub struct Api {
+    client: Arc<Client>,
+    events: watch::Receiver<Events>,
+    findings: Mutex<Option<(Instant, Value)>>,
+}
+
+impl Api {
+    pub fn start(client: Client) -> Self {
+        let client = Arc::new(client);
+        Self { events: events::follow(Arc::clone(&client)), client, findings: Mutex::default() }
+    }
+
+    /// `None` if there is no such call.
+    pub async fn call(&self, name: &str, query: &str) -> Option<anyhow::Result<Value>> {
+        let query: Query = form_urlencoded::parse(query.as_bytes()).into_owned().collect();
+        Some(match name {
+            "overview" => self.overview(&query).await,
+            "findings" => self.findings().await,
+            "logs" => self.logs(&query).await,
+            _ => return None,
+        })
+    }
+
+    async fn overview(&self, query: &Query) -> anyhow::Result<Value> {
+        let text = |key: &str| query.get(key).cloned().unwrap_or_default();
+        // `services=25&services.sort=cpu` asks for the first 25 services by CPU.
+        let page = |list: &str| {
+            let of = |key| text(&format!("{list}.{key}"));
+            Some(Page {
+                limit: query.get(list)?.parse::<u32>().ok()?.min(ROWS_MAX),
+                offset: of("offset").parse().unwrap_or(0),
+                sort: SortKey::from_word(&of("sort")).unwrap_or_default().into(),
+                reverse: of("reverse") == "true",
+                filter: of("filter"),
+            })
+        };
+        let request = OverviewRequest {
+            service_id: text("service"),
+            node_id: text("node"),
+            services: page("services"),
+            nodes: page("nodes"),
+            tasks: page("tasks"),
+            tasks_per_node: TASKS_PER_NODE,
+            points_per_service: POINTS_PER_SERVICE,
+        };
+        let mut document = overview::cluster(&self.client.overview(request).await?);
+        document["Events"] = self.events.borrow().iter().cloned().collect();
+        Ok(document)
+    }
+
+    async fn findings(&self) -> anyhow::Result<Value> {
+        let mut kept = self.findings.lock().await;
+        if let Some((_, findings)) = kept.as_ref().filter(|(at, _)| at.elapsed() < FINDINGS_FOR) {
+            return Ok(findings.clone());
+        }
+        let mut findings = doctor::documents(&self.client).await?;
+        findings.sort_by_key(|finding| finding["State"] == "ok");
+        let all = findings.len();
+        findings.truncate(ROWS_MAX as usize);
+        Ok(kept.insert((Instant::now(), json!({ "Count": all, "Findings": findings }))).1.clone())
+    }
+
+    /// The last lines of the tasks in `tasks=ID,ID`.
+    async fn logs(&self, query: &Query) -> anyhow::Result<Value> {
+        let ids = query.get("tasks").into_iter().flat_map(|ids| ids.split(','));
+        let task_ids: Vec<String> =
+            ids.filter(|id| !id.is_empty()).take(LOG_TASKS).map(str::to_owned).collect();
+        let (mut lines, mut warning) = (Vec::new(), String::new());
+        if !task_ids.is_empty() {
+            let tail = Some((LOG_LINES / task_ids.len()).max(20) as u64);
+            let request = SubscribeLogsRequest {
+                selector: Some(LogSelector { task_ids, ..LogSelector::default() }),
+                options: Some(LogOptions { tail, ..LogOptions::default() }),
+            };
+            let mut pieces = self.client.logs().await?.subscribe(request).await?.into_inner();
+            let deadline = Instant::now() + LOG_TIMEOUT;
+            while let Some(piece) =
+                timeout_at(deadline, pieces.message()).await.unwrap_or(Ok(None))?
+            {
+                lines.extend(piece.messages.iter().map(|it| (it.timestamp_ns, line(it))));
+                // After each piece: a node may send more than it was asked for.
+                lines.sort_by_key(|(time, _)| *time);
+                lines.drain(..lines.len().saturating_sub(LOG_LINES));
+                if !piece.warning.is_empty() {
+                    warning = piece.warning;
+                }
+            }
+        }
+        let lines: Value = lines.into_iter().map(|(_, line)| line).collect();
+        Ok(json!({ "Lines": lines, "Warning": escape::truncated(&warning, LINE_BYTES) }))
+    }
+}
+
+fn line(message: &LogMessage) -> Value {
+    let text = String::from_utf8_lossy(&message.data[..message.data.len().min(LINE_BYTES)]);
+    json!({
+        "Time": rfc3339(message.timestamp_ns),
+        "TaskID": message.context.as_ref().map(|context| &context.task_id),
+        "Stderr": message.stream() == LogStream::Stderr,
+        "Text": text.trim_end_matches(['\r', '\n']),
+    })
+}

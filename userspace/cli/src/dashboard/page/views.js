@@ -1,0 +1,174 @@
+// Each view says what it asks the server for, and draws the response.
+
+import { bar, fan, sparkline } from './charts.js';
+import { h } from './dom.js';
+import * as show from './format.js';
+import * as part from './parts.js';
+
+const { CARDS, ROWS, badge, code, empty, link, panel } = part;
+/** Rows on each side of a service's fan. */
+const ENDS = 8;
+const TONES = { running: 'good', lost: 'bad' };
+
+/** The query for the list that the route sorts and filters. */
+function listed(list, { sort = '', reverse = '', filter = '', offset = 0 }) {
+  return { [list]: ROWS, [`${list}.sort`]: sort, [`${list}.reverse`]: reverse,
+    [`${list}.filter`]: filter, [`${list}.offset`]: offset };
+}
+
+function replicas({ RunningTasks, DesiredTasks, Mode, Update, Autoscale }) {
+  const isShort = RunningTasks < DesiredTasks && !Mode.endsWith('job');
+  const state = Update?.State.replace('_', ' ');
+  return [
+    h('span.count', { class: isShort && (RunningTasks ? 'warn' : 'bad') },
+      `${show.whole(RunningTasks)}/${show.whole(DesiredTasks)}`),
+    Update?.Unfinished && badge(state, state.endsWith('paused') ? 'bad' : 'accent'),
+    Autoscale && badge(`auto ${Autoscale.Min}–${Autoscale.Max}`),
+  ];
+}
+
+function services(route, data) {
+  const name = (it) =>
+    h('span.what', { class: show.hue(it.Name) },
+      h('a.name.swatch', { href: link({ service: it.ID }) }, it.Name),
+      h('span.note', [show.image(it.Image), it.Ports].filter(Boolean).join(' · ')));
+  const trend = (it) => h('span', { class: show.hue(it.Name) }, sparkline(it.History, 'Rate'));
+  if (!data.Counts.Services) {
+    return panel('Services', null, empty('No services yet. Create one: ',
+      code('shoal service create --name web --replicas 3 --publish 8080:80 nginx')));
+  }
+  return panel('Services', [part.pager(route, 'offset', ROWS, data.Matching.Services), part.filter(route, 'services')],
+    data.Services.length
+      ? part.table(route, data.Services, [['Name', '', name], ['Tasks', 'tasks', replicas], ['', 'trend', trend]])
+      : empty('No service matches the filter.'));
+}
+
+function tasks(route, data) {
+  const name = (it) =>
+    h('span.what', h('a.name.swatch', { class: show.hue(it.Service), href: link({ service: it.ServiceID }) }, it.Name),
+      h('span.note', it.Error));
+  const state = (it) => [badge(it.State, TONES[it.State] ?? 'warn'), it.Outdated && badge('old')];
+  const node = (it) => it.NodeID && h('a', { href: link({ node: it.NodeID }) }, it.Node);
+  return panel('Tasks', [part.pager(route, 'offset', ROWS, data.Matching.Tasks), part.filter(route, 'tasks')],
+    data.Tasks.length
+      ? part.table(route, data.Tasks, [['Name', '', name], ['State', 'tasks', state], ['Node', 'trend', node]])
+      : empty(route.filter ? 'No task matches the filter.' : 'No tasks.'));
+}
+
+function traffic(service, data) {
+  const ingress = data.Nodes.filter((it) => it.IngressPackets > 0);
+  const sources = ingress.map((it) => ({ key: it.ID, name: it.Name, weight: it.IngressPackets,
+    figure: show.bits(it.IngressBytes), note: `${show.count(it.IngressPackets)} packets/s` }));
+  if (!sources.length) {
+    sources.push(service.Ports ? { name: service.Ports, note: 'no traffic now' }
+      : { name: 'Overlay networks', note: 'no published port', weight: service.Usage?.Rate });
+  }
+  const sinks = data.Tasks.slice(0, ENDS).map(({ ID, Name, Node, State, Usage, Outdated }) => ({
+    key: ID, name: Name, figure: show.rate(Usage?.Rate),
+    note: [Node, State !== 'running' && State, Outdated && 'old'].filter(Boolean).join(' · '),
+    // Long connections have bytes and no rate.
+    weight: Usage && (service.Usage?.Rate ? Usage.Rate + Usage.Refused : Usage.ReceivedBytes + Usage.SentBytes),
+    tone: State === 'lost' || Usage?.Failures > 0 ? 'bad' : Outdated && 'old',
+  }));
+  const isCut = ingress.length === ENDS || data.Matching.Tasks > ENDS;
+  return panel('Traffic', h('span.note', isCut ? `The ${ENDS} busiest ingress nodes, and the first ${ENDS} tasks of the table`
+    : 'From ingress nodes to tasks'), fan(sources, service, sinks));
+}
+
+function update(service, data) {
+  const { Message, OutdatedTasks: old } = service.Update;
+  const [fresh, all] = [Math.max(0, service.RunningTasks - old), Math.max(service.RunningTasks, service.DesiredTasks)];
+  const side = (title, image, running, isOld) =>
+    h('div', h('h3', title, h('span.note', `${show.whole(running)} running`)), code(show.image(image)),
+      h('div.chips', { class: isOld && 'old' },
+        data.Tasks.filter((it) => it.Outdated === isOld).map((it) => part.chip(it, false))));
+  return panel('Update', h('span.note', Message),
+    h('div.update', { class: show.hue(service.Name) },
+      bar([[old / all, 'old'], [fresh / all, 'new']]),
+      side('Old', service.PreviousImage, old, true), side('New', service.Image, fresh, false)));
+}
+
+function details({ Usage, Autoscale, Labels, Mode }) {
+  const last = Autoscale?.LastScaling;
+  const rows = [
+    ['Mode', Mode],
+    ['Refused', show.rate(Usage?.Refused)],
+    ['Reset by tasks', show.rate(Usage?.TaskResets)],
+    ['Reset by clients', show.rate(Usage?.ClientResets)],
+    ['Retransmitted', show.percent(Usage?.RetransmitRatio)],
+    Autoscale && ['Scales on', Autoscale.Targets.join(', ')],
+    last && ['Last scaled', `${show.clock(last.Time)}, ${last.From} → ${last.To}: ${last.Reason}`],
+    ...Object.entries(Labels).map(([key, value]) => [code(key), value]),
+  ];
+  return panel('Details', null, h('dl.details', rows.filter(Boolean).map(([key, value]) => [h('dt', key), h('dd', value)])));
+}
+
+function gone(noun) {
+  return h('div.notice', h('h1', `There is no such ${noun}`),
+    h('p', 'It may have been removed. ', h('a', { href: '#' }, 'Go to the overview.')));
+}
+
+const overview = {
+  query: (route) => ({ ...listed('services', route), nodes: CARDS, 'nodes.offset': route.nodes ?? 0 }),
+  draw: (route, data) => [
+    part.tiles(data.Usage, data.History),
+    services(route, data),
+    panel('Nodes', part.pager(route, 'nodes', CARDS, data.Matching.Nodes), h('div.nodes', data.Nodes.map(part.nodeCard))),
+    h('div.pair',
+      panel('Events', h('a', { href: link({ view: 'events' }) }, 'All events'), part.events(data.Events.slice(0, 5))),
+      panel('Dropped packets', null, part.drops(data.Drops))),
+  ],
+};
+
+const service = {
+  query: (route) => ({ service: route.service, services: 1, nodes: ENDS, 'nodes.sort': 'ingress', ...listed('tasks', route) }),
+  extra: (data) => `logs?tasks=${data.Tasks.filter((it) => it.NodeID && it.State !== 'lost').map((it) => it.ID)}`,
+  draw(route, data, logs) {
+    const [it] = data.Services;
+    if (!it) return gone('service');
+    const concerns = ({ Actor }) => Actor.ID === it.ID || Object.values(Actor.Attributes).includes(it.ID);
+    return [
+      h('div.title', h('h1.swatch', { class: show.hue(it.Name) }, it.Name), replicas(it),
+        h('span.note', [show.image(it.Image), it.Ports].filter(Boolean).join(' · '))),
+      part.tiles(data.Usage, data.History),
+      it.Update?.Unfinished && update(it, data),
+      traffic(it, data),
+      tasks(route, data),
+      h('div.pair', details(it), panel('Events', null, part.events(data.Events.filter(concerns).slice(0, 6)))),
+      panel('Logs', null, part.logs(logs, data.Tasks)),
+    ];
+  },
+};
+
+const node = {
+  query: (route) => ({ node: route.node, nodes: 1, ...listed('tasks', route) }),
+  draw(route, data) {
+    const [it] = data.Nodes;
+    if (!it) return gone('node');
+    return [
+      h('div.title', h('h1', it.Name),
+        h('span.note', `${show.plural(it.CPUs, 'CPU')} · ${show.bytes(it.MemoryBytes)} · ${it.ID}`)),
+      h('div.pair', part.nodeCard(it), panel('Dropped packets', null, part.drops(data.Drops))),
+      tasks(route, data),
+    ];
+  },
+};
+
+const events = {
+  query: () => ({}),
+  draw: (_, data) => panel('Events', null, part.events(data.Events)),
+};
+
+const health = {
+  query: () => ({}),
+  extra: () => 'findings',
+  draw: (_, data, findings) => h('div.pair',
+    panel('Findings', code('shoal network doctor'), part.findings(findings)),
+    panel('Dropped packets', null, part.drops(data.Drops))),
+};
+
+export const TABS = new Map([['overview', overview], ['events', events], ['health', health]]);
+
+export function viewOf(route) {
+  return route.service ? service : route.node ? node : TABS.get(route.view) ?? overview;
+}

@@ -1,0 +1,38 @@
+//! One connection event as a line, and as JSON.
+
+use chrono::DateTime;
+use serde_json::{Value, json};
+use shoal_api::FlowEvent;
+
+use crate::human::{go_duration, rfc3339};
+
+pub const HEADER: &str = "TIME (UTC)    EVENT         CLIENT                 DESTINATION            \
+                          INGRESS     TASK              NODE        HANDSHAKE\n";
+
+/// * `node` - the name of the task's node.
+pub fn text(event: &FlowEvent, node: &str) -> String {
+    let FlowEvent { time_ns, event, task, client, destination, ingress_node, handshake_ns, .. } =
+        event;
+    let time = DateTime::from_timestamp_nanos(time_ns.cast_signed()).format("%H:%M:%S%.3f");
+    let ingress = if ingress_node.is_empty() { "-" } else { ingress_node };
+    let handshake = if *handshake_ns == 0 { String::new() } else { go_duration(*handshake_ns) };
+    let line = format!(
+        "{time}  {event:<12}  {client:<21}  {destination:<21}  {ingress:<10}  {task:<16}  {node:<10}  {handshake}"
+    );
+    line.trim_end().to_owned()
+}
+
+pub fn json(event: &FlowEvent, node: &str) -> Value {
+    json!({
+        "Time": rfc3339(event.time_ns),
+        "Event": event.event,
+        "Client": event.client,
+        "Destination": event.destination,
+        "IngressNode": event.ingress_node,
+        "Service": event.service,
+        "Task": event.task,
+        "TaskID": event.task_id,
+        "Node": node,
+        "HandshakeSeconds": (event.handshake_ns != 0).then(|| event.handshake_ns as f64 / 1e9),
+    })
+}

@@ -1,0 +1,17 @@
+//! `shoal metrics`.
+
+use shoal_api::MetricsRequest;
+
+use crate::client::{Client, needs_upgrade};
+use crate::say;
+
+/// Prints this node's metrics.
+///
+/// # Errors
+/// What the daemon answered.
+pub async fn run(client: &Client) -> anyhow::Result<()> {
+    let mut local = client.local().await?.max_decoding_message_size(usize::MAX);
+    let scrape = local.metrics(MetricsRequest {}).await.map_err(needs_upgrade)?.into_inner();
+    say(&shoal_metrics::classic(&scrape.text));
+    Ok(())
+}

@@ -1,0 +1,180 @@
+//! The [`Meter`] of the pinned maps: connection counters, occupancy and the flow log.
+
+use std::collections::{BTreeMap, HashMap as StdHashMap, HashSet};
+use std::fmt;
+use std::os::fd::AsFd as _;
+use std::path::Path;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use aya::maps::{Array, HashMap, IterableMap as _, MapData, PerCpuArray, PerCpuHashMap, RingBuf};
+use parking_lot::Mutex;
+use shoal_datapath::abi::{
+    Config, Connections, Counter, ENDPOINTS_MAX, Endpoint, EndpointKey, FLOW_LOG_BYTES,
+    FlowLogState, FlowRecord, SNAT_PORT_MIN, SnatEntry, SnatKey, TaskKey, maps,
+};
+use shoal_datapath::{Reason, holds_port};
+use shoal_routing::meter::{Fill, Meter, Occupancy};
+use tracing::debug;
+
+use crate::error::Error;
+use crate::flow_table::FlowTable;
+use crate::maps::{failed, io_failed, open, remove, sum};
+use crate::sys;
+
+/// For how many seconds one call of [`Meter::log_flows`] keeps the log on.
+const LEASE: u32 = 5;
+
+/// The maps, open.
+pub(crate) struct MapMeter {
+    connections: PerCpuHashMap<MapData, TaskKey, Connections>,
+    services: PerCpuArray<MapData, Counter>,
+    reasons: PerCpuArray<MapData, Counter>,
+    config: Array<MapData, Config>,
+    endpoints: HashMap<MapData, EndpointKey, Endpoint>,
+    flows: FlowTable,
+    /// The answered flows, then the others.
+    snat: [HashMap<MapData, SnatKey, SnatEntry>; 2],
+    log: Mutex<FlowLog>,
+}
+
+struct FlowLog {
+    records: RingBuf<MapData>,
+    tasks: HashMap<MapData, TaskKey, u32>,
+    state: Array<MapData, FlowLogState>,
+    /// [`FlowLogState::lost`] when records were last taken.
+    lost: u32,
+}
+
+impl MapMeter {
+    /// Opens the maps that are pinned in `dir`.
+    pub(crate) fn open(dir: &Path) -> Result<Self, Error> {
+        macro_rules! map {
+            ($name:ident) => {
+                open(&dir.join(maps::$name), maps::$name)?
+            };
+        }
+        let (records, tasks, state) = (map!(FLOW_LOG), map!(LOGGED), map!(FLOW_LOG_STATE));
+        Ok(Self {
+            connections: map!(CONNECTIONS),
+            services: map!(SERVICES),
+            reasons: map!(COUNTERS),
+            config: map!(CONFIG),
+            endpoints: map!(ENDPOINTS),
+            flows: FlowTable::open(dir)?,
+            snat: [map!(SNAT), map!(SNAT_UNANSWERED)],
+            log: Mutex::new(FlowLog { records, tasks, state, lost: 0 }),
+        })
+    }
+
+    fn walk(&self) -> Result<Occupancy, Error> {
+        let (now, mut holding) = (uptime_seconds(), HashSet::new());
+        let mut answered = 0;
+        for (at, map) in self.snat.iter().enumerate() {
+            sys::walk_hash::<SnatKey, SnatEntry>(map.map().fd().as_fd(), |keys, entries| {
+                // A flow that was answered leaves its first entry behind, out of date.
+                let is_current = |entry: &SnatEntry| at == 0 || entry.answered == 0;
+                let all = keys.iter().zip(entries).filter(|(_, entry)| is_current(entry));
+                holding
+                    .extend(all.filter(|(key, it)| holds_port(key, it, now)).map(|(key, _)| *key));
+            })
+            .map_err(io_failed(maps::SNAT))?;
+            if at == 0 {
+                answered = holding.len();
+            }
+        }
+        let mut by_destination = StdHashMap::<SnatKey, u64>::new();
+        for key in holding {
+            *by_destination.entry(SnatKey { port: 0, ..key }).or_default() += 1;
+        }
+        let [_, spare_ports] = self.config.get(&0, 0).map_err(failed(maps::CONFIG))?.spare_ports;
+        let snat_max = self.snat[0].map().info().map_err(failed(maps::SNAT))?.max_entries();
+        let fill =
+            |used: usize, capacity: u32| Fill { used: used as u64, capacity: capacity.into() };
+        Ok(Occupancy {
+            flows: fill(self.flows.open_flows()?, self.flows.capacity()),
+            snat: fill(answered, snat_max),
+            endpoints: fill(
+                self.endpoints.keys().take(ENDPOINTS_MAX as usize).count(),
+                ENDPOINTS_MAX,
+            ),
+            snat_ports: Fill {
+                used: by_destination.into_values().max().unwrap_or(0),
+                capacity: u64::from(u16::MAX - SNAT_PORT_MIN) + 1 + u64::from(spare_ports),
+            },
+        })
+    }
+}
+
+impl Meter for MapMeter {
+    fn connections(&self, task: TaskKey) -> Option<Connections> {
+        let mut all = Connections::default();
+        for of_cpu in self.connections.get(&task, 0).ok()?.iter() {
+            let sums = all.events.iter_mut().chain(&mut all.handshakes);
+            sums.zip(of_cpu.events.iter().chain(&of_cpu.handshakes))
+                .for_each(|(sum, it)| *sum += it);
+            all.handshake_micros += of_cpu.handshake_micros;
+        }
+        Some(all)
+    }
+
+    fn ingress(&self, ring: u16) -> Option<Counter> {
+        let (packets, bytes) = sum(&self.services, ring.into(), maps::SERVICES).ok()?;
+        Some(Counter { packets, bytes })
+    }
+
+    fn reason(&self, reason: Reason) -> Option<Counter> {
+        let (packets, bytes) = sum(&self.reasons, reason.index(), maps::COUNTERS).ok()?;
+        Some(Counter { packets, bytes })
+    }
+
+    fn occupancy(&self) -> Option<Occupancy> {
+        self.walk().inspect_err(|error| debug!(%error, "the maps cannot be walked")).ok()
+    }
+
+    fn log_flows(&self, tasks: &BTreeMap<TaskKey, u32>) -> Result<(), String> {
+        self.log.lock().follow(tasks).map_err(|error| error.to_string())
+    }
+
+    fn take_flows(&self) -> (Vec<FlowRecord>, u64) {
+        let mut log = self.log.lock();
+        let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
+        let boot = u64::try_from(wall).unwrap_or_default().saturating_sub(sys::uptime_ns());
+        let mut records = Vec::new();
+        // No more than the buffer holds: programs may write as fast as this reads.
+        for _ in 0..FLOW_LOG_BYTES as usize / size_of::<FlowRecord>() {
+            let Some(item) = log.records.next() else { break };
+            let record = FlowRecord::from_bytes(&item);
+            records.extend(record.map(|it| FlowRecord { time_ns: boot + it.time_ns, ..it }));
+        }
+        let lost = log.state.get(&0, 0).map_or(log.lost, |state| state.lost);
+        // A renewal of the lease may have put back a count that is a moment old.
+        let new = lost.wrapping_sub(std::mem::replace(&mut log.lost, lost)).cast_signed();
+        (records, new.try_into().unwrap_or(0))
+    }
+}
+
+impl FlowLog {
+    fn follow(&mut self, wanted: &BTreeMap<TaskKey, u32>) -> Result<(), Error> {
+        let held: BTreeMap<TaskKey, u32> = self.tasks.iter().filter_map(Result::ok).collect();
+        for task in held.keys().filter(|task| !wanted.contains_key(task)) {
+            remove(&mut self.tasks, task, maps::LOGGED)?;
+        }
+        for (task, events) in wanted.iter().filter(|(task, it)| held.get(task) != Some(it)) {
+            self.tasks.insert(task, events, 0).map_err(failed(maps::LOGGED))?;
+        }
+        let state = self.state.get(&0, 0).map_err(failed(maps::FLOW_LOG_STATE))?;
+        let until = if wanted.is_empty() { 0 } else { uptime_seconds() + LEASE };
+        self.state.set(0, FlowLogState { until, ..state }, 0).map_err(failed(maps::FLOW_LOG_STATE))
+    }
+}
+
+impl fmt::Debug for MapMeter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("MapMeter")
+    }
+}
+
+/// The clock of the programs.
+fn uptime_seconds() -> u32 {
+    u32::try_from(sys::uptime_ns() / 1_000_000_000).unwrap_or(u32::MAX)
+}
