@@ -28,6 +28,10 @@ const OTHER_PORTS_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The same for a task that runs without listening.
 const LATE_POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// After this time the tables are read though the number of sockets is the same, since one may have
+/// taken another's place; and the same for a task that runs without listening.
+const UNCHANGED_FOR: Duration = Duration::from_secs(3);
+const LATE_UNCHANGED_FOR: Duration = Duration::from_secs(30);
 /// Ports of the task that are named in place of the missing one.
 const NAMED: usize = 5;
 
@@ -78,17 +82,33 @@ pub(crate) async fn wait(pid: u32, ports: &[PortConfig]) -> Option<Missing> {
     let started = Instant::now();
     let mut period = POLL_INTERVAL;
     loop {
+        let before = socket_counts(pid);
         let missing: Vec<_> = ports.iter().filter(|port| !listens(pid, port)).collect();
         if missing.is_empty() {
             return None;
         }
-        if started.elapsed() >= listen_timeout(ports, &missing) {
+        let deadline = started + listen_timeout(ports, &missing);
+        if Instant::now() >= deadline {
             let port = missing.into_iter().find(is_tcp)?.target_port;
             return Some(Missing { port, others: listeners(pid) });
         }
-        sleep(period).await;
-        period = (period * 5 / 4).min(POLL_INTERVAL * 40);
+        let until = deadline.min(Instant::now() + UNCHANGED_FOR);
+        loop {
+            sleep(period).await;
+            period = (period * 5 / 4).min(POLL_INTERVAL * 40);
+            if Instant::now() >= until || socket_counts(pid) != before {
+                break;
+            }
+        }
     }
+}
+
+/// How many TCP and UDP sockets the process's network namespace has. Unlike its TCP table, for
+/// which the kernel walks the whole host's for milliseconds, this is cheap to read.
+fn socket_counts(pid: u32) -> Vec<String> {
+    let text = read(pid, "sockstat") + &read(pid, "sockstat6");
+    let counts = text.lines().filter_map(|line| line.split_once(": inuse ")?.1.split(' ').next());
+    counts.map(str::to_owned).collect()
 }
 
 /// * `missing` - those of the published ports on which nobody listens.
@@ -104,8 +124,15 @@ fn is_tcp(port: &&PortConfig) -> bool {
 
 /// Returns once a task that ran without it listens on all its TCP ports.
 pub(crate) async fn later(pid: u32, ports: &[PortConfig]) {
-    while !ports.iter().filter(is_tcp).all(|port| listens(pid, port)) {
+    loop {
+        let (before, until) = (socket_counts(pid), Instant::now() + LATE_UNCHANGED_FOR);
+        if ports.iter().filter(is_tcp).all(|port| listens(pid, port)) {
+            return;
+        }
         sleep(LATE_POLL_INTERVAL).await;
+        while Instant::now() < until && socket_counts(pid) == before {
+            sleep(LATE_POLL_INTERVAL).await;
+        }
     }
 }
 
