@@ -71,8 +71,8 @@ struct Load {
 struct Need {
     replicas: u64,
     target: ScaleTarget,
-    /// Over all tasks, in the target's unit.
-    total: f64,
+    /// The mean of the tasks that have reported, in the target's unit.
+    each: f64,
     /// Some task's load is not known.
     is_partial: bool,
 }
@@ -177,6 +177,9 @@ impl Scaled {
             true => highest.replicas.max(replicas),
             false => highest.replicas,
         });
+        // A new leader knows the last step of the one before.
+        let last = service.last_scaling.as_ref().filter(|_| self.since.is_none());
+        self.replicas.extend(last.map(|it| (Timestamp(it.at_ns), it.from)));
         let ceiling = self.ceiling(replicas, now);
         let floor = self.floor(needed, policy.scale_down_delay(), now);
         let to = match needed > replicas {
@@ -184,7 +187,7 @@ impl Scaled {
             true => needed.min(ceiling).max(replicas),
             false => floor.unwrap_or(replicas).min(replicas),
         };
-        let reason = || highest.describe(replicas);
+        let reason = || highest.describe();
         (to != replicas).then(|| Scaling {
             at_ns: now.nanos(),
             from: replicas,
@@ -223,7 +226,7 @@ impl Scaled {
         Need {
             replicas: if is_near { present } else { rounded },
             target,
-            total,
+            each: total / known.len().max(1) as f64,
             is_partial: known.is_empty() || known.len() as u64 + pending < present,
         }
     }
@@ -246,10 +249,10 @@ impl Scaled {
 
 impl Need {
     /// `rate 812.5/s per task, target 500/s`.
-    fn describe(&self, replicas: u64) -> String {
+    fn describe(&self) -> String {
         let (signal, target) = (self.target.signal(), self.target.value);
         let (name, unit) = (signal.word(), signal.unit());
-        let each = (10.0 * self.total / replicas.max(1) as f64).round() / 10.0;
+        let each = (10.0 * self.each).round() / 10.0;
         format!("{name} {each}{unit} per task, target {target}{unit}")
     }
 }

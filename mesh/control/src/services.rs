@@ -105,17 +105,30 @@ pub(crate) fn update(
     let old = service.spec.clone().unwrap_or_default();
     let stands = stands_for(&old, &spec);
     let id = service.id.clone();
+    // New bounds neither resume a paused update nor take the place of what it would roll back to.
+    let is_aside = !request.rollback
+        && service.update_status.as_ref().is_some_and(|it| it.state().is_unfinished())
+        && changes_only_autoscaling(&old, &spec);
+    let (update_status, previous_spec) = match is_aside {
+        true => (service.update_status.clone(), service.previous_spec.clone()),
+        false => (update_status(draft, &service, &spec, request.rollback), Some(old)),
+    };
     draft.put(Service {
         spec_version: if stands { service.spec_version } else { service.spec_version + 1 },
-        update_status: update_status(draft, &service, &spec, request.rollback),
+        update_status,
         job_status: job_status(draft, Some(&service), &spec, request.rollback),
-        previous_spec: Some(old),
+        previous_spec,
         spec: Some(spec),
         ports,
         virtual_ips,
         ..service
     });
     Ok(WriteAnswer::Service(id))
+}
+
+fn changes_only_autoscaling(old: &ServiceSpec, new: &ServiceSpec) -> bool {
+    let ServiceSpec { autoscale, replicas, labels, .. } = old.clone();
+    autoscale != new.autoscale && *old == ServiceSpec { autoscale, replicas, labels, ..new.clone() }
 }
 
 /// Restores the registry's login. Users are never shown it, so an edited spec comes back with an

@@ -1,6 +1,7 @@
 //! `demo --dashboard`: three services under a load that rises and falls, until Ctrl-C.
 
-use std::net::SocketAddr;
+use std::collections::VecDeque;
+use std::net::{SocketAddr, TcpStream};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -21,6 +22,8 @@ const SERVICES: [(&str, u16, &str, f64, u32); 3] = [
     ("api", 8081, "--replicas 4 --update-delay 10s", 70.0, 2_000),
     ("assets", 8082, "--mode global", 25.0, 400_000),
 ];
+/// For how long a client keeps its connection.
+const KEEP_ALIVE: Duration = Duration::from_secs(1);
 /// From one peak of the load to the next.
 const WAVE: Duration = Duration::from_secs(300);
 
@@ -57,11 +60,15 @@ pub fn show(lab: &Lab) -> Result<ExitCode> {
 /// Asks the targets in turn, at a rate that swings by half around its mean.
 fn load(targets: &[SocketAddr], mean: f64, bytes: u32, phase: f64) {
     let (begun, path) = (Instant::now(), format!("/bytes/{bytes}"));
-    let mut next = begun;
+    let (mut next, mut idle) = (begun, VecDeque::new());
     for target in targets.iter().cycle() {
         std::thread::sleep(next.saturating_duration_since(Instant::now()));
         // The dashboard shows what fails.
-        let _ = http::get(*target, &path, TIMEOUT);
+        if let Ok(mut stream) = TcpStream::connect_timeout(target, TIMEOUT) {
+            let _ = http::get_on(&mut stream, &path, TIMEOUT, true);
+            idle.push_back((next, stream));
+        }
+        idle.retain(|(since, _)| since.elapsed() < KEEP_ALIVE);
         let angle = std::f64::consts::TAU * begun.elapsed().div_duration_f64(WAVE) + phase;
         let pause = Duration::from_secs_f64(1.0 / (mean * (1.0 + angle.sin() / 2.0)));
         next = (next + pause).max(Instant::now());

@@ -33,6 +33,14 @@ impl Scaled {
         Self { bed, dice: IdSource::seeded(seed), noise, silent: None }
     }
 
+    fn change_leader(&mut self) {
+        let bed = &mut self.bed;
+        bed.control = Control::new(&bed.store, IdSource::seeded(9), bed.now, &BTreeMap::new());
+        for node in ["n1", "n2", "n3"] {
+            bed.upgrade(node);
+        }
+    }
+
     fn replicas(&self) -> u64 {
         self.bed.service("web").replicas()
     }
@@ -115,10 +123,16 @@ fn a_new_leader_watches_for_the_whole_delay_before_it_scales_down() {
     let mut web = Scaled::new(0, 0.0);
     web.carry(400.0, MINUTE);
     assert_eq!(web.carry(0.0, 4 * MINUTE), []);
-    let bed = &mut web.bed;
-    bed.control = Control::new(&bed.store, IdSource::seeded(9), bed.now, &BTreeMap::new());
-    ["n1", "n2", "n3"].into_iter().for_each(|node| bed.upgrade(node));
+    web.change_leader();
     assert_eq!(web.carry(0.0, 6 * MINUTE), [(315, 2)]);
+}
+
+#[test]
+fn a_new_leader_does_not_double_twice_within_a_minute() {
+    let mut web = Scaled::new(0, 0.0);
+    assert_eq!(web.carry(9_000.0, 15), [(15, 4)]);
+    web.change_leader();
+    assert_eq!(web.carry(9_000.0, MINUTE), [(60, 8)]);
 }
 
 #[test]
@@ -153,4 +167,19 @@ fn an_update_keeps_the_chosen_replicas_and_holds_them_until_it_ends() {
     }
     web.carry(800.0, MINUTE);
     assert_eq!(web.replicas(), 8);
+}
+
+#[test]
+fn new_bounds_leave_a_paused_update_paused_and_its_rollback_intact() {
+    let mut web = Scaled::new(0, 0.0);
+    web.carry(200.0, REPORT);
+    let (bed, good) = (&mut web.bed, Scaled::new(0, 0.0).bed.service("web").spec);
+    bed.update("web", |spec| spec.task.as_mut().unwrap().force_update += 1).unwrap();
+    let new = bed.live("web").into_iter().find(|task| task.state() != TaskState::Running).unwrap();
+    bed.report(&new, TaskState::Rejected);
+    let paused = bed.service("web").update_status.unwrap();
+    assert_eq!(paused.state(), shoal_api::UpdateState::Paused);
+    bed.update("web", |spec| spec.autoscale.as_mut().unwrap().max_replicas = 30).unwrap();
+    let service = bed.service("web");
+    assert_eq!((service.update_status, service.previous_spec), (Some(paused), good));
 }

@@ -120,7 +120,7 @@ fn flows_shows_the_connections_of_all_nodes_that_pass_its_filters() {
         let mut shoal = cluster.lab.command("n1", "shoal");
         shoal.args(["flows", "--format", "json"]).args(filter);
         let flows = cluster.must(cluster.lab.background("n1", &mut shoal));
-        cluster.must(flows.line_with("Watching 2 of 2 nodes"));
+        cluster.must(flows.line_with("Watching 2 of 2 ready nodes"));
         move || serde_json::from_str::<Value>(&cluster.must(flows.line_with("{"))).unwrap()
     };
     drop(open(cluster, 4));

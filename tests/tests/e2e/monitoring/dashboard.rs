@@ -125,6 +125,8 @@ fn the_page_opens_within_two_seconds_with_100_000_tasks() {
     });
     let ((_dashboard, url), browser) =
         (serve(cluster), &cluster.must(Browser::start(&cluster.lab)));
+    // Chromium's own start ends with its first request.
+    cluster.must(browser.open(&url.replace('#', "icon.svg#")));
     let begun = Instant::now();
     cluster.must(browser.open(&url));
     sees(cluster, browser, "td .name", |it| it.len() == 10);

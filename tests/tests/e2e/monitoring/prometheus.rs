@@ -123,7 +123,7 @@ fn prometheus_finds_all_nodes_and_each_fault_raises_its_alert() {
     });
 
     cluster.must(cluster.lab.cut("n4").and_then(|()| cluster.lab.kill_host("n4")));
-    cluster.shoal(&["service", "update", "--detach", "--args", "false", "worker"]);
+    cluster.shoal(&["service", "update", "-d", "--update-monitor=30s", "--args=false", "worker"]);
     let (to, stop) = (SocketAddr::new(cluster.lab.addr("n1").into(), 8080), AtomicBool::new(false));
     std::thread::scope(|scope| {
         scope.spawn(|| cluster.must(cluster.lab.inside(CLIENT, || fill_flows(to, &stop))));

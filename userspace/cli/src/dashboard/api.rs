@@ -89,7 +89,7 @@ impl Api {
             return Ok(findings.clone());
         }
         let mut findings = doctor::documents(&self.client).await?;
-        findings.sort_by_key(|finding| finding["State"] == "ok");
+        findings.sort_by_cached_key(|it| (it["State"] == "ok", it["Node"].to_string()));
         let all = findings.len();
         findings.truncate(ROWS_MAX as usize);
         Ok(kept.insert((Instant::now(), json!({ "Count": all, "Findings": findings }))).1.clone())

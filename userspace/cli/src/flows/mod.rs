@@ -97,7 +97,7 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
         if awaited.take_if(|awaited| awaited.is_empty()).is_some() {
             ensure!(names.is_empty() || failed.len() < names.len(), "no node logs its flows");
             eprintln!(
-                "Watching {} of {} nodes. Press Ctrl-C to stop.",
+                "Watching {} of {} ready nodes. Press Ctrl-C to stop.",
                 names.len() - failed.len().min(names.len()),
                 names.len()
             );
@@ -173,6 +173,12 @@ impl Selection {
         }
         for word in &args.node {
             selection.nodes.push(resolve(word, &nodes)?.id.clone());
+        }
+        let wanted =
+            nodes.iter().filter(|it| args.node.is_empty() || selection.nodes.contains(&it.id));
+        for node in wanted.filter(|node| node.state() != NodeState::Ready) {
+            let name = escape::terminal(node.hostname());
+            eprintln!("{name}: its connections are not shown until it is ready");
         }
         Ok(selection)
     }

@@ -171,7 +171,12 @@ fn service(service: &ServiceOverview) -> Row {
         .filter(|it| *it != UpdateState::Completed);
     let bounds =
         service.autoscale.as_ref().map(|it| format!("autoscaled {}-{}", it.min(), it.max_replicas));
-    let note = update.and_then(UpdateState::word).map(str::to_owned).or(bounds);
+    let note = match (update, bounds) {
+        (Some(state), Some(_)) if state.is_unfinished() => {
+            state.word().map(|word| format!("{word}, not autoscaled meanwhile"))
+        }
+        (update, bounds) => bounds.or_else(|| update?.word().map(str::to_owned)),
+    };
     let ingress = known(service.ingress.as_ref().map(|it| it.packets), number);
     let cells = [service.name.clone(), format!("{running}/{desired}")].into_iter();
     let cells = cells.chain(figures(service.usage)).chain([ingress, note.unwrap_or_default()]);

@@ -9,7 +9,7 @@ const PERIOD_MS = 2000;
 const TIMEOUT_MS = 15000;
 
 /** `data` and `extra` are of `subject`; `failure` is why the last request failed. */
-const state = { route: {}, subject: null, data: null, extra: null, counts: null, failure: null };
+const state = { route: {}, subject: null, data: null, extra: null, wasLive: false, failure: null };
 let [polling, isAskingExtra] = [new AbortController(), false];
 
 async function ask(call, signal) {
@@ -45,16 +45,17 @@ function summary({ Nodes, ReadyNodes, ReportingNodes, Services, DegradedServices
 }
 
 function draw() {
-  const { route, data, extra, counts, failure } = state;
+  const { route, data, extra, failure } = state;
   const view = viewOf(route);
   const tab = ([name, it]) =>
     h('a', { href: link({ view: name }), 'aria-current': it === view && 'page' }, name);
-  const [tone, word] = failure ? ['bad', 'offline'] : counts ? ['good', 'live'] : ['warn', 'connecting'];
+  const [tone, word] = failure ? ['bad', 'offline'] : state.wasLive ? ['good', 'live'] : ['warn', 'connecting'];
   render(document.getElementById('app'), h('div', { id: 'app' },
     h('header.top',
       h('a.brand', { href: '#' }, h('img', { src: 'icon.svg', alt: '' }), 'Shoal'),
       h('nav', { 'aria-label': 'Views' }, [...TABS].map(tab)),
-      h('p.summary', counts && summary(counts)),
+      // The counts are those of what the view asks for.
+      h('p.summary', data && !route.service && !route.node && summary(data.Counts)),
       h('span.status', { role: 'status' }, h('span.dot', { class: tone }), word)),
     failure && trouble(failure),
     h('main', { class: failure && 'stale', 'data-key': state.subject, tabindex: -1 },
@@ -81,7 +82,7 @@ async function poll() {
   const view = viewOf(state.route);
   try {
     const data = await ask(`overview?${new URLSearchParams(view.query(state.route))}`, signal);
-    Object.assign(state, { data, counts: data.Counts, failure: null });
+    Object.assign(state, { data, wasLive: true, failure: null });
     askExtra(view.extra?.(data));
   } catch (failure) {
     if (signal.aborted) return;
@@ -103,7 +104,7 @@ function navigate() {
   if (isNew) Object.assign(state, { subject, data: null, extra: null });
   state.route = route;
   draw();
-  if (isNew && state.counts) document.querySelector('main').focus({ preventScroll: true });
+  if (isNew && state.wasLive) document.querySelector('main').focus({ preventScroll: true });
   poll();
 }
 

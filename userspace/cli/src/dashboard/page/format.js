@@ -17,7 +17,7 @@ export const bytes = known((value) => scaled(value, 1024, [' B', ' KiB', ' MiB',
 export const bits = known((value) =>
   scaled(Math.round(value * 8), 1000, [' bit/s', ' kbit/s', ' Mbit/s', ' Gbit/s', ' Tbit/s']));
 export const time = known((value) => scaled(Math.round(value * 1e6), 1000, [' µs', ' ms', ' s']));
-export const percent = known((value) => `${(value * 100).toFixed(value > 0 && value < 0.1 ? 1 : 0)} %`);
+export const percent = known((value) => `${(value * 100).toFixed(value >= 0.0005 && value < 0.1 ? 1 : 0)} %`);
 export const cores = known((value) => value.toFixed(value < 10 ? 2 : 0));
 export const whole = known((value) => value.toLocaleString('en'));
 export const plural = (value, noun) => `${whole(value)} ${noun}${value === 1 ? '' : 's'}`;
@@ -26,11 +26,19 @@ export const clock = (date) => new Date(date).toLocaleTimeString([], { hour12: f
 /** An image without its digest. */
 export const image = (reference) => reference.replace(/@sha256:.*/, '');
 
+/** A service's image and ports. */
+export const about = ({ Image, Ports }) => [image(Image), Ports.replaceAll('->', '→')].filter(Boolean).join(' · ');
+
+/** A name with a node's ID in it, as global tasks have, with that ID shortened. */
+export const name = (text) => text.replace(/(\.[a-z0-9]{6})[a-z0-9]{19}\b/, '$1');
+
 /** A line of output without the escape sequences that colour it in a terminal. */
 export const plain = (text) => text.replace(/\x1b\[[0-9;?]*[A-Za-z]/g, '');
 
-/** The class that gives a name its colour. */
+const hues = new Map();
+
+/** The class that gives a service its colour: the next of eight, so that neighbours differ. */
 export function hue(name) {
-  const hash = [...name].reduce((sum, it) => (sum * 31 + it.codePointAt(0)) % 9973, 7);
-  return `hue-${hash % 8}`;
+  if (!hues.has(name)) hues.set(name, `hue-${hues.size % 8}`);
+  return hues.get(name);
 }

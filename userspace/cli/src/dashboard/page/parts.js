@@ -82,13 +82,11 @@ export function filter(route, noun) {
 }
 
 export function chip(task, isMoving = true) {
-  // A global task is named after its node.
-  const name = task.Name.replace(/\.[a-z0-9]{20,}$/, '');
   const isLive = !['stopping', 'lost'].includes(task.State);
   const about = [task.Name, task.State, task.Outdated && 'old version', task.Error].filter(Boolean);
   return h('a.chip', { class: `${show.hue(task.Service)} ${task.State}`, title: about.join(', '),
     href: link({ service: task.ServiceID }), 'data-key': task.ID, 'data-slot': isMoving && isLive && task.Name },
-  name, task.State !== 'running' && h('small', task.State));
+  task.Name, task.State !== 'running' && h('small', task.State));
 }
 
 export function nodeCard(node) {
@@ -123,7 +121,7 @@ export function drops(list) {
 }
 
 /** An event's attributes in words: `replicas 2 → 4`. */
-function changes({ name, ...attributes }) {
+function changes({ name, service, ...attributes }) {
   const words = ([key, value]) => {
     if (key.endsWith('.old') || key.endsWith('.id')) return [];
     const [, changed] = key.match(/^(.*)\.new$/) ?? [];
@@ -136,7 +134,7 @@ function changes({ name, ...attributes }) {
 export function events(list) {
   const row = ({ Type, Action, Actor, time }) =>
     h('li', h('time', show.clock(time * 1000)),
-      h('span.what', h('span', h('strong', Actor.Attributes.name ?? Actor.ID.slice(0, 12)), ` ${Type} ${Action}`),
+      h('span.what', h('span', h('strong', show.name(Actor.Attributes.name ?? Actor.ID.slice(0, 12))), ` ${Type} ${Action}`),
         h('span.note', changes(Actor.Attributes))));
   return list.length ? h('ul.rows', list.map(row)) : empty('Changes to services, tasks and nodes appear here.');
 }

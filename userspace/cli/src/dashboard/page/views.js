@@ -23,7 +23,7 @@ function replicas({ RunningTasks, DesiredTasks, Mode, Update, Autoscale }) {
     h('span.count', { class: isShort && (RunningTasks ? 'warn' : 'bad') },
       `${show.whole(RunningTasks)}/${show.whole(DesiredTasks)}`),
     Update?.Unfinished && badge(state, state.endsWith('paused') ? 'bad' : 'accent'),
-    Autoscale && badge(`auto ${Autoscale.Min}–${Autoscale.Max}`),
+    Autoscale && badge(Update?.Unfinished ? 'auto on hold' : `auto ${Autoscale.Min}–${Autoscale.Max}`),
   ];
 }
 
@@ -31,7 +31,7 @@ function services(route, data) {
   const name = (it) =>
     h('span.what', { class: show.hue(it.Name) },
       h('a.name.swatch', { href: link({ service: it.ID }) }, it.Name),
-      h('span.note', [show.image(it.Image), it.Ports].filter(Boolean).join(' · ')));
+      h('span.note', show.about(it)));
   const trend = (it) => h('span', { class: show.hue(it.Name) }, sparkline(it.History, 'Rate'));
   if (!data.Counts.Services) {
     return panel('Services', null, empty('No services yet. Create one: ',
@@ -57,6 +57,7 @@ function tasks(route, data) {
 
 function traffic(service, data) {
   const ingress = data.Nodes.filter((it) => it.IngressPackets > 0);
+  ingress.sort((a, b) => a.Name.localeCompare(b.Name, 'en', { numeric: true }));
   const sources = ingress.map((it) => ({ key: it.ID, name: it.Name, weight: it.IngressPackets,
     figure: show.bits(it.IngressBytes), note: `${show.count(it.IngressPackets)} packets/s` }));
   if (!sources.length) {
@@ -129,7 +130,7 @@ const service = {
     const concerns = ({ Actor }) => Actor.ID === it.ID || Object.values(Actor.Attributes).includes(it.ID);
     return [
       h('div.title', h('h1.swatch', { class: show.hue(it.Name) }, it.Name), replicas(it),
-        h('span.note', [show.image(it.Image), it.Ports].filter(Boolean).join(' · '))),
+        h('span.note', show.about(it))),
       part.tiles(data.Usage, data.History),
       it.Update?.Unfinished && update(it, data),
       traffic(it, data),
