@@ -175,8 +175,11 @@ fn new_bounds_leave_a_paused_update_paused_and_its_rollback_intact() {
     web.carry(200.0, REPORT);
     let (bed, good) = (&mut web.bed, Scaled::new(0, 0.0).bed.service("web").spec);
     bed.update("web", |spec| spec.task.as_mut().unwrap().force_update += 1).unwrap();
-    let new = bed.live("web").into_iter().find(|task| task.state() != TaskState::Running).unwrap();
-    bed.report(&new, TaskState::Rejected);
+    bed.pass(Duration::from_secs(2));
+    let old = bed.all("web").into_iter().find(|task| task.desired_state() > TaskState::Running);
+    bed.report(&old.unwrap(), TaskState::Shutdown);
+    let new = bed.live("web").into_iter().find(|task| task.by_update).unwrap();
+    bed.report(&new, TaskState::Failed);
     let paused = bed.service("web").update_status.unwrap();
     assert_eq!(paused.state(), shoal_api::UpdateState::Paused);
     bed.update("web", |spec| spec.autoscale.as_mut().unwrap().max_replicas = 30).unwrap();
