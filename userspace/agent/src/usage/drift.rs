@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 /// For how long connections must lack a socket before they count as gone. Those that wait for a
 /// full accept queue get one later.
-const PATIENCE: Duration = Duration::from_secs(150);
+const SOCKET_TIMEOUT: Duration = Duration::from_secs(150);
 
 #[derive(Debug, Default)]
 pub(super) struct Drift {
@@ -25,7 +25,7 @@ impl Drift {
         let (since, least) = self.excess.take().unwrap_or((now, i64::MAX));
         match least.min(counted - open) {
             0 => {}
-            least if now - since >= PATIENCE => self.unseen += least,
+            least if now - since >= SOCKET_TIMEOUT => self.unseen += least,
             least => self.excess = Some((since, least)),
         }
         open.cast_unsigned()
