@@ -11,6 +11,7 @@ mod destinations;
 mod flow_sets;
 mod flows;
 mod frontends;
+mod limits;
 mod names;
 mod own_node;
 mod rings;
@@ -19,16 +20,18 @@ mod stages;
 mod wire;
 
 pub use self::{
-    connections::*, destinations::*, flow_sets::*, flows::*, frontends::*, names::*, own_node::*,
-    rings::*, sizes::*, stages::*, wire::*,
+    connections::*, destinations::*, flow_sets::*, flows::*, frontends::*, limits::*, names::*,
+    own_node::*, rings::*, sizes::*, stages::*, wire::*,
 };
 
 /// Grows with every change to this module; kept in [`Config::abi`] so that a daemon recognises the
 /// maps of another release.
-pub const ABI_VERSION: u32 = 36;
+pub const ABI_VERSION: u32 = 37;
 
 const _: () = {
     assert!(size_of::<Frontend>() == 12);
+    assert!(size_of::<BoundKey>() == 24);
+    assert!(size_of::<Limit>() == 16);
     assert!(size_of::<Uplink>() == 40);
     assert!(8 * size_of::<Client>() == Client::BITS as usize);
     assert!(size_of::<Slot>() == 8);

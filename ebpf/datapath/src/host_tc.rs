@@ -82,10 +82,11 @@ fn decide<F: Family, P: Skb, T: Tables>(
     }
     let choice = match choose(&ip, Origin::Host, || opens(packet, &ip), tables) {
         Ok(choice) => choice,
-        Err(Miss::Foreign | Miss::NotAllowed) => return PASSED,
         Err(Miss::NoBackend) => return (Verdict::PASS, Reason::TcNoBackend),
         Err(Miss::Unreachable) => return (Verdict::PASS, Reason::TcUnreachable),
         Err(Miss::Health) => return leave_to(Stage::Answer),
+        // No list or limit applies to the host.
+        Err(_) => return PASSED,
     };
     if !name_client(packet, &mut ip, config, tables) {
         return PASSED;

@@ -3,17 +3,18 @@
 //! Every node holds the same ring and the hash leaves the node out, so the answer does not depend
 //! on where the client's packet came in, and no state is kept here.
 
+pub use crate::screening::{Miss, Origin};
 use crate::{
     Tables,
     abi::{
-        Address, BY_CLIENT_ADDRESS, Backend, Client, Frontend, HEALTH_ENDPOINT, LEFT_TO_HOST,
-        PREVIOUS_OWNERS, REFUSES_NEW, RESTRICTED, SERVES, Slot,
+        Address, BY_CLIENT_ADDRESS, Backend, Frontend, LEFT_TO_HOST, PREVIOUS_OWNERS, SERVES, Slot,
     },
     flow::begins,
     hash,
     ip::{Coverage, Family, Ip, tcp_flags},
     packet::Packet,
     protocol::{Protocol, frontend_index},
+    screening::{Arrival, SCREENED},
     snat_port::is_response,
 };
 
@@ -32,31 +33,6 @@ pub struct Choice<'t> {
     pub backend: &'t Backend,
 }
 
-/// Where a client is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Origin {
-    /// Somewhere on the network: the service may not allow it.
-    Network,
-    /// On this host, whose clients may ask every service.
-    Host,
-}
-
-/// Why there is no choice.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Miss {
-    /// The port is not published here, the address is not one that serves frontends, the task has
-    /// no address of the client's family, or the packet responds to a task's own.
-    Foreign,
-    /// The service does not allow the client: it must hear nothing.
-    NotAllowed,
-    /// The service has no backend.
-    NoBackend,
-    /// The packet would open a flow, and this node reaches none of the service's backends.
-    Unreachable,
-    /// The port is the health endpoint's.
-    Health,
-}
-
 /// Chooses the backend of a packet.
 ///
 /// The table that tells most packets apart is asked first, and it is the cheapest.
@@ -73,33 +49,28 @@ pub fn choose<'t, F: Family, T: Tables>(
     tables: &'t T,
 ) -> Result<Choice<'t>, Miss> {
     let index = frontend_index(ip.protocol, ip.destination_port);
-    let frontend = tables.frontend(index).ok_or(Miss::Foreign)?;
-    let service = frontend.service;
-    let target_port = frontend.target_port;
-    let sole = frontend.backend;
-    let port = if frontend.flags & BY_CLIENT_ADDRESS == 0 { ip.source_port } else { 0 };
-    if !is_here(frontend, &F::wide(ip.destination), tables) {
+    let mut frontend = *tables.frontend(index).ok_or(Miss::Foreign)?;
+    if !is_here(&frontend, &F::wide(ip.destination), tables) {
         return Err(Miss::Foreign);
     }
     // A task that sent first from its published port gets the response, whatever the ring says.
-    if ip.protocol == Protocol::Udp && origin == Origin::Network && is_response(ip, tables) {
+    if ip.protocol == Protocol::Udp && origin != Origin::Host && is_response(ip, tables) {
         return Err(Miss::Foreign);
     }
     // One test for all that most frontends do not have.
-    if frontend.flags & (RESTRICTED | REFUSES_NEW | HEALTH_ENDPOINT) != 0 {
-        if origin == Origin::Network && frontend.flags & RESTRICTED != 0 {
-            let client = Client { service, family: F::VERSION, address: F::wide(ip.source) };
-            if !tables.allows(&client) {
-                return Err(Miss::NotAllowed);
-            }
-        }
-        if frontend.is_health() {
-            return Err(Miss::Health);
-        }
-        if frontend.flags & REFUSES_NEW != 0 && is_new() {
-            return Err(Miss::Unreachable);
-        }
+    if frontend.flags & SCREENED != 0 {
+        frontend = tables.screen(&Arrival {
+            index,
+            family: F::VERSION,
+            origin,
+            opens: is_new(),
+            is_later_fragment: ip.coverage == Coverage::Later,
+            source: F::wide(ip.source),
+            destination: F::wide(ip.destination),
+        })?;
     }
+    let Frontend { service, target_port, backend: sole, flags } = frontend;
+    let port = if flags & BY_CLIENT_ADDRESS == 0 { ip.source_port } else { 0 };
     let hash = hash::hash(&F::wide(ip.source), port, service);
     let slot = if sole == 0 {
         tables.slot(service, hash).ok_or(Miss::NoBackend)?
@@ -143,11 +114,14 @@ pub(crate) fn is_for_frontend<F: Family, P: Packet, T: Tables>(packet: &P, table
     let Some((protocol, port, address)) = F::destination_port(packet) else {
         return false;
     };
-    let frontend = tables.frontend(frontend_index(protocol, port));
-    frontend.is_some_and(|frontend| is_here(frontend, &address, tables))
+    let index = frontend_index(protocol, port);
+    tables.frontend(index).is_some_and(|frontend| {
+        is_here(frontend, &address, tables)
+            && tables.on_address(*frontend, index, &address).service != 0
+    })
 }
 
-/// Whether a packet is for a frontend of this node.
+/// Whether a packet may be for a frontend of this node.
 #[inline(always)]
 pub(crate) fn asks_frontend<F: Family, T: Tables>(ip: &Ip<F>, tables: &T) -> bool {
     let frontend = tables.frontend(frontend_index(ip.protocol, ip.destination_port));

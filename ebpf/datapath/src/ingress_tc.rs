@@ -9,7 +9,7 @@ use crate::{
     abi::{Caller, Config, Counter, INGRESS_MARKS, Request, Stage, VNI_INGRESS},
     bytes::mac_words,
     delivery::deliver,
-    echo,
+    echo, floating,
     headers::{UPLINK, read},
     ingress::{Choice, Miss, Origin, choose, is_for_frontend, opens},
     ip::{Coverage, ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, Ip, ParseError, V4, V6},
@@ -45,6 +45,19 @@ fn decide<F: Family, P: Skb, T: Tables>(
     tables: &T,
     add: Counter,
 ) -> (Verdict, Reason) {
+    let decided = by_port::<F, _, _>(packet, tables, add);
+    if decided.0.action == Action::Pass && floating::is_closed::<F, _, _>(packet, tables) {
+        return reject(Reason::TcNotPublished, 0, tables);
+    }
+    decided
+}
+
+#[inline(always)]
+fn by_port<F: Family, P: Skb, T: Tables>(
+    packet: &mut P,
+    tables: &T,
+    add: Counter,
+) -> (Verdict, Reason) {
     let (ip, error) = read::<F, _, _>(packet, UPLINK, tables);
     match error {
         None => {}
@@ -76,6 +89,9 @@ fn decide<F: Family, P: Skb, T: Tables>(
             answered(task)
         }
         Err(Miss::NotAllowed) => (Verdict::DROP, Reason::TcNotAllowed),
+        Err(Miss::Denied) => (Verdict::DROP, Reason::TcDenied),
+        Err(Miss::OverRate | Miss::Uncharged) => (Verdict::DROP, Reason::TcRateLimited),
+        Err(Miss::OverClientRate) => (Verdict::DROP, Reason::TcClientRateLimited),
         Err(Miss::NoBackend | Miss::Unreachable) if refusal::is_syn(packet, &ip) => {
             leave_to(Stage::Answer)
         }

@@ -65,7 +65,7 @@ fn forward<F: Family, P: Frame, T: Tables>(
         Err(ParseError::Options) => return Err((Verdict::PASS, Reason::XdpOptions)),
         Err(ParseError::Fragment) => return Err((Verdict::PASS, Reason::XdpFragment)),
     };
-    let choice = match choose(&ip, Origin::Network, || opens(packet, &ip), tables) {
+    let choice = match choose(&ip, Origin::NetworkAtXdp, || opens(packet, &ip), tables) {
         // No wire leads to the loopback's address, which serves the host's own clients.
         Ok(_) if F::is_host_local(ip.destination) => {
             return Err((Verdict::PASS, Reason::XdpForeign));
@@ -73,6 +73,10 @@ fn forward<F: Family, P: Frame, T: Tables>(
         Ok(choice) => choice,
         Err(Miss::Foreign) => return Err((Verdict::PASS, Reason::XdpForeign)),
         Err(Miss::NotAllowed) => return Err((Verdict::DROP, Reason::XdpNotAllowed)),
+        Err(Miss::Denied) => return Err((Verdict::DROP, Reason::XdpDenied)),
+        Err(Miss::OverRate) => return Err((Verdict::DROP, Reason::XdpRateLimited)),
+        Err(Miss::OverClientRate) => return Err((Verdict::DROP, Reason::XdpClientRateLimited)),
+        Err(Miss::Uncharged) => return Err((Verdict::PASS, Reason::XdpMetered)),
         Err(Miss::NoBackend) => return Err((Verdict::PASS, Reason::XdpNoBackend)),
         Err(Miss::Unreachable) => return Err((Verdict::PASS, Reason::XdpUnreachable)),
         Err(Miss::Health) => return Err((Verdict::PASS, Reason::XdpHealth)),

@@ -6,7 +6,7 @@
 
 use crate::{
     Skb, Tables, Verdict,
-    abi::{L3_MAC, Stage},
+    abi::{HAS_FLOATING, L3_MAC, Stage},
     bytes::{mac_words, take},
     ip::{Family as _, V4, V6},
     packet::Packet,
@@ -54,10 +54,12 @@ fn may_be_ours_v6<P: Packet, T: Tables>(packet: &P, tables: &T) -> Option<bool> 
     Some(is_ours(Protocol::of(head[6])?, u16::from_be_bytes(take(head, 42)), tables))
 }
 
-/// Whether a port is a service's, a task's or the tunnel's.
+/// Whether a port is a service's, a task's or the tunnel's. On floating IPs, all are.
 #[inline(always)]
 fn is_ours<T: Tables>(protocol: Protocol, port: u16, tables: &T) -> bool {
     tables.frontend(frontend_index(protocol, port)).is_some_and(|frontend| frontend.service != 0)
         || may_be_snat(port, tables)
-        || tables.config().is_some_and(|config| config.vxlan_port == port)
+        || tables
+            .config()
+            .is_some_and(|config| config.vxlan_port == port || config.flags & HAS_FLOATING != 0)
 }

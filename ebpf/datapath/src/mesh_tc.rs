@@ -140,12 +140,12 @@ fn request_to_task<F: Family, P: Skb, T: Tables>(
         // Without its frontend the task's port is not known: the flow ends with the publication. A
         // frontend with a backend of its own answers at its own node alone.
         let index = frontend_index(ip.protocol, ip.destination_port);
-        match tables.frontend(index) {
-            Some(frontend) if frontend.service != 0 && frontend.backend == 0 => {
-                (frontend.service, frontend.target_port, is_daisy_chained)
-            }
-            _ => return Err(Reason::MeshNotPublished),
+        let port = *tables.frontend(index).ok_or(Reason::MeshNotPublished)?;
+        let frontend = tables.on_address(port, index, &F::wide(ip.destination));
+        if frontend.service == 0 || frontend.backend != 0 {
+            return Err(Reason::MeshNotPublished);
         }
+        (frontend.service, frontend.target_port, is_daisy_chained)
     } else {
         match tables.peer(&F::peer(ip.destination, vni)) {
             Some(peer) if peer.ring != 0 => {

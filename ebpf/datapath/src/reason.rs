@@ -134,7 +134,7 @@ reasons! {
     /// TC at a task sent its reply straight out: this node is the ingress node, or may answer for
     /// it.
     TaskReplied = 32, "task_replied", Sent;
-    /// TC at a task dropped it: ARP, or what IPv6 has in its place; nothing of ours needs it.
+    /// TC at a task dropped it: ARP or NDP. Harmless: a task's gateway is a permanent neighbour.
     TaskArp = 33, "task_arp", Dropped;
     /// TC at a task dropped it: neither IPv4 nor IPv6.
     TaskNotIp = 34, "task_not_ip", Dropped;
@@ -263,6 +263,23 @@ reasons! {
     TcTooBig = 88, "tc_too_big", Rejected;
     /// TC at a task rejected it: the task that had the address has ended, and no other stands in.
     TaskPeerEnded = 89, "task_peer_ended", Rejected;
+
+    /// XDP dropped it: the client is on the service's or the cluster's deny list.
+    XdpDenied = 90, "xdp_denied", Dropped;
+    /// TC at the uplink dropped it: the client is on the service's or the cluster's deny list.
+    TcDenied = 91, "tc_denied", Dropped;
+    /// XDP dropped it: a SYN or a datagram above the service's rate limit.
+    XdpRateLimited = 92, "xdp_rate_limited", Dropped;
+    /// TC at the uplink dropped it: a SYN or a datagram above the service's rate limit.
+    TcRateLimited = 93, "tc_rate_limited", Dropped;
+    /// XDP dropped it: a SYN or a datagram above its client's rate limit.
+    XdpClientRateLimited = 94, "xdp_client_rate_limited", Dropped;
+    /// TC at the uplink dropped it: a SYN or a datagram above its client's rate limit.
+    TcClientRateLimited = 95, "tc_client_rate_limited", Dropped;
+    /// XDP left it to TC, which counts it against the service's rate limits.
+    XdpMetered = 96, "xdp_metered", Passed;
+    /// TC at the uplink rejected it: for a floating IP, and for no published port with a task.
+    TcNotPublished = 97, "tc_not_published", Rejected;
 }
 
 impl Reason {

@@ -47,14 +47,18 @@ fn respond<F: Family, P: Skb, T: Tables>(
     let is_written = match F::parse(packet) {
         Ok(ip) if ip.protocol == Protocol::Tcp && error == Error::refused::<F>() => {
             // An address may be missing from the tables for a moment: open connections wait.
-            reset(packet, &ip, matches!(reason, Reason::TaskPeerEnded | Reason::TaskNoPort))
+            let is_final = matches!(
+                reason,
+                Reason::TaskPeerEnded | Reason::TaskNoPort | Reason::TcNotPublished
+            );
+            reset(packet, &ip, is_final)
         }
         _ => icmp_error::write::<F, _>(packet, error),
     };
     if !is_written {
         return None;
     }
-    if reason == Reason::TcTooBig {
+    if matches!(reason, Reason::TcTooBig | Reason::TcNotPublished) {
         let ends = F::addresses(packet)?;
         return Some(to_client::<F, _>(packet, ends, tables.config()?));
     }

@@ -3,12 +3,13 @@
 use crate::{
     ClientPort, MacWords, Reason,
     abi::{
-        Address, BACKEND_BITS, Backend, Client, Config, Counter, Endpoint, Flow, FlowKey,
+        Address, BACKEND_BITS, Backend, Config, Counter, ELSEWHERE, Endpoint, Flow, FlowKey,
         FragmentKey, Frontend, Mark, Node, PREVIOUS_OWNERS, Peer, PeerKey, Rejection, Request,
         SERVES, Slot, SnatEntry, SnatFlow, SnatKey, Uplink,
     },
     connection::Transition,
     flow::Side,
+    screening::{Arrival, Miss, ScreeningTables, screen},
 };
 
 /// What a packet says of a remembered egress flow.
@@ -67,7 +68,7 @@ impl Candidates {
 }
 
 /// What the datapath may ask of a node's tables; none of it blocks or fails half-way.
-pub trait Tables {
+pub trait Tables: ScreeningTables {
     /// What this node's programs know about themselves; `None` before the first start.
     fn config(&self) -> Option<&Config>;
 
@@ -83,13 +84,18 @@ pub trait Tables {
         self.own_address(address).is_some_and(|flags| flags & SERVES != 0)
     }
 
-    /// Whether a restricted service allows this client.
-    fn allows(&self, client: &Client) -> bool;
+    /// [`screen`] in these tables: the kernel has it as a function of its own.
+    ///
+    /// # Errors
+    /// No frontend takes the packet.
+    fn screen(&self, arrival: &Arrival) -> Result<Frontend, Miss> {
+        screen(self, *self.frontend(arrival.index).ok_or(Miss::Foreign)?, arrival)
+    }
 
-    /// Whether the address is this node's.
+    /// Whether the address is this host's.
     #[inline(always)]
     fn is_own(&self, address: &Address) -> bool {
-        self.own_address(address).is_some()
+        self.own_address(address).is_some_and(|flags| flags & ELSEWHERE == 0)
     }
 
     /// Source addresses of tasks' flows that leave by this interface.

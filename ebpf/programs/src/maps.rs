@@ -8,28 +8,30 @@
 mod connections;
 mod flows;
 mod global_functions;
+mod screening;
 
 use core::ptr;
 
 use aya_ebpf::{
     Global,
     bindings::{BPF_F_NO_PREALLOC, bpf_map_type::BPF_MAP_TYPE_ARRAY},
-    btf_maps::{Array, ArrayOfMaps, HashMap, LpmTrie, LruHashMap, PerCpuArray},
+    btf_maps::{Array, ArrayOfMaps, HashMap, LruHashMap, PerCpuArray},
     helpers::{bpf_ktime_get_coarse_ns, bpf_map_lookup_elem},
     macros::btf_map,
 };
 use shoal_datapath::{
     Candidates, ClientPort, MacWords, Reason, Side, SnatEvent, Tables,
     abi::{
-        ADDRESSES_MAX, ALLOWED_MAX, Address, BACKENDS_MAX, BIG_RING_SIZE, Backend, COUNTERS_MAX,
-        Client, Config, Counter, ENDPOINTS_MAX, Endpoint, EndpointKey, FRAGMENTS_MAX,
-        FRONTENDS_MAX, Flow, FlowKey, FragmentKey, Frontend, Mark, NODES_MAX, Node, PEERS_MAX,
-        PUBLISHED_MAX, Peer, PeerKey, RING_SIZE, Rejection, Request, Ring, SERVICES_MAX,
-        SLOW_PATHS_MAX, SNAT_MAX, SNAT_PORTS_MAX, SNAT_UNANSWERED_MAX, Slot, SnatEntry, SnatFlow,
-        SnatKey, UPLINKS_MAX, Uplink, node_hint,
+        ADDRESSES_MAX, Address, BACKENDS_MAX, BIG_RING_SIZE, Backend, COUNTERS_MAX, Config,
+        Counter, ELSEWHERE, ENDPOINTS_MAX, Endpoint, EndpointKey, FRAGMENTS_MAX, FRONTENDS_MAX,
+        Flow, FlowKey, FragmentKey, Frontend, Mark, NODES_MAX, Node, PEERS_MAX, PUBLISHED_MAX,
+        Peer, PeerKey, RING_SIZE, Rejection, Request, Ring, SERVICES_MAX, SLOW_PATHS_MAX, SNAT_MAX,
+        SNAT_PORTS_MAX, SNAT_UNANSWERED_MAX, Slot, SnatEntry, SnatFlow, SnatKey, UPLINKS_MAX,
+        Uplink, node_hint,
     },
     connection::Transition,
     hash::{big_slot, slot},
+    screening::{Arrival, Miss},
 };
 
 use crate::{notes, skb::TEST};
@@ -38,8 +40,6 @@ use crate::{notes, skb::TEST};
 static FRONTENDS: Array<Frontend, { FRONTENDS_MAX as usize }> = Array::new();
 #[btf_map]
 static ADDRESSES: HashMap<Address, u32, { ADDRESSES_MAX as usize }> = HashMap::new();
-#[btf_map]
-static ALLOWED: LpmTrie<Client, u32, { ALLOWED_MAX as usize }> = LpmTrie::new();
 #[btf_map]
 static UPLINKS: HashMap<u32, Uplink, { UPLINKS_MAX as usize }> = HashMap::new();
 #[btf_map]
@@ -168,18 +168,14 @@ impl Tables for Maps {
     /// Without the copy: it is asked of others' addresses, which the copy says nothing of.
     #[inline(always)]
     fn is_own(&self, address: &Address) -> bool {
-        ADDRESSES.get_ptr(Aligned::new(address).bytes()).is_some()
+        // SAFETY: looked at before anything else runs.
+        unsafe { ADDRESSES.get(Aligned::new(address).bytes()) }
+            .is_some_and(|it| it & ELSEWHERE == 0)
     }
 
     #[inline(always)]
-    fn allows(&self, client: &Client) -> bool {
-        // The kernel's key has the number of bits before the client, and is written in words.
-        let [a, b, c, d] = Client::BITS.to_ne_bytes();
-        let ([e, f], [g, h]) = (client.service.to_ne_bytes(), client.family.to_ne_bytes());
-        let Aligned([high, low]) = Aligned::new(&client.address);
-        let key = [u64::from_ne_bytes([a, b, c, d, e, f, g, h]), high, low];
-        // SAFETY: three words are as long as a key, which is packed and may lie anywhere.
-        ALLOWED.get(unsafe { &*(&raw const key).cast() }).is_some()
+    fn screen(&self, arrival: &Arrival) -> Result<Frontend, Miss> {
+        screening::screen(arrival)
     }
 
     #[inline(always)]

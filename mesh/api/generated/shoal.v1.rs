@@ -16,6 +16,17 @@ pub struct PortConfig {
     /// one. More than one need a published port.
     #[prost(uint32, tag = "5")]
     pub count: u32,
+    /// The only address on which the port is published; unset means all. Not for `HOST`.
+    #[prost(message, optional, tag = "6")]
+    pub host_ip: ::core::option::Option<IpAddress>,
+}
+/// An IPv6 address as two numbers, or an IPv4 address as ::ffff:a.b.c.d.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct IpAddress {
+    #[prost(fixed64, tag = "1")]
+    pub high: u64,
+    #[prost(fixed64, tag = "2")]
+    pub low: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EndpointSpec {
@@ -36,6 +47,38 @@ pub struct EndpointSpec {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+    /// Networks whose clients may not use the published ports, whatever `allow_from` says.
+    #[prost(string, repeated, tag = "6")]
+    pub deny_from: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// New connections and datagrams per second that each node accepts for the published ports. 0
+    /// means no limit.
+    #[prost(uint32, tag = "7")]
+    pub rate_limit: u32,
+    /// The same for each client: an IPv4 address, or an IPv6 /64.
+    #[prost(uint32, tag = "8")]
+    pub client_rate_limit: u32,
+}
+/// Floating IPs that are announced in the same way.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AddressSpec {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Without a prefix length.
+    #[prost(string, repeated, tag = "3")]
+    pub ips: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(enumeration = "Announce", tag = "4")]
+    pub announce: i32,
+    /// Which nodes may announce them, as in `Placement`.
+    #[prost(string, repeated, tag = "5")]
+    pub constraints: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// `ARP` only. Empty means the interface whose subnet contains the IP.
+    #[prost(string, tag = "6")]
+    pub interface: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Mount {
@@ -795,6 +838,39 @@ impl Affinity {
         }
     }
 }
+/// How the network learns where a floating IP is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Announce {
+    /// One node answers ARP or NDP for it.
+    Arp = 0,
+    /// Each node keeps a kernel route for it, which a routing daemon exports.
+    Route = 1,
+    /// Something else sends its packets to a node.
+    None = 2,
+}
+impl Announce {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Arp => "ANNOUNCE_ARP",
+            Self::Route => "ANNOUNCE_ROUTE",
+            Self::None => "ANNOUNCE_NONE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ANNOUNCE_ARP" => Some(Self::Arp),
+            "ANNOUNCE_ROUTE" => Some(Self::Route),
+            "ANNOUNCE_NONE" => Some(Self::None),
+            _ => None,
+        }
+    }
+}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum MountType {
@@ -1283,7 +1359,7 @@ pub struct Node {
     pub certificate: ::core::option::Option<NodeCertificate>,
 }
 /// State of a node's data plane, as the node itself sees it.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KernelReport {
     /// Choices that the data plane made when it was loaded, each as `key=value`.
     #[prost(string, repeated, tag = "1")]
@@ -1306,6 +1382,21 @@ pub struct KernelReport {
     /// Those of `silent_nodes` whose hosts respond neither to a ping nor to TCP.
     #[prost(string, repeated, tag = "7")]
     pub lost_nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// One for each floating IP that the node may announce.
+    #[prost(message, repeated, tag = "8")]
+    pub floating: ::prost::alloc::vec::Vec<FloatingReport>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FloatingReport {
+    #[prost(string, tag = "1")]
+    pub ip: ::prost::alloc::string::String,
+    #[prost(enumeration = "FloatingState", tag = "2")]
+    pub state: i32,
+    /// With ARP: the MAC address that answers for the IP, and the node's interface on its link.
+    #[prost(string, tag = "3")]
+    pub mac: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub interface: ::prost::alloc::string::String,
 }
 /// How far the present or last update of a service has come.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1607,6 +1698,32 @@ pub struct Config {
     #[prost(message, optional, tag = "3")]
     pub spec: ::core::option::Option<FileSpec>,
 }
+/// Floating IPs: every node serves them, and some announce them.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Address {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub meta: ::core::option::Option<Meta>,
+    #[prost(message, optional, tag = "3")]
+    pub spec: ::core::option::Option<AddressSpec>,
+}
+/// One of the 256 shards of the cluster's deny list. A ban rewrites only its own.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DenyList {
+    /// `deny-` and the shard's number.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub meta: ::core::option::Option<Meta>,
+    #[prost(uint32, tag = "3")]
+    pub shard: u32,
+    /// Networks in rising order, each as its address and one byte of prefix length.
+    #[prost(bytes = "vec", tag = "4")]
+    pub ipv4: ::prost::alloc::vec::Vec<u8>,
+    #[prost(bytes = "vec", tag = "5")]
+    pub ipv6: ::prost::alloc::vec::Vec<u8>,
+}
 /// The last allocated number of each kind. The next search starts after it, also under another
 /// leader, so that a free number is not reused at once. Raft ids are never reused.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1777,6 +1894,50 @@ impl Obstacle {
             "OBSTACLE_DISK_FULL" => Some(Self::DiskFull),
             "OBSTACLE_DISK_READ_ONLY" => Some(Self::DiskReadOnly),
             "OBSTACLE_NO_RUNTIME" => Some(Self::NoRuntime),
+            _ => None,
+        }
+    }
+}
+/// A node's part in announcing a floating IP.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum FloatingState {
+    /// The node has no interface on the IP's link, or that has no carrier.
+    NoLink = 0,
+    /// It is finding out whether anybody has the IP.
+    Probing = 1,
+    /// Another MAC address answers for the IP.
+    Standby = 2,
+    Announcing = 3,
+    /// It has no route for the IP, because it is drained or unhealthy.
+    Withdrawn = 4,
+    /// The host has the IP already, by another program or its own configuration.
+    HostAddress = 5,
+}
+impl FloatingState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::NoLink => "FLOATING_STATE_NO_LINK",
+            Self::Probing => "FLOATING_STATE_PROBING",
+            Self::Standby => "FLOATING_STATE_STANDBY",
+            Self::Announcing => "FLOATING_STATE_ANNOUNCING",
+            Self::Withdrawn => "FLOATING_STATE_WITHDRAWN",
+            Self::HostAddress => "FLOATING_STATE_HOST_ADDRESS",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "FLOATING_STATE_NO_LINK" => Some(Self::NoLink),
+            "FLOATING_STATE_PROBING" => Some(Self::Probing),
+            "FLOATING_STATE_STANDBY" => Some(Self::Standby),
+            "FLOATING_STATE_ANNOUNCING" => Some(Self::Announcing),
+            "FLOATING_STATE_WITHDRAWN" => Some(Self::Withdrawn),
+            "FLOATING_STATE_HOST_ADDRESS" => Some(Self::HostAddress),
             _ => None,
         }
     }
@@ -2421,7 +2582,7 @@ impl SortKey {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Object {
-    #[prost(oneof = "object::Object", tags = "1, 2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "object::Object", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
     pub object: ::core::option::Option<object::Object>,
 }
 /// Nested message and enum types in `Object`.
@@ -2442,6 +2603,10 @@ pub mod object {
         Secret(super::Secret),
         #[prost(message, tag = "7")]
         Config(super::Config),
+        #[prost(message, tag = "8")]
+        Address(super::Address),
+        #[prost(message, tag = "9")]
+        DenyList(super::DenyList),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2498,6 +2663,8 @@ pub enum Kind {
     Network = 4,
     Secret = 5,
     Config = 6,
+    Address = 7,
+    DenyList = 8,
 }
 impl Kind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -2513,6 +2680,8 @@ impl Kind {
             Self::Network => "KIND_NETWORK",
             Self::Secret => "KIND_SECRET",
             Self::Config => "KIND_CONFIG",
+            Self::Address => "KIND_ADDRESS",
+            Self::DenyList => "KIND_DENY_LIST",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2525,6 +2694,8 @@ impl Kind {
             "KIND_NETWORK" => Some(Self::Network),
             "KIND_SECRET" => Some(Self::Secret),
             "KIND_CONFIG" => Some(Self::Config),
+            "KIND_ADDRESS" => Some(Self::Address),
+            "KIND_DENY_LIST" => Some(Self::DenyList),
             _ => None,
         }
     }
@@ -2800,6 +2971,49 @@ pub struct GetConfigResponse {
     #[prost(message, optional, tag = "1")]
     pub config: ::core::option::Option<Config>,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CreateAddressRequest {
+    #[prost(message, optional, tag = "1")]
+    pub spec: ::core::option::Option<AddressSpec>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CreateAddressResponse {
+    #[prost(message, optional, tag = "1")]
+    pub address: ::core::option::Option<Address>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveAddressRequest {
+    #[prost(string, tag = "1")]
+    pub address_id: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveAddressResponse {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListAddressesResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub addresses: ::prost::alloc::vec::Vec<Address>,
+}
+/// Networks in CIDR notation, or single addresses. Adding one that is there, or removing one that is
+/// not, changes nothing. The shards that one request changes may have 1 MiB together.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateDenyListRequest {
+    #[prost(string, repeated, tag = "1")]
+    pub add: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "2")]
+    pub remove: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateDenyListResponse {
+    #[prost(uint32, tag = "1")]
+    pub added: u32,
+    #[prost(uint32, tag = "2")]
+    pub removed: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetDenyListResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub shards: ::prost::alloc::vec::Vec<DenyList>,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StatusRequest {
     /// Adds the `kernel` report of each node, which has some hundred bytes.
@@ -2817,7 +3031,7 @@ pub struct StatusResponse {
     #[prost(message, repeated, tag = "3")]
     pub nodes: ::prost::alloc::vec::Vec<NodeProgress>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeProgress {
     #[prost(string, tag = "1")]
     pub node_id: ::prost::alloc::string::String,
@@ -3556,6 +3770,126 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "GetConfig"));
             self.inner.unary(req, path, codec).await
         }
+        pub async fn create_address(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateAddressRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateAddressResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/CreateAddress",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "CreateAddress"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn remove_address(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemoveAddressRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveAddressResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/RemoveAddress",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "RemoveAddress"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn list_addresses(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListAddressesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/ListAddresses",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "ListAddresses"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn update_deny_list(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UpdateDenyListRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateDenyListResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/UpdateDenyList",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "UpdateDenyList"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn get_deny_list(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetDenyListResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/GetDenyList",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "GetDenyList"));
+            self.inner.unary(req, path, codec).await
+        }
         pub async fn status(
             &mut self,
             request: impl tonic::IntoRequest<super::StatusRequest>,
@@ -3818,6 +4152,41 @@ pub mod control_server {
             request: tonic::Request<super::GetConfigRequest>,
         ) -> std::result::Result<
             tonic::Response<super::GetConfigResponse>,
+            tonic::Status,
+        >;
+        async fn create_address(
+            &self,
+            request: tonic::Request<super::CreateAddressRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateAddressResponse>,
+            tonic::Status,
+        >;
+        async fn remove_address(
+            &self,
+            request: tonic::Request<super::RemoveAddressRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveAddressResponse>,
+            tonic::Status,
+        >;
+        async fn list_addresses(
+            &self,
+            request: tonic::Request<super::ListRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListAddressesResponse>,
+            tonic::Status,
+        >;
+        async fn update_deny_list(
+            &self,
+            request: tonic::Request<super::UpdateDenyListRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateDenyListResponse>,
+            tonic::Status,
+        >;
+        async fn get_deny_list(
+            &self,
+            request: tonic::Request<super::ListRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetDenyListResponse>,
             tonic::Status,
         >;
         async fn status(
@@ -4986,6 +5355,227 @@ pub mod control_server {
                     };
                     Box::pin(fut)
                 }
+                "/shoal.v1.Control/CreateAddress" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreateAddressSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::CreateAddressRequest>
+                    for CreateAddressSvc<T> {
+                        type Response = super::CreateAddressResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreateAddressRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::create_address(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreateAddressSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Control/RemoveAddress" => {
+                    #[allow(non_camel_case_types)]
+                    struct RemoveAddressSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::RemoveAddressRequest>
+                    for RemoveAddressSvc<T> {
+                        type Response = super::RemoveAddressResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RemoveAddressRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::remove_address(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RemoveAddressSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Control/ListAddresses" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListAddressesSvc<T: Control>(pub Arc<T>);
+                    impl<T: Control> tonic::server::UnaryService<super::ListRequest>
+                    for ListAddressesSvc<T> {
+                        type Response = super::ListAddressesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::list_addresses(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListAddressesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Control/UpdateDenyList" => {
+                    #[allow(non_camel_case_types)]
+                    struct UpdateDenyListSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::UpdateDenyListRequest>
+                    for UpdateDenyListSvc<T> {
+                        type Response = super::UpdateDenyListResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::UpdateDenyListRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::update_deny_list(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = UpdateDenyListSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Control/GetDenyList" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetDenyListSvc<T: Control>(pub Arc<T>);
+                    impl<T: Control> tonic::server::UnaryService<super::ListRequest>
+                    for GetDenyListSvc<T> {
+                        type Response = super::GetDenyListResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::get_deny_list(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetDenyListSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 "/shoal.v1.Control/Status" => {
                     #[allow(non_camel_case_types)]
                     struct StatusSvc<T: Control>(pub Arc<T>);
@@ -5295,7 +5885,7 @@ pub struct AssignmentChange {
     /// Removes the item. Only its key (`id`, `number` or `vni`) is set then.
     #[prost(bool, tag = "1")]
     pub remove: bool,
-    #[prost(oneof = "assignment_change::Item", tags = "2, 3, 4, 5, 6, 7, 8, 9")]
+    #[prost(oneof = "assignment_change::Item", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
     pub item: ::core::option::Option<assignment_change::Item>,
 }
 /// Nested message and enum types in `AssignmentChange`.
@@ -5320,6 +5910,11 @@ pub mod assignment_change {
         Secret(super::Secret),
         #[prost(message, tag = "9")]
         Config(super::Config),
+        #[prost(message, tag = "10")]
+        Addresses(super::RouteAddresses),
+        /// Key: shard.
+        #[prost(message, tag = "11")]
+        DenyList(super::DenyList),
     }
 }
 /// A node as the data plane sees it. Key: number.
@@ -5365,6 +5960,31 @@ pub struct RouteService {
     /// As in `EndpointSpec`. Also applies to `RouteBackend.host_ports`.
     #[prost(string, repeated, tag = "7")]
     pub allow_from: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// As `allow_from`.
+    #[prost(string, repeated, tag = "8")]
+    pub deny_from: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint32, tag = "9")]
+    pub rate_limit: u32,
+    #[prost(uint32, tag = "10")]
+    pub client_rate_limit: u32,
+    /// The ports that have a `host_ip`. Apart from `ports`, so that an older node does not publish
+    /// them on all addresses.
+    #[prost(message, repeated, tag = "11")]
+    pub bound_ports: ::prost::alloc::vec::Vec<PortConfig>,
+}
+/// All floating IPs. It has no key.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RouteAddresses {
+    #[prost(message, repeated, tag = "1")]
+    pub all: ::prost::alloc::vec::Vec<RouteAddress>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RouteAddress {
+    #[prost(message, optional, tag = "1")]
+    pub spec: ::core::option::Option<AddressSpec>,
+    /// Numbers of the nodes that meet the constraints, if there are any.
+    #[prost(uint32, repeated, tag = "2")]
+    pub nodes: ::prost::alloc::vec::Vec<u32>,
 }
 /// What a node must know of a network to answer its tasks' name lookups. Key: vni.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5463,7 +6083,7 @@ pub struct BackendNames {
     #[prost(string, tag = "4")]
     pub stack: ::prost::alloc::string::String,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HeartbeatRequest {
     #[prost(string, tag = "1")]
     pub session_id: ::prost::alloc::string::String,
@@ -10244,7 +10864,7 @@ pub struct ManagerAddress {
 pub struct Write {
     #[prost(
         oneof = "write::Write",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22"
     )]
     pub write: ::core::option::Option<write::Write>,
 }
@@ -10290,6 +10910,12 @@ pub mod write {
         RemoveConfig(super::RemoveConfigRequest),
         #[prost(message, tag = "19")]
         Attach(super::AttachWrite),
+        #[prost(message, tag = "20")]
+        CreateAddress(super::CreateAddressRequest),
+        #[prost(message, tag = "21")]
+        RemoveAddress(super::RemoveAddressRequest),
+        #[prost(message, tag = "22")]
+        UpdateDenyList(super::UpdateDenyListRequest),
     }
 }
 /// An update of the cluster, with the random values that the leader has drawn for it.
@@ -10340,7 +10966,7 @@ pub struct AttachWrite {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WriteResult {
-    #[prost(oneof = "write_result::Result", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
+    #[prost(oneof = "write_result::Result", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
     pub result: ::core::option::Option<write_result::Result>,
 }
 /// Nested message and enum types in `WriteResult`.
@@ -10366,6 +10992,10 @@ pub mod write_result {
         /// Id of the task that was made.
         #[prost(string, tag = "9")]
         TaskId(::prost::alloc::string::String),
+        #[prost(message, tag = "10")]
+        Address(super::Address),
+        #[prost(message, tag = "11")]
+        DenyList(super::UpdateDenyListResponse),
     }
 }
 /// Identity of the caller, from its certificate.

@@ -14,9 +14,12 @@ const SCALE_DOWN_DELAY: Duration = Duration::from_secs(5 * 60);
 pub enum InvalidAutoscale {
     #[error("autoscaling can only be used with replicated mode")]
     Mode,
-    #[error("autoscaling needs --scale-on, such as cpu=70%, connections=200 or rate=500/s")]
+    #[error(
+        "autoscaling needs --scale-on or the label shoal.scale-on, such as cpu=70%, \
+         connections=200 or rate=500/s"
+    )]
     NoTarget,
-    #[error("autoscaling needs --replicas-max")]
+    #[error("autoscaling needs --replicas-max or the label shoal.replicas-max")]
     NoMax,
     #[error("--replicas-min {min} is more than --replicas-max {max}")]
     Bounds { min: u64, max: u64 },

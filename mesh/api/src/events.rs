@@ -12,7 +12,7 @@ use crate::{Event, EventAction, Node, Service, Task, TaskState};
 /// One event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
-    /// `service`, `node`, `network`, `secret`, `config` or `task`.
+    /// `service`, `node`, `network`, `secret`, `config`, `address` or `task`.
     pub kind: &'static str,
     /// `create`, `update` or `remove`; of a task `start`, `complete` or `fail`.
     pub action: &'static str,
@@ -50,7 +50,8 @@ impl Message {
             Of::Network(it) => ("network", it.name(), it.spec.as_ref().map(|spec| &spec.labels)),
             Of::Secret(it) => ("secret", it.name(), it.spec.as_ref().map(|spec| &spec.labels)),
             Of::Config(it) => ("config", it.name(), it.spec.as_ref().map(|spec| &spec.labels)),
-            Of::Cluster(_) | Of::Task(_) => return None,
+            Of::Address(it) => ("address", it.name(), it.spec.as_ref().map(|spec| &spec.labels)),
+            Of::Cluster(_) | Of::Task(_) | Of::DenyList(_) => return None,
         };
         let mut action = match event.action() {
             EventAction::Create => "create",

@@ -3,10 +3,12 @@
 //! An older manager drops fields that it does not know, and an older agent ignores them. So the
 //! managers refuse an option until every node has its level.
 
+use std::cmp::Reverse;
+
 use crate::{ClusterSpec, NetworkAttachmentConfig, Node, ServiceSpec, constraint};
 
 /// The level of this release.
-pub const LEVEL: u32 = 1;
+pub const LEVEL: u32 = 2;
 
 /// The level from which a node's kernel answers reachability probes.
 const PROBES: u32 = 1;
@@ -34,24 +36,37 @@ impl Feature {
     const AUTOSCALE: Self = Self { name: "--scale-on", level: 1 };
     const RAFT_TIMING: Self = Self { name: "setting Raft's timing", level: 1 };
     const HEALTH_PORT: Self = Self { name: "--health-port", level: 1 };
+    const HOST_IP: Self = Self { name: "publishing on one address", level: 2 };
+    /// A deny list, of a service or the cluster.
+    pub const DENY_FROM: Self = Self { name: "--deny-from", level: 2 };
+    const RATE_LIMIT: Self = Self { name: "a rate limit", level: 2 };
+    /// Floating IPs.
+    pub const ADDRESS: Self = Self { name: "a floating IP", level: 2 };
 
     /// The newest feature that a service's spec begins to use, or uses differently.
     #[must_use]
     pub fn of_service(old: Option<&ServiceSpec>, new: &ServiceSpec) -> Option<Self> {
+        let had: Vec<Self> = old.into_iter().flat_map(Self::used_by).collect();
+        let begun = Self::used_by(new).filter(|feature| !had.contains(feature));
+        let changed = Self::changed(old, new);
+        changed.into_iter().chain(begun).min_by_key(|feature| Reverse(feature.level))
+    }
+
+    /// The feature that a spec uses with another value than before.
+    fn changed(old: Option<&ServiceSpec>, new: &ServiceSpec) -> Option<Self> {
         if new.schedule.is_some()
             && new.schedule.as_ref() != old.and_then(|it| it.schedule.as_ref())
         {
             return Some(Self::SCHEDULE);
         }
         let after = new.reschedule_after_ns();
-        let had: Vec<Self> = old.into_iter().flat_map(Self::used_by).collect();
         (after.is_some() && after != old.and_then(ServiceSpec::reschedule_after_ns))
             .then_some(Self::RESCHEDULE_AFTER)
-            .or_else(|| Self::used_by(new).find(|feature| !had.contains(feature)))
     }
 
     /// The features that a spec either uses or does not.
-    fn used_by(spec: &ServiceSpec) -> impl Iterator<Item = Self> {
+    pub fn used_by(spec: &ServiceSpec) -> impl Iterator<Item = Self> + use<> {
+        let endpoint = spec.endpoint.as_ref();
         let container = spec.task.as_ref().and_then(|task| task.container.as_ref());
         let privileges = container.and_then(|container| container.privileges.as_ref());
         let features = [
@@ -59,6 +74,12 @@ impl Feature {
             (Self::PRIVILEGES, privileges.is_some_and(|it| !it.is_default())),
             (Self::API_READ_ONLY, container.is_some_and(|it| it.api_read_only)),
             (Self::AUTOSCALE, spec.autoscale.is_some()),
+            (Self::HOST_IP, spec.ports().iter().any(|port| port.host_ip.is_some())),
+            (Self::DENY_FROM, endpoint.is_some_and(|it| !it.deny_from.is_empty())),
+            (
+                Self::RATE_LIMIT,
+                endpoint.is_some_and(|it| it.rate_limit | it.client_rate_limit != 0),
+            ),
             (Self::BRIDGE, spec.networks().iter().any(NetworkAttachmentConfig::is_bridge)),
             (
                 Self::EMPTY_LABEL,

@@ -5,11 +5,14 @@
 //! or changed, so one that an older release stored changes nothing. Removing it resets the option.
 //! Only [`API`] is read on every write, so that no client's update can widen a task's rights.
 
+mod publish;
+
+pub use self::publish::{PUBLISH, bind_ports};
 use crate::duration::{nanos, nanos_or_never};
 use crate::validate::client_network;
 use crate::{
     Affinity, Autoscale, ScaleTarget, Schedule, ScheduleOverlap, ServiceSpec, Words as _,
-    autoscale, escape, schedule,
+    autoscale, deny_list, escape, rate, schedule,
 };
 
 /// Names the stack of a service, container, network, secret, config or volume.
@@ -28,6 +31,9 @@ pub enum InvalidLabel {
     /// The option is also given in another way.
     #[error("--{name} contradicts the label shoal.{name}: change or remove the label")]
     Conflict { name: &'static str },
+    /// A label `shoal.publish.PORT` cannot be applied.
+    #[error("invalid label {key}: {why}")]
+    Publish { key: String, why: String },
 }
 
 /// An option with a label.
@@ -50,6 +56,27 @@ const ALLOW_FROM: Setting<Vec<String>> = Setting {
     parse: networks,
     get: |spec| spec.endpoint.as_ref().map(|it| it.allow_from.clone()).unwrap_or_default(),
     set: |spec, networks| spec.endpoint.get_or_insert_default().allow_from = networks,
+};
+
+const DENY_FROM: Setting<Vec<String>> = Setting {
+    name: "deny-from",
+    parse: denied,
+    get: |spec| spec.endpoint.as_ref().map(|it| it.deny_from.clone()).unwrap_or_default(),
+    set: |spec, networks| spec.endpoint.get_or_insert_default().deny_from = networks,
+};
+
+const LIMIT_RATE: Setting<u32> = Setting {
+    name: "limit-rate",
+    parse: rate::parse,
+    get: |spec| spec.endpoint.as_ref().map_or(0, |it| it.rate_limit),
+    set: |spec, rate| spec.endpoint.get_or_insert_default().rate_limit = rate,
+};
+
+const LIMIT_CLIENT_RATE: Setting<u32> = Setting {
+    name: "limit-client-rate",
+    parse: rate::parse,
+    get: |spec| spec.endpoint.as_ref().map_or(0, |it| it.client_rate_limit),
+    set: |spec, rate| spec.endpoint.get_or_insert_default().client_rate_limit = rate,
 };
 
 const RESCHEDULE_AFTER: Setting<Option<u64>> = Setting {
@@ -109,9 +136,12 @@ const SCALE_DOWN_DELAY: Setting<Option<u64>> = Setting {
 };
 
 /// The names that follow `shoal.`.
-pub const NAMES: [&str; 10] = [
+pub const NAMES: [&str; 13] = [
     AFFINITY.name,
     ALLOW_FROM.name,
+    DENY_FROM.name,
+    LIMIT_CLIENT_RATE.name,
+    LIMIT_RATE.name,
     REPLICAS_MAX.name,
     REPLICAS_MIN.name,
     RESCHEDULE_AFTER.name,
@@ -131,6 +161,10 @@ pub const NAMES: [&str; 10] = [
 pub fn apply(spec: &mut ServiceSpec, stored: Option<&ServiceSpec>) -> Result<(), InvalidLabel> {
     AFFINITY.apply(spec, stored)?;
     ALLOW_FROM.apply(spec, stored)?;
+    DENY_FROM.apply(spec, stored)?;
+    LIMIT_RATE.apply(spec, stored)?;
+    LIMIT_CLIENT_RATE.apply(spec, stored)?;
+    bind_ports(spec, stored)?;
     RESCHEDULE_AFTER.apply(spec, stored)?;
     apply_schedule(spec, stored)?;
     apply_autoscale(spec, stored)?;
@@ -201,13 +235,22 @@ pub fn affinity(word: &str) -> Result<Affinity, String> {
 
 /// An empty list is refused: a variable that is not set must not open a port to everybody.
 fn networks(text: &str) -> Result<Vec<String>, String> {
-    let words = text.split([',', ' ', '\n']).filter(|word| !word.is_empty());
     let network = |word| client_network(word).map(|it| it.to_string()).map_err(|it| it.to_string());
-    let networks: Vec<String> = words.map(network).collect::<Result<_, _>>()?;
+    let networks: Vec<String> = words(text).map(network).collect::<Result<_, _>>()?;
     if networks.is_empty() {
         return Err("use networks such as 10.0.0.0/8, separated by commas".to_owned());
     }
     Ok(networks)
+}
+
+fn denied(text: &str) -> Result<Vec<String>, String> {
+    let network = |word| deny_list::network(word).map_err(|it| it.to_string());
+    words(text).map(|word| network(word).map(|it| it.to_string())).collect()
+}
+
+/// The entries of a list.
+fn words(text: &str) -> impl Iterator<Item = &str> {
+    text.split([',', ' ', '\n']).filter(|word| !word.is_empty())
 }
 
 impl<T: Default + PartialEq> Setting<T> {

@@ -4,10 +4,12 @@
 //! sent over the wire, and fields can be added without breaking older nodes. This crate reads and
 //! checks objects. It makes no decisions about them and does no I/O.
 
+pub mod address;
 pub mod autoscale;
 mod cluster;
 pub mod constraint;
 pub mod defaults;
+pub mod deny_list;
 mod devices;
 pub mod duration;
 pub mod escape;
@@ -25,6 +27,7 @@ mod objects;
 pub mod pieces;
 mod ports;
 mod privileges;
+pub mod rate;
 mod reference;
 pub mod schedule;
 mod secrets;

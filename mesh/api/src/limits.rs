@@ -16,3 +16,7 @@ pub const MOST_ATTACHED: usize = 1_024;
 /// Statuses in one report of a node: the managers store them in one batch, each with its task's
 /// spec, and a batch must fit in a Raft message.
 pub const MOST_STATUSES: usize = 200;
+/// Floating IPs. Each takes room in every node's table of its own addresses.
+pub const MOST_FLOATING_IPS: usize = 128;
+/// Networks of the cluster's deny list. All of them fit in one gRPC message.
+pub const MOST_DENIED: usize = 200_000;

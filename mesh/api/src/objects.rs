@@ -1,8 +1,11 @@
 //! Reads objects: kind, id, version, names, and the states of tasks and nodes.
 
+use std::net::{IpAddr, SocketAddr};
+
 use crate::{
-    Attachment, Change, Cluster, Config, Kind, Meta, Network, Node, NodeAvailability, NodeRole,
-    NodeState, Object, Obstacle, Removal, Secret, Service, Task, TaskState, change, object,
+    Address, Attachment, Change, Cluster, Config, DenyList, Kind, Meta, Network, Node,
+    NodeAvailability, NodeRole, NodeState, Object, Obstacle, Removal, Secret, Service, Task,
+    TaskState, change, object,
 };
 
 /// The port registered for VXLAN (RFC 7348), and Docker's default for the data path.
@@ -86,7 +89,7 @@ macro_rules! kinds {
     };
 }
 
-kinds!(Cluster, Node, Service, Task, Network, Secret, Config);
+kinds!(Cluster, Node, Service, Task, Network, Secret, Config, Address, DenyList);
 
 impl Obstacle {
     /// What it is, as a sentence without its end; empty if there is none.
@@ -265,6 +268,13 @@ impl Node {
     #[must_use]
     pub fn data_path_port(&self) -> u32 {
         if self.data_path_port == 0 { DATA_PATH_PORT } else { self.data_path_port }
+    }
+
+    /// Whether this is its advertised address, or that of its data path.
+    #[must_use]
+    pub fn is_at(&self, ip: IpAddr) -> bool {
+        self.data_path_addr.parse() == Ok(ip)
+            || self.addr.parse().is_ok_and(|addr: SocketAddr| addr.ip() == ip)
     }
 
     /// TCP port of the manager's gRPC server; `None` for a worker.

@@ -3,7 +3,9 @@
 //! A telephone server publishes ten thousand ports. With an entry for each, its spec would be too
 //! large, and every task has a copy of the ports.
 
-use crate::{EndpointSpec, PortConfig, ServiceSpec};
+use std::net::{IpAddr, Ipv6Addr};
+
+use crate::{EndpointSpec, IpAddress, PortConfig, ServiceSpec};
 
 /// So many ports in a row become one entry. Fewer stay apart, because clients and nodes of releases
 /// before 0.2 read only the first port of a range.
@@ -12,7 +14,43 @@ const ROW_MIN: usize = 256;
 /// More ports than there are is a wrong number.
 const PORTS: u32 = 1 << 16;
 
+impl From<IpAddr> for IpAddress {
+    fn from(ip: IpAddr) -> Self {
+        let wide = match ip {
+            IpAddr::V4(ip) => ip.to_ipv6_mapped(),
+            IpAddr::V6(ip) => ip,
+        };
+        let bits = wide.to_bits();
+        let half = |bits: u128| u64::try_from(bits & u128::from(u64::MAX)).expect("it is masked");
+        Self { high: half(bits >> 64), low: half(bits) }
+    }
+}
+
+impl From<IpAddress> for IpAddr {
+    fn from(IpAddress { high, low }: IpAddress) -> Self {
+        Ipv6Addr::from_bits(u128::from(high) << 64 | u128::from(low)).to_canonical()
+    }
+}
+
 impl PortConfig {
+    /// The only address on which it is published.
+    #[must_use]
+    pub fn ip(&self) -> Option<IpAddr> {
+        self.host_ip.map(IpAddr::from)
+    }
+
+    /// What only one service can publish: protocol, port and address.
+    #[must_use]
+    pub fn key(&self) -> (i32, u32, Option<IpAddr>) {
+        (self.protocol, self.published_port, self.ip())
+    }
+
+    /// Whether both differ in their addresses at most.
+    #[must_use]
+    pub fn is_like(&self, other: &Self) -> bool {
+        *self == Self { host_ip: self.host_ip, ..*other }
+    }
+
     /// How many ports the entry has.
     #[must_use]
     pub fn ports(&self) -> u32 {
@@ -44,7 +82,7 @@ impl PortConfig {
     pub fn without(self, other: &Self) -> impl Iterator<Item = Self> {
         let end = |port: &Self| port.published_port.saturating_add(port.ports());
         let (first, last) = (self.published_port, end(&self));
-        let (from, to) = match self.protocol == other.protocol {
+        let (from, to) = match (self.protocol, self.host_ip) == (other.protocol, other.host_ip) {
             true => (other.published_port.clamp(first, last), end(other).clamp(first, last)),
             false => (last, last),
         };
@@ -106,7 +144,7 @@ pub fn single_ports(ports: &[PortConfig]) -> impl Iterator<Item = PortConfig> {
 
 fn joined(ports: &[PortConfig]) -> Vec<PortConfig> {
     let mut ports = ports.to_vec();
-    ports.sort_by_key(|it| (it.protocol, it.publish_mode, it.published_port));
+    ports.sort_by_key(|it| (it.protocol, it.publish_mode, it.ip(), it.published_port));
     let rows = ports.chunk_by(PortConfig::is_before);
     let join = |row: &[PortConfig]| match row {
         [first, .., _] if row.len() >= ROW_MIN => {

@@ -5,6 +5,8 @@
 //!
 //! Source: `SwarmKit`, manager/controlapi, for texts and limits.
 
+use std::net::IpAddr;
+
 use prost::Message;
 
 pub use self::cluster::{CLUSTER_NAME, address_pools, cluster_spec, node_description, node_spec};
@@ -20,7 +22,8 @@ pub use self::warnings::{Warning, network_warnings, service_warnings};
 use crate::limits::{MOST_BACKENDS, MOST_NODES};
 use crate::template::{self, TemplateError};
 use crate::{
-    BRIDGE, NetworkAttachmentConfig, Predefined, ServiceMode, ServiceSpec, TaskSpec, escape,
+    AddressSpec, BRIDGE, NetworkAttachmentConfig, Predefined, ServiceMode, ServiceSpec, TaskSpec,
+    escape,
 };
 
 mod cluster;
@@ -85,6 +88,12 @@ pub enum Invalid {
     /// The autoscaling policy is refused.
     #[error(transparent)]
     Autoscale(#[from] crate::autoscale::InvalidAutoscale),
+    /// A floating IP is refused.
+    #[error(transparent)]
+    Address(#[from] crate::address::InvalidAddress),
+    /// An entry of the deny list is refused.
+    #[error(transparent)]
+    Denied(#[from] crate::deny_list::InvalidDenied),
     /// Only replicated jobs can limit how many tasks run at a time.
     #[error("max-concurrent can only be used with replicated-job mode")]
     MaxConcurrent,
@@ -219,6 +228,19 @@ pub fn service_spec(spec: &ServiceSpec) -> Result<(), Invalid> {
     spec.update.as_ref().map_or(Ok(()), task::update)?;
     spec.rollback.as_ref().map_or(Ok(()), task::update)?;
     Ok(spec.endpoint.as_ref().map_or(Ok(()), endpoint::check)?)
+}
+
+/// Checks the spec of floating IPs, and returns them.
+///
+/// # Errors
+/// The first rule that the spec breaks.
+pub fn address_spec(spec: &AddressSpec) -> Result<Vec<IpAddr>, Invalid> {
+    name(&spec.name)?;
+    size("address", spec.encoded_len())?;
+    if spec.labels.keys().any(String::is_empty) {
+        return Err(Invalid::Label);
+    }
+    Ok(crate::address::check(spec)?)
 }
 
 /// Checks what a node asks for a container that begins: its name, and its networks.

@@ -1,9 +1,9 @@
 //! Docker's names for the values of enums: one table for flags, Compose files and JSON.
 
 use crate::{
-    Affinity, AppArmorMode, BindPropagation, EndpointMode, FailureAction, MountType,
-    NodeAvailability, NodeRole, NodeState, Protocol, PublishMode, RestartCondition, ScaleSignal,
-    ScheduleOverlap, SeccompMode, ServiceMode, SortKey, UpdateOrder, UpdateState,
+    Affinity, Announce, AppArmorMode, BindPropagation, EndpointMode, FailureAction, FloatingState,
+    MountType, NodeAvailability, NodeRole, NodeState, Protocol, PublishMode, RestartCondition,
+    ScaleSignal, ScheduleOverlap, SeccompMode, ServiceMode, SortKey, UpdateOrder, UpdateState,
 };
 
 /// An enum whose values have names.
@@ -42,6 +42,7 @@ macro_rules! words {
 
 words! {
     Affinity "affinity" { None = "none", ClientIp = "client-ip" }
+    Announce "announce mode" { Arp = "arp", Route = "route", None = "none" }
     AppArmorMode "AppArmor mode" { Default = "default", Disabled = "disabled" }
     BindPropagation "bind propagation" {
         Rprivate = "rprivate", Private = "private",
@@ -50,6 +51,10 @@ words! {
     }
     EndpointMode "endpoint mode" { Vip = "vip", Dnsrr = "dnsrr" }
     FailureAction "failure action" { Pause = "pause", Continue = "continue", Rollback = "rollback" }
+    FloatingState "state" {
+        NoLink = "no-link", Probing = "probing", Standby = "standby", Announcing = "announcing",
+        Withdrawn = "withdrawn", HostAddress = "host-address",
+    }
     MountType "mount type" { Volume = "volume", Bind = "bind", Tmpfs = "tmpfs" }
     NodeAvailability "Availability" { Active = "active", Pause = "pause", Drain = "drain" }
     NodeRole "Role" { Worker = "worker", Manager = "manager" }

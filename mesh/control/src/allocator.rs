@@ -139,7 +139,7 @@ impl Allocator {
                     let service = draft.service(id).map(|service| &**service);
                     self.retry |= self.pools.see_service(*id, service);
                 }
-                Touched::Network(_) | Touched::Node(_) | Touched::Cluster => {}
+                Touched::Network(_) | Touched::Node(_) | Touched::Cluster | Touched::Ingress => {}
             }
         }
         new.sort_by_cached_key(|task| (Id::of(&task.service_id), task.slot, Id::of(&task.id)));
@@ -414,7 +414,7 @@ pub(crate) fn check_own_ports(
 ) -> Result<(), Refusal> {
     let manager = manager.map(|port| (Protocol::Tcp, port));
     for (protocol, port) in manager.into_iter().chain([(Protocol::Udp, data_path)]) {
-        let holder = store.holder(&Claim::Port(protocol.into(), port));
+        let holder = store.publisher(protocol.into(), port);
         if let Some(service) = holder.and_then(|id| store.service(id)) {
             let service = service.name().to_owned();
             return Err(Refusal::PortPublished { port, protocol: protocol.word(), service });

@@ -2,7 +2,9 @@
 //!
 //! An answer is read from the store that has the batch, so it shows the object as it is stored.
 
-use shoal_api::{Cluster, FileKind, JoinResponse, WriteResult, write_result};
+use shoal_api::{
+    Cluster, FileKind, JoinResponse, UpdateDenyListResponse, WriteResult, write_result,
+};
 
 use crate::store::Store;
 
@@ -19,6 +21,10 @@ pub enum WriteAnswer {
     Task(String),
     /// The secret or config with that id, as stored, without its data.
     File(FileKind, String),
+    /// The floating IPs with that id, as stored.
+    Address(String),
+    /// The deny list has changed so much.
+    DenyList(UpdateDenyListResponse),
     /// The object is being removed.
     Removed,
     /// The node with that id is a member now.
@@ -46,6 +52,8 @@ impl WriteAnswer {
             Self::File(FileKind::Config, id) => {
                 store.config(id).map(|config| Of::Config(config.without_data()))
             }
+            Self::Address(id) => store.address(id).map(|address| Of::Address((**address).clone())),
+            Self::DenyList(counts) => Some(Of::DenyList(*counts)),
             Self::Task(id) => Some(Of::TaskId(id.clone())),
             Self::Removed => Some(Of::Removed(true)),
             Self::Joined(id) => Some(Of::Joined(JoinResponse {

@@ -39,6 +39,8 @@ pub(crate) enum Touched {
     Network(Id),
     /// The cluster's own object.
     Cluster,
+    /// A floating IP, or a shard of the deny list. Only the routes depend on them.
+    Ingress,
 }
 
 impl Touched {
@@ -53,6 +55,7 @@ impl Touched {
             }
             Stored::Network(network) => Self::Network(Id::of(&network.id)),
             Stored::Cluster(_) => Self::Cluster,
+            Stored::Address(_) | Stored::DenyList(_) => Self::Ingress,
             Stored::Secret(_) | Stored::Config(_) => return None,
         })
     }
@@ -101,6 +104,7 @@ impl<'a> Draft<'a> {
                 && self.network(&id).is_none()
                 && self.secret(&id).is_none()
                 && self.config(&id).is_none()
+                && self.address(&id).is_none()
             {
                 return id;
             }

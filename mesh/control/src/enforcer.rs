@@ -101,7 +101,10 @@ impl Role for Enforcer {
                 Touched::Task { id, .. } if self.marked.contains(id) => {
                     self.ended.insert(*id);
                 }
-                Touched::Task { .. } | Touched::Network(_) | Touched::Cluster => {}
+                Touched::Task { .. }
+                | Touched::Network(_)
+                | Touched::Cluster
+                | Touched::Ingress => {}
             }
         }
         for id in std::mem::take(&mut self.ended) {

@@ -80,7 +80,7 @@ impl Role for Evictor {
                     let node = task.map(|task| Id::of(&task.node_id));
                     self.due.extend(node.filter(|node| self.absent.contains_key(node)));
                 }
-                Touched::Network(_) | Touched::Cluster => {}
+                Touched::Network(_) | Touched::Cluster | Touched::Ingress => {}
             }
         }
         let now = draft.now();

@@ -1,8 +1,8 @@
 //! Feature gates: refuses options that some node's release does not know.
 
-use shoal_api::features::Feature;
+use shoal_api::features::{self, Feature};
 use shoal_api::write::Write;
-use shoal_api::{Node, ServiceSpec, labels};
+use shoal_api::{JoinRequest, Node, ServiceSpec, labels};
 
 use crate::refusal::Refusal;
 use crate::store::Store;
@@ -31,11 +31,30 @@ pub fn check_features(
             let new = write.request.as_ref().and_then(|request| request.spec.as_ref());
             old.zip(new).and_then(|(old, new)| Feature::of_cluster(old, new))
         }
+        Write::CreateAddress(_) => Some(Feature::ADDRESS),
+        Write::UpdateDenyList(request) if !request.add.is_empty() => Some(Feature::DENY_FROM),
         _ => None,
     };
     let Some(Feature { name, level }) = feature else { return Ok(()) };
     match store.nodes().find(|node| counts(node) && node.feature_level() < level) {
         Some(node) => Err(Refusal::OldNode { feature: name, node: node.hostname().to_owned() }),
+        None => Ok(()),
+    }
+}
+
+/// Checks that a joining node knows the options that keep clients out or lead them to it.
+pub(crate) fn check_joining(store: &Store, request: &JoinRequest) -> Result<(), Refusal> {
+    let known = request.description.as_ref().map_or(0, |it| it.feature_level);
+    if known >= features::LEVEL {
+        return Ok(());
+    }
+    let specs = store.services().filter(|it| !it.pending_delete).filter_map(|it| it.spec.as_ref());
+    let mut used = specs
+        .flat_map(Feature::used_by)
+        .chain(store.addresses().next().map(|_| Feature::ADDRESS))
+        .chain(store.deny_lists().next().map(|_| Feature::DENY_FROM));
+    match used.find(|feature| feature.level > known.max(1)) {
+        Some(feature) => Err(Refusal::OldJoiningNode { feature: feature.name }),
         None => Ok(()),
     }
 }

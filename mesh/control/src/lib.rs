@@ -24,6 +24,7 @@
 //! | `manager/dispatcher` | `dispatcher`, `sessions`, `node_failure`, `assignments` |
 //! | `ca/reconciler.go` | `root_rotation`, `certificate_policy` |
 
+mod addresses;
 mod allocator;
 mod answer;
 mod assignments;
@@ -35,6 +36,7 @@ mod clock;
 mod cluster;
 mod control;
 mod data_path;
+mod deny_list;
 mod dispatcher;
 mod draft;
 mod enforcer;

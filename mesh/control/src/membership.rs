@@ -65,6 +65,7 @@ pub(crate) fn admit(
     let role = draft.node(&request.node_id).map_or(role, |node| node.role());
     check_join(&request, role)?;
     check_ports(draft, &request, role)?;
+    crate::features::check_joining(draft, &request)?;
     data_path::check(draft, &request.node_id, &request.data_path_addr)?;
     data_path::check_peers(draft, &request.node_id, &request.data_path_addr)?;
     let mut node = match draft.node(&request.node_id) {

@@ -4,6 +4,8 @@
 //! * In host mode only the nodes of the service's tasks answer. Services may share the port, and
 //!   the scheduler keeps their tasks on different nodes.
 //! * A port is never published in both modes.
+//! * A port on one address conflicts only with the same on that address. There it wins over one
+//!   that is published on all.
 //!
 //! A port that the spec leaves open is chosen here for ingress mode, and by the scheduler, for each
 //! task, in host mode.
@@ -64,7 +66,12 @@ pub(crate) fn choose(
         let free = |number| {
             let is_chosen =
                 |it: &PortConfig| it.protocol == port.protocol && it.is_published_as(number);
-            taken.check(&with(number)).is_ok() && !chosen.ports.iter().any(is_chosen)
+            // Nobody has asked for one port to win over another.
+            let is_shared = store.publisher(port.protocol, number).is_some_and(|other| {
+                other != id && store.service(other).is_some_and(|it| !it.pending_delete)
+            });
+            let everywhere = PortConfig { host_ip: None, ..with(number) };
+            !is_shared && taken.check(&everywhere).is_ok() && !chosen.ports.iter().any(is_chosen)
         };
         let alike = |old: &&PortConfig| {
             !old.is_host()
@@ -111,7 +118,7 @@ impl Chosen {
     /// last.
     pub(crate) fn take_over(self, draft: &mut Draft<'_>, id: &str) -> Vec<PortConfig> {
         for port in self.ports.iter().filter(|port| !port.is_host()) {
-            let claims = port.each().map(|it| Claim::Port(it.protocol, it.published_port));
+            let claims = port.each().map(|it| Claim::Port(it.protocol, it.published_port, it.ip()));
             let holders = claims.filter_map(|claim| draft.holder(&claim).map(str::to_owned));
             let others: BTreeSet<String> = holders.filter(|holder| *holder != id).collect();
             for holder in others {
@@ -201,13 +208,13 @@ impl<'s> TakenPorts<'s> {
                 node: node.hostname().to_owned(),
             });
         }
-        let holder = self.store.holder(&Claim::Port(port.protocol, number));
+        let holder = self.store.holder(&Claim::Port(port.protocol, number, port.ip()));
         let holder = holder.filter(|holder| *holder != self.id);
         let holder = holder.and_then(|holder| self.store.service(holder));
         if let Some(service) = holder.filter(|service| !service.pending_delete) {
             return Err(refused(service, "an ingress port"));
         }
-        match self.host.get(&key).filter(|_| !port.is_host()) {
+        match self.host.get(&key).filter(|_| !port.is_host() && port.host_ip.is_none()) {
             Some(service) => Err(refused(service, "a host-published port")),
             None => Ok(()),
         }

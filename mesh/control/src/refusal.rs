@@ -68,6 +68,24 @@ pub enum Refusal {
     /// Another service has this name.
     #[error("name conflicts with an existing object: service {name} already exists")]
     NameTaken { name: String },
+    /// A floating IP is a node's or another floating IP.
+    #[error("{ip} is already {user}: choose an unused IP")]
+    IpTaken { ip: std::net::IpAddr, user: String },
+    /// The service would lose its clients.
+    #[error("address {name} is in use by service {service}: remove its ports on {ip} first")]
+    AddressInUse { name: String, service: String, ip: std::net::IpAddr },
+    /// A list is at its limit.
+    #[error("a cluster can have at most {most} {what}: remove some first")]
+    TooMany { what: &'static str, most: usize },
+    /// The change would not fit in a Raft entry.
+    #[error("the request changes too many shards of the deny list at once: split it")]
+    DenyListChange,
+    /// The joining node would ignore an option that is in use.
+    #[error(
+        "the cluster uses {feature}, which the joining node's release does not know: upgrade that \
+         node first"
+    )]
+    OldJoiningNode { feature: &'static str },
     /// Another service publishes the port.
     #[error("port '{port}' is already in use by service '{service}' ({id}) as {mode}")]
     PortTaken {
@@ -310,7 +328,7 @@ pub enum Refusal {
         /// Its subnet.
         subnet: String,
     },
-    /// Another secret or config has this name.
+    /// Another secret, config or address has this name.
     #[error("{what} {name} already exists")]
     FileExists {
         /// `secret` or `config`.
@@ -408,6 +426,9 @@ impl Refusal {
             | Self::PortTaken { .. }
             | Self::PortReserved { .. }
             | Self::UnlockKey
+            | Self::IpTaken { .. }
+            | Self::AddressInUse { .. }
+            | Self::DenyListChange
             | Self::RootNotForced
             | Self::NoSigner
             | Self::NetworkInUse { .. }
@@ -433,6 +454,8 @@ impl Refusal {
             | Self::Replaced { .. }
             | Self::Expired { .. }
             | Self::OldNode { .. }
+            | Self::OldJoiningNode { .. }
+            | Self::TooMany { .. }
             | Self::HealthPortTaken { .. }
             | Self::NoRebalance { .. }
             | Self::Left { .. }

@@ -1,8 +1,8 @@
 //! Requests of users and nodes: each is checked and staged, or refused as a whole.
 //!
 //! Every check comes before the first write, so a refusal leaves nothing behind. The requests are
-//! handled by the kind of object: `services`, `networks`, `secrets` (and configs), `cluster`, and
-//! `membership` for nodes.
+//! handled by the kind of object: `services`, `networks`, `secrets` (and configs), `cluster`,
+//! `addresses`, `deny_list`, and `membership` for nodes.
 
 use shoal_api::id::IdSource;
 use shoal_api::{FileKind, Write, write};
@@ -12,7 +12,7 @@ use crate::draft::Draft;
 use crate::features::check_features;
 use crate::membership::{self, Reachable};
 use crate::refusal::Refusal;
-use crate::{attached, cluster, networks, rebalance, secrets, services};
+use crate::{addresses, attached, cluster, deny_list, networks, rebalance, secrets, services};
 
 /// Stages one write. Whether the caller may ask for it was checked before.
 ///
@@ -39,6 +39,9 @@ pub(crate) fn write(
         write::Write::Moved(at) => membership::moved(draft, at),
         write::Write::CreateNetwork(request) => networks::create(draft, ids, request),
         write::Write::RemoveNetwork(request) => networks::remove(draft, &request),
+        write::Write::CreateAddress(request) => addresses::create(draft, ids, request),
+        write::Write::RemoveAddress(request) => addresses::remove(draft, &request),
+        write::Write::UpdateDenyList(request) => deny_list::update(draft, &request),
         write::Write::Attach(write) => attached::attach(draft, ids, write),
         write::Write::CreateSecret(it) => secrets::create(draft, ids, FileKind::Secret, it.spec),
         write::Write::CreateConfig(it) => secrets::create(draft, ids, FileKind::Config, it.spec),

@@ -13,12 +13,18 @@
 //! Clients that a service allows are added first. Those that it no longer allows are removed after
 //! its present ports have changed, and before new ports are published. So a client that is allowed
 //! before and after the change is never refused, and one that is allowed in neither is never let
-//! in.
+//! in. Denied clients are added first too, and removed last.
+//!
+//! A port on one address is closed instead of removed meanwhile, and is not affected by a service
+//! that comes or goes on the same port of all addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use shoal_datapath::abi::{Address, Backend, Client, Frontend, Peer, PeerKey, Slot};
+use shoal_datapath::abi::{
+    Address, Backend, BoundKey, Client, Frontend, HAS_BOUND, LEFT_TO_HOST, Limit, Peer, PeerKey,
+    Slot,
+};
 
 use crate::plan::{Plan, is_same};
 
@@ -43,6 +49,18 @@ pub enum Step {
     Allow(u32, Client),
     /// Removes such a prefix.
     Disallow(u32, Client),
+    /// Denies clients, by a prefix of so many bits.
+    Deny(u32, Client),
+    /// Removes such a prefix.
+    Undeny(u32, Client),
+    /// Sets a service's rate limits.
+    PutLimit(u16, Limit),
+    /// Removes them.
+    DropLimit(u16),
+    /// Publishes a port on one address, changes its frontend, or closes it.
+    PutBound(BoundKey, Frontend),
+    /// Leaves such a port to whoever has it on all addresses.
+    DropBound(BoundKey),
     /// Publishes a port, or changes its frontend.
     PutFrontend(u32, Frontend),
     /// Removes a published port.
@@ -79,18 +97,17 @@ pub fn diff(held: &Plan, want: &Plan) -> Vec<Step> {
     let all_dark = held.node != want.node;
 
     // First, remove what would lead to wrong tasks during the change.
-    let mut away = BTreeSet::new();
-    for (key, frontend) in &held.frontends {
-        let stays = want.frontends.get(key).is_some_and(|next| {
-            (next.service, next.backend) == (frontend.service, frontend.backend)
-        });
+    let must_go = |frontend: &Frontend, next: Option<&Frontend>| {
+        let numbers = |it: &Frontend| (it.service, it.backend);
         // The health endpoint has no ring, whichever service shares its number.
-        let is_dark = !frontend.is_health() && dark(frontend.service);
-        if !stays || all_dark || is_dark || unready.contains(frontend.backend) {
-            away.insert(*key);
-            steps.push(Step::DropFrontend(*key));
-        }
-    }
+        let has_no_service = frontend.is_health() || frontend.is_only_bound();
+        next.is_none_or(|next| numbers(next) != numbers(frontend))
+            || all_dark
+            || (!has_no_service && dark(frontend.service))
+            || unready.contains(frontend.backend)
+    };
+    let away = withdraw(held, want, must_go, &mut steps);
+    let closed = close_bound(held, want, must_go, &mut steps);
     let mut peers_away = BTreeSet::new();
     for (key, peer) in &held.peers {
         // A task's address changes its state in place: a gap would refuse connections.
@@ -110,6 +127,11 @@ pub fn diff(held: &Plan, want: &Plan) -> Vec<Step> {
 
     let allow = want.allowed.difference(&held.allowed);
     steps.extend(allow.map(|(bits, client)| Step::Allow(*bits, *client)));
+    let deny = want.denied.without(&held.denied).into_iter();
+    steps.extend(deny.map(|(bits, client)| Step::Deny(bits, client)));
+    let limits =
+        want.limits.iter().filter(|(service, limit)| held.limits.get(service) != Some(limit));
+    steps.extend(limits.map(|(service, limit)| Step::PutLimit(*service, *limit)));
 
     // Add nodes and backends with new numbers, then change rings.
     for (number, address) in &want.nodes {
@@ -149,16 +171,7 @@ pub fn diff(held: &Plan, want: &Plan) -> Vec<Step> {
         }
     }
     steps.append(&mut last_rings);
-    let changes = want
-        .frontends
-        .iter()
-        .filter(|(key, frontend)| held.frontends.get(key) != Some(frontend) || away.contains(key));
-    let (stay, come): (Vec<_>, Vec<_>) =
-        changes.partition(|(key, _)| held.frontends.contains_key(key) && !away.contains(key));
-    steps.extend(stay.into_iter().map(|(key, frontend)| Step::PutFrontend(*key, *frontend)));
-    let disallow = held.allowed.difference(&want.allowed);
-    steps.extend(disallow.map(|(bits, client)| Step::Disallow(*bits, *client)));
-    steps.extend(come.into_iter().map(|(key, frontend)| Step::PutFrontend(*key, *frontend)));
+    publish(held, want, (&away, &closed), &mut steps);
     for (key, peer) in &want.peers {
         if held.peers.get(key) != Some(peer) || peers_away.contains(key) {
             steps.push(Step::PutPeer(*key, *peer));
@@ -166,10 +179,88 @@ pub fn diff(held: &Plan, want: &Plan) -> Vec<Step> {
     }
 
     // Finally, remove what no packet uses any more.
+    let undeny = held.denied.without(&want.denied).into_iter();
+    steps.extend(undeny.map(|(bits, client)| Step::Undeny(bits, client)));
+    steps.extend(gone(&held.limits, &want.limits).map(Step::DropLimit));
     steps.extend(gone(&held.rings, &want.rings).map(Step::DropRing));
     steps.extend(gone(&held.backends, &want.backends).map(Step::DropBackend));
     steps.extend(gone(&held.nodes, &want.nodes).map(Step::DropNode));
     steps
+}
+
+/// Takes away the frontends that must go, and returns their keys.
+fn withdraw(
+    held: &Plan,
+    want: &Plan,
+    must_go: impl Fn(&Frontend, Option<&Frontend>) -> bool,
+    steps: &mut Vec<Step>,
+) -> BTreeSet<u32> {
+    let mut away = BTreeSet::new();
+    for (key, frontend) in &held.frontends {
+        let next = want.frontends.get(key);
+        if !must_go(frontend, next) {
+            continue;
+        }
+        away.insert(*key);
+        steps.push(match next.filter(|next| next.flags & HAS_BOUND != 0) {
+            Some(next) => {
+                let flags = HAS_BOUND | next.flags & LEFT_TO_HOST;
+                Step::PutFrontend(*key, Frontend { flags, ..Frontend::ONLY_BOUND })
+            }
+            None => Step::DropFrontend(*key),
+        });
+    }
+    away
+}
+
+/// The same for ports on one address.
+fn close_bound(
+    held: &Plan,
+    want: &Plan,
+    must_go: impl Fn(&Frontend, Option<&Frontend>) -> bool,
+    steps: &mut Vec<Step>,
+) -> BTreeSet<BoundKey> {
+    let mut closed = BTreeSet::new();
+    for (key, frontend) in &held.bound {
+        match want.bound.get(key) {
+            None => steps.push(Step::DropBound(*key)),
+            next if frontend.has_ring() && must_go(frontend, next) => {
+                closed.insert(*key);
+                steps.push(Step::PutBound(*key, Frontend::default()));
+            }
+            Some(_) => {}
+        }
+    }
+    closed
+}
+
+/// Changes the frontends that have stayed, then removes allowed clients, then adds the others.
+fn publish(
+    held: &Plan,
+    want: &Plan,
+    (away, closed): (&BTreeSet<u32>, &BTreeSet<BoundKey>),
+    steps: &mut Vec<Step>,
+) {
+    let (mut stay, mut come) = (Vec::new(), Vec::new());
+    for (key, frontend) in &want.bound {
+        let was =
+            if closed.contains(key) { Some(&Frontend::default()) } else { held.bound.get(key) };
+        if was != Some(frontend) {
+            let list = if was.is_some_and(Frontend::has_ring) { &mut stay } else { &mut come };
+            list.push(Step::PutBound(*key, *frontend));
+        }
+    }
+    for (key, frontend) in &want.frontends {
+        let was = held.frontends.get(key).filter(|_| !away.contains(key));
+        if was != Some(frontend) {
+            let list = if was.is_some() { &mut stay } else { &mut come };
+            list.push(Step::PutFrontend(*key, *frontend));
+        }
+    }
+    steps.append(&mut stay);
+    let disallow = held.allowed.difference(&want.allowed);
+    steps.extend(disallow.map(|(bits, client)| Step::Disallow(*bits, *client)));
+    steps.append(&mut come);
 }
 
 fn gone<'a, N: Copy + Ord, V>(
@@ -192,6 +283,12 @@ pub fn apply<'a>(held: &mut Plan, steps: impl IntoIterator<Item = &'a Step>) {
             Step::DropRing(service) => drop(held.rings.remove(service)),
             Step::Allow(bits, client) => drop(held.allowed.insert((*bits, *client))),
             Step::Disallow(bits, client) => drop(held.allowed.remove(&(*bits, *client))),
+            Step::Deny(bits, client) => held.denied.insert((*bits, *client)),
+            Step::Undeny(bits, client) => held.denied.remove((*bits, *client)),
+            Step::PutLimit(service, limit) => drop(held.limits.insert(*service, *limit)),
+            Step::DropLimit(service) => drop(held.limits.remove(service)),
+            Step::PutBound(key, frontend) => drop(held.bound.insert(*key, *frontend)),
+            Step::DropBound(key) => drop(held.bound.remove(key)),
             Step::PutFrontend(key, frontend) => drop(held.frontends.insert(*key, *frontend)),
             Step::DropFrontend(key) => drop(held.frontends.remove(key)),
             Step::PutPeer(key, peer) => drop(held.peers.insert(*key, *peer)),

@@ -63,7 +63,9 @@ impl Directory {
             }
         }
         for (number, service) in numbered(services) {
-            let ports = single_ports(&service.ports).filter(|port| !port.is_host());
+            let ports = single_ports(&service.ports)
+                .chain(single_ports(&service.bound_ports))
+                .filter(|port| !port.is_host());
             let key = |port: u32| u16::try_from(port).ok();
             let frontends = ports
                 .filter_map(|port| Some(frontend_key(port.protocol(), key(port.published_port)?)));

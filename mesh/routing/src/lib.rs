@@ -7,6 +7,7 @@
 
 pub mod diff;
 pub mod directory;
+pub mod floating;
 pub mod keys;
 pub mod local_view;
 pub mod lower;

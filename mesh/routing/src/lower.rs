@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 
+pub use shoal_api::FloatingReport;
 use shoal_datapath::abi::Mac;
 pub use shoal_datapath::abi::{NAME_SERVER, NAME_SERVER_PORT};
 pub use shoal_datapath::probe;
@@ -153,6 +154,11 @@ pub trait Lower: Send + 'static {
 
     /// Parts of the last plan that do not work on this host, one sentence each.
     fn troubles(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// This node's part in announcing floating IPs.
+    fn floating(&self) -> Vec<FloatingReport> {
         Vec::new()
     }
 

@@ -25,31 +25,35 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_api::{
-    Affinity, AssignmentChange, Assignments, AssignmentsType, BackendState, Protocol, RouteBackend,
-    RouteNetwork, RouteNode, RouteService, RouteVirtualIp,
+    AssignmentChange, Assignments, AssignmentsType, BackendState, DenyList, RouteAddress,
+    RouteBackend, RouteNetwork, RouteNode, RouteService, RouteVirtualIp,
     assignment_change::Item,
     limits::{MOST_BACKENDS, MOST_NODES, MOST_RINGS},
-    single_ports,
-    validate::{ALLOW_FROM_MAX, client_network},
+    validate::ALLOW_FROM_MAX,
 };
 use shoal_datapath::abi::{
-    ALLOWED_MAX, Address, BACKENDS_MAX, BY_CLIENT_ADDRESS, Backend, Client, Frontend, NODES_MAX,
-    Peer, PeerKey, REFUSES_NEW, RESTRICTED, SERVICES_MAX, Slot, VNI_OVERLAY_MAX, VNI_OVERLAY_MIN,
+    ALLOWED_MAX, Address, BACKENDS_MAX, Backend, BoundKey, Frontend, Limit, NODES_MAX, Peer,
+    PeerKey, REFUSES_NEW, SERVICES_MAX, Slot, VNI_OVERLAY_MAX, VNI_OVERLAY_MIN,
 };
 
 use crate::directory::Directory;
-use crate::keys::{address_bytes, frontend_key, parse_mac};
-use crate::local_view::{Condition, LocalView, Reach, Unhealthy};
+use crate::floating::Floating;
+use crate::keys::{address_bytes, parse_mac};
+use crate::local_view::{LocalView, Reach, Unhealthy};
 use crate::names::Names;
 use crate::ring::{self, Member};
 
+mod floating;
 mod former;
+mod frontends;
 mod health;
 mod problem;
 mod saved;
+mod screening;
 
 use former::Former;
 pub use problem::Problem;
+pub use screening::{Denied, Prefix};
 
 const _: () = assert!(
     MOST_NODES < NODES_MAX && MOST_RINGS < SERVICES_MAX && MOST_BACKENDS < BACKENDS_MAX,
@@ -67,11 +71,17 @@ pub struct Plan {
     pub index: u64,
     /// This node's number. 0 until the managers have chosen one.
     pub node: u16,
-    /// By [`frontend_key`].
+    /// By [`frontend_key`](crate::keys::frontend_key).
     pub frontends: BTreeMap<u32, Frontend>,
+    /// The frontends of ports that are published on one address.
+    pub bound: BTreeMap<BoundKey, Frontend>,
     /// Clients that may use restricted services: each entry is a network, with the number of bits
     /// that must match.
-    pub allowed: BTreeSet<(u32, Client)>,
+    pub allowed: BTreeSet<Prefix>,
+    /// Clients that a service or the cluster denies.
+    pub denied: Denied,
+    /// Rate limits by service number.
+    pub limits: BTreeMap<u16, Limit>,
     /// By service number. Shared, because most rings stay the same from plan to plan.
     pub rings: BTreeMap<u16, Arc<Vec<Slot>>>,
     /// By backend number.
@@ -80,6 +90,8 @@ pub struct Plan {
     pub nodes: BTreeMap<u16, Address>,
     /// What the addresses of overlay networks stand for.
     pub peers: BTreeMap<PeerKey, Peer>,
+    /// Floating IPs. No [step](crate::Step) writes them: they follow the host's links, too.
+    pub floating: Floating,
 }
 
 /// Changes are missing, so the node must open a new session and get the complete set.
@@ -103,6 +115,10 @@ pub struct State {
     services: BTreeMap<u32, RouteService>,
     backends: BTreeMap<u32, RouteBackend>,
     virtual_ips: BTreeMap<u32, RouteVirtualIp>,
+    addresses: Vec<RouteAddress>,
+    /// The shards of the cluster's deny list, and the same as entries.
+    deny_lists: BTreeMap<u32, DenyList>,
+    denied: Denied,
     names: Names,
     former: Former,
     /// The last plan's rings.
@@ -166,11 +182,13 @@ impl State {
             AssignmentsType::Complete => {
                 self.names = Names::default();
                 self.networks.clear();
+                self.denied = Denied::default();
                 before = Some((
                     take(&mut self.nodes),
                     take(&mut self.services),
                     take(&mut self.backends),
                     take(&mut self.virtual_ips),
+                    (take(&mut self.addresses), take(&mut self.deny_lists)),
                 ));
             }
             AssignmentsType::Changes if assignments.applies_to != self.index => {
@@ -182,9 +200,10 @@ impl State {
         for change in &assignments.changes {
             is_news |= self.change(change);
         }
-        if let Some((nodes, services, backends, virtual_ips)) = &before {
+        if let Some((nodes, services, backends, virtual_ips, (addresses, deny_lists))) = &before {
             is_news = (nodes, services, backends, virtual_ips)
-                != (&self.nodes, &self.services, &self.backends, &self.virtual_ips);
+                != (&self.nodes, &self.services, &self.backends, &self.virtual_ips)
+                || (addresses, deny_lists) != (&self.addresses, &self.deny_lists);
             for (number, old) in backends {
                 self.former.replace(old, self.backends.get(number));
             }
@@ -286,16 +305,23 @@ impl State {
             unreached.extend(self.local_view.choose(ring, node_of).map(|reach| (*number, reach)));
         }
         let mut plan = Plan { index: self.index, node, nodes, backends, ..Plan::default() };
+        plan.denied = self.denied.clone();
         if node != 0 {
             self.plan_frontends(&mut plan, &members);
             let mut serves_all = true;
-            for frontend in plan.frontends.values_mut() {
+            for frontend in plan
+                .frontends
+                .values_mut()
+                .chain(plan.bound.values_mut().filter(|it| it.has_ring()))
+            {
                 let reach = unreached.get(&frontend.service.into());
                 serves_all &= reach.is_none();
                 frontend.flags |= if reach == Some(&Reach::Lost) { REFUSES_NEW } else { 0 };
             }
             self.plan_host_ports(&mut plan);
-            self.plan_health(&mut plan, serves_all);
+            let is_healthy = self.plan_health(&mut plan, serves_all);
+            frontends::mark_bound(&mut plan);
+            self.plan_floating(&mut plan, is_healthy);
             self.plan_peers(&mut plan, &members);
         }
         self.rings.retain(|number, _| plan.rings.contains_key(number));
@@ -322,6 +348,11 @@ impl State {
             }
             Some(Item::Network(network)) => {
                 put(&mut self.networks, network.vni, network, change.remove);
+            }
+            Some(Item::Addresses(addresses)) => self.addresses.clone_from(&addresses.all),
+            Some(Item::DenyList(list)) => {
+                self.denied.put_shard(list);
+                put(&mut self.deny_lists, list.shard, list, change.remove);
             }
             Some(Item::Task(_) | Item::Secret(_) | Item::Config(_)) | None => return false,
         }
@@ -388,123 +419,6 @@ impl State {
         // A ring needs a task that runs.
         members.retain(|_, ring| ring.iter().any(|it| it.state != BackendState::Starting));
         (backends, members)
-    }
-
-    fn plan_frontends(&mut self, plan: &mut Plan, members: &BTreeMap<u32, Vec<Member>>) {
-        let services = take(&mut self.services);
-        for (number, service) in &services {
-            let Some(number) = u16::try_from(*number).ok().filter(|number| *number != 0) else {
-                let name = service.name.clone();
-                self.problems.push(Problem::Service { number: *number, name });
-                continue;
-            };
-            self.plan_allowed(plan, number, service);
-            let Some(members) = members.get(&u32::from(number)) else { continue };
-            if self.plan_ports(plan, number, service) {
-                let ring = self.ring(number, members, service.places, &plan.backends);
-                plan.rings.insert(number, ring);
-            }
-        }
-        self.services = services;
-    }
-
-    fn plan_allowed(&mut self, plan: &mut Plan, number: u16, service: &RouteService) {
-        for text in &service.allow_from {
-            let Ok(network) = client_network(text) else {
-                let (name, network) = (service.name.clone(), text.clone());
-                self.problems.push(Problem::Allowed { name, network });
-                continue;
-            };
-            let address = address_bytes(network.ip());
-            let (family, all) = if network.is_ipv4() { (4, 32) } else { (6, 128) };
-            let bits = Client::BITS - all + u32::from(network.prefix());
-            plan.allowed.insert((bits, Client { service: number, family, address }));
-        }
-    }
-
-    /// Plans a service's frontends. Returns whether there are any.
-    fn plan_ports(&mut self, plan: &mut Plan, number: u16, service: &RouteService) -> bool {
-        let mut any = false;
-        let affine = if service.affinity() == Affinity::ClientIp { BY_CLIENT_ADDRESS } else { 0 };
-        let flags = affine | restricted(service);
-        for port in single_ports(&service.ports).filter(|port| !port.is_host()) {
-            let published = u16::try_from(port.published_port).ok().filter(|port| *port != 0);
-            let target = u16::try_from(port.target_port).ok().filter(|port| *port != 0);
-            let protocol = Protocol::try_from(port.protocol).ok();
-            let (Some(published), Some(target_port), Some(protocol)) =
-                (published, target, protocol)
-            else {
-                self.problems.push(Problem::Port {
-                    name: service.name.clone(),
-                    published: port.published_port,
-                    target: port.target_port,
-                    protocol: port.protocol,
-                });
-                continue;
-            };
-            let frontend = Frontend { service: number, target_port, backend: 0, flags };
-            let key = frontend_key(protocol, published);
-            let held = *plan.frontends.entry(key).or_insert(frontend);
-            any |= held == frontend;
-            if held != frontend {
-                self.problems.push(Problem::PortTaken {
-                    name: service.name.clone(),
-                    port: published,
-                    owner: held.service,
-                });
-            }
-        }
-        any
-    }
-
-    /// Plans the ports in host mode of this node's tasks. Managers give each port to one task at a
-    /// time. While a task is replaced, two may have the port: then the one that takes new
-    /// connections gets it, or else the newer one.
-    fn plan_host_ports(&mut self, plan: &mut Plan) {
-        let mut holders: BTreeMap<u32, (bool, Frontend)> = BTreeMap::new();
-        for (number, backend) in &self.backends {
-            let planned = plan.backends.get(number);
-            let Some(planned) =
-                planned.filter(|planned| planned.node == plan.node && planned.service != 0)
-            else {
-                continue;
-            };
-            let active = backend.state() == BackendState::Active;
-            let has_ended = self.local_view.backends.get(number) == Some(&Condition::Ended);
-            let flags = self.services.get(&planned.service.into()).map_or(0, restricted)
-                | if has_ended { REFUSES_NEW } else { 0 };
-            for port in single_ports(&backend.host_ports) {
-                let published = u16::try_from(port.published_port).ok().filter(|port| *port != 0);
-                let target = u16::try_from(port.target_port).ok().filter(|port| *port != 0);
-                let protocol = Protocol::try_from(port.protocol).ok();
-                let (Some(published), Some(target_port), Some(protocol)) =
-                    (published, target, protocol)
-                else {
-                    self.problems.push(Problem::HostPort {
-                        task_id: backend.task_id.clone(),
-                        published: port.published_port,
-                        target: port.target_port,
-                        protocol: port.protocol,
-                    });
-                    continue;
-                };
-                let frontend =
-                    Frontend { service: planned.service, target_port, backend: *number, flags };
-                let key = frontend_key(protocol, published);
-                let holder = holders.entry(key).or_insert((active, frontend));
-                let wins = match (active, holder.0) {
-                    (true, false) => true,
-                    (false, true) => false,
-                    _ => ring::is_later(*number, holder.1.backend),
-                };
-                if wins {
-                    *holder = (active, frontend);
-                }
-            }
-        }
-        for (key, (_, frontend)) in holders {
-            plan.frontends.entry(key).or_insert(frontend);
-        }
     }
 
     /// Plans the virtual IPs of services that have tasks, and the addresses of present and
@@ -603,11 +517,6 @@ fn without(ring: &Arc<Vec<Slot>>, others: &BTreeSet<u32>) -> Arc<Vec<Slot>> {
     let slots =
         ring.iter().map(|slot| Slot::new(known(slot.backend()), slot.previous_owners().map(known)));
     Arc::new(slots.collect())
-}
-
-/// The flag for frontends that only some clients may use.
-fn restricted(service: &RouteService) -> u32 {
-    if service.allow_from.is_empty() { 0 } else { RESTRICTED }
 }
 
 fn put<T: Clone>(table: &mut BTreeMap<u32, T>, number: u32, item: &T, remove: bool) {

@@ -11,6 +11,7 @@
 //! * [`engine`] runs a Docker Engine on a host.
 //! * [`sweep`] takes everything away; [`registry`] knows which labs exist and who owns them.
 //! * [`capture`] listens on the switch.
+//! * [`floating`] finds who has a floating IP, and [`streams`] times connections through it.
 //! * [`http`], [`asker`] and [`ping`] are the client's side, [`tasks`] finds a host's tasks;
 //!   [`roots`] has what they run from; [`plain`] makes a task without Shoal, to compare with.
 
@@ -21,6 +22,7 @@ pub mod daemon;
 mod delay_line;
 pub mod engine;
 pub mod faults;
+pub mod floating;
 mod form;
 mod hosts;
 pub mod http;
@@ -29,6 +31,7 @@ pub mod ping;
 pub mod plain;
 pub mod registry;
 pub mod roots;
+pub mod streams;
 pub mod sweep;
 pub mod switch;
 pub mod tasks;

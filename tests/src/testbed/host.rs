@@ -12,6 +12,8 @@ use shoal_datapath::abi::{
 use shoal_datapath::connection::{Transition, observe};
 use shoal_datapath::ip::{Family, mapped, unmapped};
 use shoal_datapath::protocol::Protocol;
+use shoal_datapath::rate_limit::{Admission, meter};
+use shoal_datapath::screening::ScreeningTables;
 use shoal_datapath::{
     Action, Candidates, ClientPort, Frame, MacWords, Packet, Reason, RouteQuery, Side, Skb,
     SnatEvent, Tables, Tunnel, Verdict, allocate_port, find_client_port, find_owner, find_port,
@@ -19,7 +21,7 @@ use shoal_datapath::{
 };
 
 use super::world::{INTERFACE, NOW, World};
-use super::{Case, Context, Hook, Outcome, connections};
+use super::{Case, Context, Hook, Outcome, connections, rates};
 
 /// Runs a case.
 pub fn run(case: &Case) -> Outcome {
@@ -67,6 +69,7 @@ pub fn run(case: &Case) -> Outcome {
         marks: tables.marks.into_inner(),
         probes: tables.probes.into_inner(),
         observed: tables.connections.observed(),
+        charged: tables.rates.charged(&case.world),
     }
 }
 
@@ -323,6 +326,7 @@ struct Memory<'w> {
     rejection: OnceCell<Rejection>,
     probes: RefCell<BTreeMap<u16, u64>>,
     connections: connections::Memory,
+    rates: rates::Memory,
     reasons: RefCell<BTreeMap<Reason, Counter>>,
     services: RefCell<BTreeMap<u16, Counter>>,
 }
@@ -343,14 +347,45 @@ impl<'w> Memory<'w> {
             rejection: OnceCell::new(),
             probes: RefCell::default(),
             connections: connections::Memory::new(world.watched),
+            rates: rates::Memory::new(world),
             reasons: RefCell::default(),
             services: RefCell::default(),
         }
     }
 }
 
+/// Whether a trie has the client.
+fn matches(trie: &BTreeSet<(u32, Client)>, client: &Client) -> bool {
+    let differs = |other: &Client| {
+        let [one, other] = [client, other].map(|it| u128::from_be_bytes(it.address));
+        (one ^ other).leading_zeros()
+    };
+    let whose = |of: &Client| (of.service, of.family) == (client.service, client.family);
+    trie.iter().any(|(bits, of)| whose(of) && Client::BITS - 128 + differs(of) >= *bits)
+}
+
 fn leak<T>(value: T) -> &'static T {
     Box::leak(Box::new(value))
+}
+
+impl ScreeningTables for Memory<'_> {
+    fn allows(&self, client: &Client) -> bool {
+        matches(&self.world.allowed, client)
+    }
+
+    fn denies(&self, client: &Client) -> bool {
+        [0, client.service]
+            .into_iter()
+            .any(|service| matches(&self.world.denied, &Client { service, ..*client }))
+    }
+
+    fn meter(&self, client: &Client, charges: bool) -> Admission {
+        meter(&self.rates, client, charges)
+    }
+
+    fn bound_frontend(&self, index: u32, address: &Address) -> Option<Frontend> {
+        self.world.bound.get(&(index, Ipv6Addr::from(*address).to_canonical())).copied()
+    }
 }
 
 impl Tables for Memory<'_> {
@@ -366,16 +401,6 @@ impl Tables for Memory<'_> {
 
     fn own_address(&self, address: &Address) -> Option<u32> {
         self.world.own_address(Ipv6Addr::from(*address).to_canonical())
-    }
-
-    fn allows(&self, client: &Client) -> bool {
-        let differs = |other: &Client| {
-            let [one, other] = [client, other].map(|it| u128::from_be_bytes(it.address));
-            (one ^ other).leading_zeros()
-        };
-        let whose = |of: &Client| (of.service, of.family) == (client.service, client.family);
-        let mut allowed = self.world.allowed.iter();
-        allowed.any(|(bits, of)| whose(of) && Client::BITS - 128 + differs(of) >= *bits)
     }
 
     fn uplink(&self, interface: u32) -> Option<&Uplink> {

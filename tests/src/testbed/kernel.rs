@@ -17,9 +17,9 @@ use aya_log::EbpfLogger;
 use log::{Log, Metadata, Record};
 use parking_lot::Mutex;
 use shoal_datapath::abi::{
-    BIG_RING_SIZE, Client, Config, Counter, EndpointKey, FLOWS_PER_SET, FragmentKey, Frontend, Mac,
-    Mark, RING_SIZE, Ring, SLOW_PATHS_MAX, Slot, SnatEntry, SnatKey, Stage, maps, node_hint,
-    programs,
+    BIG_RING_SIZE, BoundKey, Client, Config, Counter, EndpointKey, FLOWS_PER_SET, FragmentKey,
+    Frontend, Mac, Mark, RING_SIZE, Ring, SLOW_PATHS_MAX, Slot, SnatEntry, SnatKey, Stage, maps,
+    node_hint, programs,
 };
 use shoal_datapath::protocol::frontend_index;
 use shoal_datapath::trace::{self, Event, Filter};
@@ -241,7 +241,7 @@ impl Loaded {
         self.fill_array(maps::BACKENDS, &old.backends, &world.backends)?;
         self.fill_array(maps::NODES, &wide(&old.nodes), &wide(&world.nodes))?;
 
-        let own = world.addresses.iter().chain(&world.silent);
+        let own = world.addresses.iter().chain(&world.silent).chain(world.floating.keys());
         let own = own.filter_map(|it| Some((super::world::bytes(*it), world.own_address(*it)?)));
         self.fill_hash(maps::ADDRESSES, own)?;
         let uplinks = world.uplinks.iter().map(|(interface, uplink)| (*interface, *uplink));
@@ -270,7 +270,12 @@ impl Loaded {
         self.fill_array(maps::PORT_MARKS, &marks(&old), &marks(world))?;
 
         world.watched.iter().try_for_each(|watched| connections::fill(&mut self.ebpf, watched))?;
-        self.fill_allowed(&old, world)?;
+        self.fill_trie(maps::ALLOWED, &old.allowed, &world.allowed)?;
+        self.fill_trie(maps::DENIED, &old.denied, &world.denied)?;
+        let key = |(index, ip)| BoundKey { index, pad: 0, address: super::world::bytes(ip) };
+        self.fill_hash(maps::BOUND, world.bound.iter().map(|(at, it)| (key(*at), *it)))?;
+        self.fill_hash(maps::LIMITS, wide(&world.limits).into_iter())?;
+        super::rates::fill_cells(&mut self.ebpf, world)?;
         self.fill_rings::<RING_SIZE>(maps::RINGS, &old, world)?;
         self.fill_rings::<BIG_RING_SIZE>(maps::BIG_RINGS, &old, world)?;
         let reasons = Reason::ALL.iter().map(|reason| reason.index());
@@ -278,14 +283,19 @@ impl Loaded {
         self.clear_counters(maps::SERVICES, services(&old).chain(services(world)))
     }
 
-    fn fill_allowed(&mut self, old: &World, world: &World) -> Result<()> {
-        let map = self.ebpf.map_mut(maps::ALLOWED).context("no list of clients")?;
-        let mut allowed = LpmTrie::<_, Client, u32>::try_from(map)?;
-        for (bits, client) in &old.allowed {
-            allowed.remove(&Key::new(*bits, *client))?;
+    fn fill_trie(
+        &mut self,
+        name: &str,
+        old: &BTreeSet<(u32, Client)>,
+        new: &BTreeSet<(u32, Client)>,
+    ) -> Result<()> {
+        let map = self.ebpf.map_mut(name).context("no list of clients")?;
+        let mut trie = LpmTrie::<_, Client, u32>::try_from(map)?;
+        for (bits, client) in old {
+            trie.remove(&Key::new(*bits, *client))?;
         }
-        for (bits, client) in &world.allowed {
-            allowed.insert(&Key::new(*bits, *client), 1, 0)?;
+        for (bits, client) in new {
+            trie.insert(&Key::new(*bits, *client), 1, 0)?;
         }
         Ok(())
     }
@@ -425,6 +435,7 @@ impl Loaded {
             snat_ports: self.hash(maps::SNAT_PORTS)?.iter().collect::<Result<_, _>>()?,
             marks: self.take_marks(case)?,
             probes: self.take_probes(case)?,
+            charged: super::rates::read(&self.ebpf, &case.world)?,
             observed: case
                 .world
                 .watched

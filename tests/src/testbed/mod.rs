@@ -19,6 +19,7 @@ pub mod host;
 pub mod kernel;
 pub mod nspp;
 pub mod packet;
+pub mod rates;
 pub mod sizes;
 mod twin;
 pub mod world;
@@ -111,6 +112,8 @@ pub struct Outcome {
     pub probes: BTreeMap<u16, u64>,
     /// What was counted and logged of the watched connection, if there is one.
     pub observed: Option<connections::Observed>,
+    /// What rate limits have counted.
+    pub charged: rates::Charged,
 }
 
 impl Case {
@@ -138,6 +141,7 @@ impl Case {
             marks: BTreeSet::new(),
             probes: BTreeMap::new(),
             observed: None,
+            charged: BTreeMap::new(),
         };
         Self { name, hook, packet, context: Context::default(), world, expected }
     }
@@ -411,6 +415,9 @@ impl fmt::Display for Difference<'_> {
         }
         if want.probes != got.probes {
             writeln!(f, "  probes {:?}, not {:?}", got.probes, want.probes)?;
+        }
+        if want.charged != got.charged {
+            writeln!(f, "  charged {:?}, not {:?}", got.charged, want.charged)?;
         }
         if want.observed != got.observed {
             writeln!(f, "  observed {:?}, not {:?}", got.observed, want.observed)?;

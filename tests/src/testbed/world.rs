@@ -15,7 +15,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use shoal_datapath::abi::{
     ABI_VERSION, ANY_IPV4, ANY_IPV6, ANY_WAY, Address, BIG_RING_SIZE, Backend, Client, Config,
-    EGRESS, Endpoint, Flow, FlowKey, FragmentKey, Frontend, Mac, Mark, Node, Peer, PeerKey,
+    EGRESS, Endpoint, Flow, FlowKey, FragmentKey, Frontend, Limit, Mac, Mark, Node, Peer, PeerKey,
     RESTRICTED, RING_SIZE, SERVES, Slot, SnatEntry, SnatFlow, SnatKey, Uplink,
 };
 use shoal_datapath::ip::mapped;
@@ -153,6 +153,16 @@ pub struct World {
     pub uplinks: BTreeMap<u32, Uplink>,
     /// Clients of restricted services, by the bits that they share.
     pub allowed: BTreeSet<(u32, Client)>,
+    /// Denied clients, in the same way.
+    pub denied: BTreeSet<(u32, Client)>,
+    /// Ports on one address, by their index and the address.
+    pub bound: BTreeMap<(u32, IpAddr), Frontend>,
+    /// Rate limits by service.
+    pub limits: BTreeMap<u16, Limit>,
+    /// The cells of clients that are not zero.
+    pub cells: BTreeMap<u32, u64>,
+    /// Floating IPs, with their flags.
+    pub floating: BTreeMap<IpAddr, u32>,
     /// Rings by service.
     pub rings: BTreeMap<u16, Vec<Slot>>,
     /// Backends by number.
@@ -274,6 +284,11 @@ impl World {
                 (SECOND_UPLINK, uplink_of(SECOND_HERE)),
             ]),
             allowed: BTreeSet::new(),
+            denied: BTreeSet::new(),
+            bound: BTreeMap::new(),
+            limits: BTreeMap::new(),
+            cells: BTreeMap::new(),
+            floating: BTreeMap::new(),
             rings: BTreeMap::from([
                 (REMOTE_SERVICE, vec![slot(REMOTE_BACKEND); RING_SIZE]),
                 (LOCAL_SERVICE, vec![slot(LOCAL_BACKEND); RING_SIZE]),
@@ -330,6 +345,11 @@ impl World {
             silent: Vec::new(),
             uplinks: BTreeMap::new(),
             allowed: BTreeSet::new(),
+            denied: BTreeSet::new(),
+            bound: BTreeMap::new(),
+            limits: BTreeMap::new(),
+            cells: BTreeMap::new(),
+            floating: BTreeMap::new(),
             rings: BTreeMap::new(),
             backends: BTreeMap::new(),
             nodes: BTreeMap::new(),
@@ -367,7 +387,11 @@ impl World {
     /// port can be left to the host there.
     pub fn own_address(&self, address: IpAddr) -> Option<u32> {
         let Some(place) = self.addresses.iter().position(|own| *own == address) else {
-            return self.silent.contains(&address).then_some(0);
+            return self
+                .silent
+                .contains(&address)
+                .then_some(0)
+                .or_else(|| self.floating.get(&address).copied());
         };
         let family = if address.is_ipv4() { ANY_IPV4 } else { ANY_IPV6 };
         Some(SERVES | family | ANY_IPV6 << (1 + place))

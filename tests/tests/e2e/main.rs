@@ -4,6 +4,7 @@
 mod api_socket;
 mod bench;
 mod causes;
+mod crowd;
 mod docker;
 mod egress;
 mod engine_api;
@@ -13,6 +14,7 @@ mod figures;
 mod files;
 mod host_network;
 mod images;
+mod ingress;
 mod lab;
 mod lifecycle;
 mod logs;

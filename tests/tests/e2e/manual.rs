@@ -165,6 +165,16 @@ fn networks_are_as_their_page_says() {
 }
 
 #[test]
+fn floating_ips_are_as_their_page_says() {
+    follow_and_expect("mfl", &["announced", "kernel table 2377"], "floating-ips.md");
+}
+
+#[test]
+fn clients_are_filtered_as_their_page_says() {
+    follow_and_expect("mfi", &["no answer", "2001:db8:bad::/48"], "filtering.md");
+}
+
+#[test]
 fn clusters_form_on_other_networks_as_their_page_says() {
     needs_root!();
     let text = fs::read_to_string(root().join("docs").join("underlays.md")).unwrap();

@@ -85,6 +85,7 @@ fn the_cause_why_a_service_does_not_serve_is_one_command_away() {
     create("crowd", "--replicas 9 --network small", &rest);
     create("directory", "--mount type=bind,source=/no/such,target=/data", &rest);
     create("allowed", "-p 8615:80 --allow-from 192.0.2.0/24", &server);
+    create("denied", "-p 8617:80 --deny-from 10.88.0.100", &server);
     create("taken", "-p 8616:80", &server);
     create("update", "--update-monitor 2s --restart-condition none", &rest);
 
@@ -123,6 +124,7 @@ fn the_cause_why_a_service_does_not_serve_is_one_command_away() {
     assert!(logs.contains("no settings"), "{logs}");
     let asked = [("CLIENT", "10.88.0.100"), ("NODE", "10.88.0.1"), ("PORT", "8615")];
     shows(&cluster, "n1", "does not allow this client", &asked);
+    shows(&cluster, "n1", "deny list has this client", &[asked[0], asked[1], ("PORT", "8617")]);
     shows(&cluster, "n1", "a process of the host listens on it", &[]);
     drop(listener);
 

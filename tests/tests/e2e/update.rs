@@ -2,8 +2,6 @@
 //! every host and by both versions of IP, while tasks are replaced, a host is drained, and versions
 //! come that crash. Not one request may fail.
 
-mod crowd;
-
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -14,7 +12,7 @@ use shoal_tests::lab::asker::Asker;
 use shoal_tests::lab::wrk::Loads;
 use shoal_tests::needs_root;
 
-use self::crowd::Crowd;
+use crate::crowd::Crowd;
 
 const PORT: u16 = 8080;
 const REPLICAS: usize = 6;

@@ -112,9 +112,10 @@ fn task_links(task: &Task) -> Result<Vec<TaskLink>, NetworkError> {
     Ok(links)
 }
 
-/// A task's own UDP ports, each with the port at which it is published.
+/// A task's own UDP ports, each with the port at which it is published on all addresses.
 fn published_udp(task: &Task) -> Vec<(u16, u16)> {
-    let udp = single_ports(&task.ports).filter(|port| port.protocol() == Protocol::Udp);
+    let udp = single_ports(&task.ports)
+        .filter(|port| port.protocol() == Protocol::Udp && port.host_ip.is_none());
     let number = |port: u32| u16::try_from(port).ok().filter(|port| *port != 0);
     udp.filter_map(|port| number(port.target_port).zip(number(port.published_port))).collect()
 }

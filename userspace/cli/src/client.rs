@@ -118,6 +118,13 @@ impl Client {
         Ok(answer.into_inner().networks)
     }
 
+    /// All floating IPs.
+    pub async fn addresses(&self) -> anyhow::Result<Vec<shoal_api::Address>> {
+        let answer =
+            self.control().await?.list_addresses(ListRequest {}).await.map_err(needs_upgrade)?;
+        Ok(answer.into_inner().addresses)
+    }
+
     /// All secrets, without their data.
     pub async fn secrets(&self) -> anyhow::Result<Vec<Secret>> {
         let answer = self.control().await?.list_secrets(ListRequest {}).await?;

@@ -11,12 +11,14 @@
 #[macro_use]
 mod output;
 
+mod address;
 mod bench;
 mod client;
 mod cluster;
 mod completion;
 pub mod config;
 mod dashboard;
+mod deny;
 mod each;
 mod events;
 mod exec;
@@ -142,6 +144,12 @@ enum Verb {
     /// Manage networks.
     #[command(subcommand)]
     Network(network::Verb),
+    /// Manage floating IPs: stable addresses that every node serves.
+    #[command(subcommand)]
+    Address(address::Verb),
+    /// Manage the cluster's deny list: clients that may use no published port.
+    #[command(subcommand)]
+    Deny(deny::Verb),
     /// Manage the volumes of all nodes.
     #[command(subcommand)]
     Volume(volume::Verb),
@@ -265,6 +273,8 @@ fn run(cli: Cli, host: HostVerbs) -> anyhow::Result<()> {
             Verb::Stack(verb) => stack::run(&client, verb).await,
             Verb::Task(verb) => task::run(&client, verb).await,
             Verb::Network(verb) => network::run(&client, verb).await,
+            Verb::Address(verb) => address::run(&client, verb).await,
+            Verb::Deny(verb) => deny::run(&client, verb).await,
             Verb::Volume(verb) => volume::run(&client, verb).await,
             Verb::Image(verb) => image::run(&client, verb).await,
             Verb::Secret(verb) => secret::secret(&client, verb).await,

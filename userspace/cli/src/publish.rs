@@ -1,11 +1,12 @@
 //! `-p`: what a service publishes.
 //!
-//! Short form `[PUBLISHED:]TARGET[/PROTOCOL]`, where both may be ranges of equal length, or long
-//! form `published=8080,target=80,protocol=tcp,mode=ingress`.
+//! Short form `[[IP:]PUBLISHED:]TARGET[/PROTOCOL]`, where both ports may be ranges of equal length,
+//! or long form `published=8080,target=80,protocol=tcp,mode=ingress,host_ip=192.0.2.80`.
 
+use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
-use shoal_api::{PortConfig, Protocol, PublishMode, single_ports};
+use shoal_api::{IpAddress, PortConfig, Protocol, PublishMode, address, single_ports};
 
 /// The ports of one `-p`.
 #[derive(Clone, Debug, PartialEq)]
@@ -25,7 +26,7 @@ pub fn parse(text: &str) -> Result<Ports, String> {
 
 fn long(text: &str) -> Result<PortConfig, String> {
     let (mut target, mut published, mut protocol_) = (None, None, Protocol::Tcp);
-    let mut mode = PublishMode::Ingress;
+    let (mut mode, mut ip) = (PublishMode::Ingress, None);
     for field in text.split(',') {
         let Some((key, value)) = field.split_once('=') else {
             return Err(format!("invalid field '{field}': use KEY=VALUE"));
@@ -37,16 +38,17 @@ fn long(text: &str) -> Result<PortConfig, String> {
             "published" => published = Some(port("published", value)?),
             "protocol" => protocol_ = protocol(value)?,
             "mode" => mode = publish_mode(value)?,
+            "host_ip" | "host-ip" => ip = host_ip(value)?,
             _ => {
                 return Err(format!(
-                    "invalid field key '{key}': use target, published, protocol or mode"
+                    "invalid field key '{key}': use target, published, protocol, mode or host_ip"
                 ));
             }
         }
     }
     let target = target.ok_or_else(|| "missing mandatory field 'target'".to_owned())?;
     let port = port_config(published.unwrap_or(0), target, protocol_);
-    Ok(PortConfig { publish_mode: mode.into(), ..port })
+    Ok(PortConfig { publish_mode: mode.into(), host_ip: ip, ..port })
 }
 
 fn publish_mode(word: &str) -> Result<PublishMode, String> {
@@ -64,19 +66,18 @@ fn short(text: &str) -> Result<Vec<PortConfig>, String> {
         Some((ports, word)) => (ports, protocol(word)?),
         None => (text, Protocol::Tcp),
     };
-    let (published, target) = match ports.rsplit_once(':') {
-        None => (None, ports),
-        Some((published, _)) if published.contains(':') || published.contains('.') => {
-            return Err(
-                "HostIP is not supported by a service: a service answers on every node".into()
-            );
-        }
-        Some((published, target)) => (Some(published), target),
-    };
+    let (published, target) = ports.rsplit_once(':').unwrap_or(("", ports));
+    let (ip, published) = published.rsplit_once(':').unwrap_or(("", published));
+    if address::parse(published).is_ok() {
+        return Err(format!("the published port is missing: use {published}:PUBLISHED:{target}"));
+    }
+    let host_ip = host_ip(ip)?;
+    let port =
+        |published, target| PortConfig { host_ip, ..port_config(published, target, protocol) };
     let targets = range("target", target)?;
-    let Some(published) = published.filter(|published| !published.is_empty()) else {
-        return Ok(targets.map(|target| port_config(0, target, protocol)).collect());
-    };
+    if published.is_empty() {
+        return Ok(targets.map(|target| port(0, target)).collect());
+    }
     let published = range("published", published)?;
     if published.len() != targets.len() {
         return Err(format!(
@@ -88,7 +89,11 @@ fn short(text: &str) -> Result<Vec<PortConfig>, String> {
         ));
     }
     let pairs = published.zip(targets);
-    Ok(pairs.map(|(published, target)| port_config(published, target, protocol)).collect())
+    Ok(pairs.map(|(published, target)| port(published, target)).collect())
+}
+
+fn host_ip(text: &str) -> Result<Option<IpAddress>, String> {
+    Ok(address::host_ip(text).map_err(|error| error.to_string())?.map(Into::into))
 }
 
 fn range(which: &str, text: &str) -> Result<RangeInclusive<u16>, String> {
@@ -132,12 +137,17 @@ pub fn show_ingress(ports: &[PortConfig]) -> String {
     show(&ingress)
 }
 
+/// The address of a port, and its protocol.
+type Place = (Option<IpAddr>, &'static str);
+
 /// Ports with neighbours in one range: each published port to its own target, or all to one.
 pub fn show(ports: &[PortConfig]) -> String {
-    let port = |port: PortConfig| (port.protocol().word(), port.published_port, port.target_port);
+    let port = |port: PortConfig| {
+        ((port.ip(), port.protocol().word()), port.published_port, port.target_port)
+    };
     let mut ports: Vec<_> = single_ports(ports).map(port).collect();
     ports.sort_unstable();
-    let mut ranges: Vec<(&str, [u32; 2], [u32; 2])> = Vec::new();
+    let mut ranges: Vec<(Place, [u32; 2], [u32; 2])> = Vec::new();
     for (protocol, published, target) in ports {
         match ranges.last_mut() {
             Some((last, [from, to], [first, into]))
@@ -155,8 +165,13 @@ pub fn show(ports: &[PortConfig]) -> String {
         true => first.to_string(),
         false => format!("{first}-{last}"),
     };
-    let show = |&(protocol, published, target): &(&str, [u32; 2], [u32; 2])| {
-        format!("*:{}->{}/{protocol}", side(published), side(target))
+    let show = |&((ip, protocol), published, target): &(Place, [u32; 2], [u32; 2])| {
+        let ip = match ip {
+            None => "*".to_owned(),
+            Some(IpAddr::V4(ip)) => ip.to_string(),
+            Some(IpAddr::V6(ip)) => format!("[{ip}]"),
+        };
+        format!("{ip}:{}->{}/{protocol}", side(published), side(target))
     };
     ranges.iter().map(show).collect::<Vec<_>>().join(", ")
 }
@@ -228,6 +243,16 @@ mod tests {
     }
 
     #[test]
+    fn a_port_may_have_an_address() {
+        let shown = |text| show(&parse(text).unwrap().0);
+        assert_eq!(shown("192.0.2.80:443:8443"), "192.0.2.80:443->8443/tcp");
+        assert_eq!(shown("[2001:db8::80]:53-54:53-54/udp"), "[2001:db8::80]:53-54->53-54/udp");
+        assert_eq!(shown("127.0.0.1::80"), "127.0.0.1:0->80/tcp");
+        assert_eq!(shown("host_ip=::1,published=80,target=81"), "[::1]:80->81/tcp");
+        assert_eq!(shown("0.0.0.0:80:81"), "*:80->81/tcp");
+    }
+
+    #[test]
     fn a_malformed_port_gives_one_sentence() {
         refused("", "invalid target port '': use a number from 1 to 65535");
         refused("8080:x", "invalid target port 'x': use a number from 1 to 65535");
@@ -236,14 +261,12 @@ mod tests {
         refused("80/icmp", "invalid protocol 'icmp': use tcp or udp");
         refused("8080-8081:80", "the ranges 8080-8081 and 80-80 are not equally long");
         refused("82-80", "invalid target port range '82-80': it ends before it starts");
-        refused(
-            "127.0.0.1:8080:80",
-            "HostIP is not supported by a service: a service answers on every node",
-        );
+        refused("127.0.0.1:80", "the published port is missing: use 127.0.0.1:PUBLISHED:80");
+        assert!(parse("localhost:8080:80").unwrap_err().starts_with("invalid IP \"localhost\""));
         refused("published=8080", "missing mandatory field 'target'");
         refused(
             "target=80,port=1",
-            "invalid field key 'port': use target, published, protocol or mode",
+            "invalid field key 'port': use target, published, protocol, mode or host_ip",
         );
         refused("80/sctp", "sctp is not supported yet: use tcp or udp");
         refused(

@@ -1,6 +1,6 @@
 //! Name resolution for arguments: full id, else name, else unique id prefix.
 
-use shoal_api::{Config, Network, Node, Secret, Service, Task};
+use shoal_api::{Address, Config, Network, Node, Secret, Service, Task};
 use shoal_proxy::target::abbreviates_node;
 
 /// What can be named on the command line.
@@ -60,6 +60,7 @@ named! {
     Network, "network", |network| {
         network.spec.as_ref().map(|spec| spec.name.clone()).unwrap_or_default()
     };
+    Address, "address", |address| address.name().to_owned();
     Secret, "secret", |secret| secret.name().to_owned();
     Config, "config", |config| config.name().to_owned();
 }

@@ -6,14 +6,18 @@
 //! reports it. One that comes is put before one that goes is removed. Where the user names
 //! networks, only addresses in them serve. The loopback's always does: it serves this host alone.
 //! The host's other addresses are there for its tasks, who ask the host there.
+//!
+//! The cluster's floating IPs serve on every node. One that the host has by other means is treated
+//! as its own, so that its servers stay reachable there.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use aya::maps::{HashMap, MapData};
 use ipnetwork::IpNetwork;
 use shoal_datapath::abi::{
-    ADDRESSES_MAX, ANY_IPV4, ANY_IPV6, Address, LEFT_TO_HOST, SERVES, Uplink, maps,
+    ADDRESSES_MAX, ANY_IPV4, ANY_IPV6, Address, ELSEWHERE, FLOATING, LEFT_TO_HOST, SERVES, Uplink,
+    maps,
 };
 use shoal_routing::keys::address_bytes;
 use tracing::{info, warn};
@@ -37,6 +41,8 @@ pub(crate) struct Addresses {
     data_path: IpAddr,
     /// Where addresses must be to serve; everywhere if empty.
     only_in: Vec<IpNetwork>,
+    /// As the last plan says, and before the first one, the map.
+    pub(crate) floating: BTreeSet<IpAddr>,
     /// How many of them have no room, as it was said last.
     left_out: usize,
 }
@@ -48,7 +54,9 @@ impl Addresses {
         options: &Options,
     ) -> Self {
         let (data_path, only_in) = (options.data_path_addr, options.publish_on.clone());
-        Self { map, uplinks, data_path, only_in, left_out: 0 }
+        let floating = map.iter().filter_map(Result::ok).filter(|(_, flags)| flags & FLOATING != 0);
+        let floating = floating.map(|(address, _)| ip(&address)).collect();
+        Self { map, uplinks, data_path, only_in, floating, left_out: 0 }
     }
 
     /// What `ADDRESSES` says of the data-path address.
@@ -72,7 +80,12 @@ impl Addresses {
         let served = seen.addresses.iter().filter(|(index, _)| uplinks.contains_key(index));
         let served = served.map(|(_, address)| *address).chain(seen.parked());
         let served = std::iter::once(self.data_path).chain(served);
-        let all = served.map(|address| (address, flags(address)));
+        let floating = self.floating.iter().filter(|ip| !seen.own().any(|own| own == **ip));
+        let floating = floating.map(|ip| {
+            let is_here = seen.floating.iter().any(|(_, held)| held == ip);
+            (*ip, SERVES | FLOATING | if is_here { 0 } else { ELSEWHERE })
+        });
+        let all = floating.chain(served.map(|address| (address, flags(address))));
         let all = all.chain(seen.addresses.iter().map(|(_, address)| (*address, 0)));
         let mut wanted = LOOPBACK.map(|address| (address_bytes(address), SERVES)).to_vec();
         for (address, flags) in all {
@@ -180,7 +193,7 @@ fn with_own_bits(
     let serving = wanted.iter().filter(|(_, flags)| *flags & SERVES != 0);
     let mut free = serving.fold(SINGLE, |free, (address, _)| free & !kept(address));
     let with_bits = |(address, flags): (&Address, &u32)| {
-        if flags & SERVES == 0 {
+        if flags & (SERVES | FLOATING) != SERVES {
             return (*address, *flags);
         }
         let single = match kept(address) {

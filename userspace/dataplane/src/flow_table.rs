@@ -131,6 +131,30 @@ impl FlowTable {
         Ok(removed)
     }
 
+    /// Gives flows the ingress node that `node_of` names, and returns their number.
+    pub(crate) fn move_flows(
+        &mut self,
+        node_of: impl Fn(&FlowKey, &Flow) -> Option<u16>,
+    ) -> Result<usize, Error> {
+        const ONLY_IF_THERE: u64 = 2;
+        let mut moved = self.map_sets()?.iter().map(|set| set.move_flows(&node_of)).sum();
+        for (map, name) in &mut self.overflow {
+            let mut found = Vec::new();
+            sys::walk_hash::<FlowKey, Flow>(map.map().fd().as_fd(), |keys, flows| {
+                let all = keys.iter().zip(flows);
+                found.extend(all.filter_map(|(key, flow)| {
+                    Some((*key, Flow { node: node_of(key, flow)?, ..*flow }))
+                }));
+            })
+            .map_err(io_failed(name))?;
+            moved += found
+                .iter()
+                .filter(|(key, flow)| map.insert(key, flow, ONLY_IF_THERE).is_ok())
+                .count();
+        }
+        Ok(moved)
+    }
+
     /// Not kept: a mapping would count as the daemon's resident memory.
     fn map_sets(&self) -> Result<MappedSets, Error> {
         MappedSets::new(fd(&self.sets), self.sets.len()).map_err(io_failed(maps::FLOW_SETS))

@@ -10,7 +10,7 @@ use std::net::{IpAddr, SocketAddr};
 use aya::maps::lpm_trie::{Key, LpmTrie};
 use aya::maps::{Array, ArrayOfMaps, HashMap, MapData, MapError, PerCpuArray};
 use shoal_datapath::abi::{
-    Address, BACKENDS_MAX, BIG_RING_SIZE, Backend, Client, Config, Counter, Endpoint,
+    Address, BACKENDS_MAX, BIG_RING_SIZE, Backend, BoundKey, Client, Config, Counter, Endpoint,
     FRONTENDS_MAX, Flow, FlowKey, FragmentKey, Frontend, LEFT_TO_HOST, Mark, NODES_MAX, Node, Peer,
     PeerKey, RING_SIZE, Rejection, Request, Ring, SERVES, Slot, SnatEntry, SnatFlow, SnatKey,
     Uplink, maps,
@@ -21,6 +21,8 @@ use shoal_datapath::ingress::{Choice, Miss, Origin, choose};
 use shoal_datapath::ip::{Coverage, Family, Ip, V4, V6};
 pub use shoal_datapath::protocol::Protocol;
 use shoal_datapath::protocol::frontend_index;
+use shoal_datapath::rate_limit::Admission;
+use shoal_datapath::screening::ScreeningTables;
 use shoal_datapath::{Candidates, ClientPort, MacWords, Reason, Side, SnatEvent, Tables};
 use shoal_routing::keys::address_bytes;
 
@@ -59,6 +61,12 @@ pub enum Refusal {
     /// It is in none of the service's networks.
     #[error("the service does not allow this client, who hears nothing")]
     NotAllowed,
+    /// A deny list has it.
+    #[error("the service's or the cluster's deny list has this client, who hears nothing")]
+    Denied,
+    /// No service with a task has the port on this address.
+    #[error("the port is published on single addresses, and on this one by no service with a task")]
+    OtherAddress,
     /// Its ring is empty.
     #[error("the service has no task that could answer")]
     NoBackend,
@@ -208,10 +216,13 @@ impl MapReader {
             Err(Miss::Unreachable) => return Ok(Err(Refusal::Unreachable)),
             Err(Miss::Health) => return Ok(Err(Refusal::Health)),
             Err(Miss::NotAllowed) => return Ok(Err(Refusal::NotAllowed)),
+            Err(Miss::Denied) => return Ok(Err(Refusal::Denied)),
+            Err(Miss::OverRate | Miss::OverClientRate | Miss::Uncharged) => {
+                unreachable!("these tables admit every packet")
+            }
             Err(Miss::Foreign) => return Ok(Err(live.why_foreign(&ip))),
         };
-        let frontend = live.frontend(frontend_index(protocol, to.port()));
-        let has_ring = frontend.is_some_and(|frontend| frontend.backend == 0);
+        let has_ring = live.frontend_of(&ip).has_ring();
         let numbers = [chosen.backend()].into_iter().chain(chosen.previous_owners());
         let candidates = numbers.filter_map(|number| {
             let backend = live.backend(number).filter(|backend| backend.node != 0)?;
@@ -250,6 +261,8 @@ impl MapReader {
             nodes: sys::read_array(fd(&nodes), NODES_MAX).map_err(io_failed(maps::NODES))?,
             addresses: self.map(maps::ADDRESSES)?,
             allowed: self.map(maps::ALLOWED)?,
+            denied: self.map(maps::DENIED)?,
+            bound: self.map(maps::BOUND)?,
             rings: self.map(maps::RINGS)?,
             big_rings: self.map(maps::BIG_RINGS)?,
             flows: FlowTable::open(&self.options.pin_dir.join("maps"))?,
@@ -266,6 +279,8 @@ struct Live {
     nodes: Vec<Node>,
     addresses: HashMap<MapData, Address, u32>,
     allowed: LpmTrie<MapData, Client, u32>,
+    denied: LpmTrie<MapData, Client, u32>,
+    bound: HashMap<MapData, BoundKey, Frontend>,
     rings: ArrayOfMaps<MapData, Array<MapData, Ring<RING_SIZE>>>,
     big_rings: ArrayOfMaps<MapData, Array<MapData, Ring<BIG_RING_SIZE>>>,
     flows: FlowTable,
@@ -297,6 +312,12 @@ impl Live {
         if self.rings.get(&service.into(), 0).is_ok() { RING_SIZE } else { BIG_RING_SIZE }
     }
 
+    fn frontend_of<F: Family>(&self, ip: &Ip<F>) -> Frontend {
+        let index = frontend_index(ip.protocol, ip.destination_port);
+        let port = self.frontend(index).copied().unwrap_or_default();
+        self.on_address(port, index, &F::wide(ip.destination))
+    }
+
     /// Why the datapath would take the packet for the host's.
     fn why_foreign<F: Family>(&self, ip: &Ip<F>) -> Refusal {
         let frontend = self.frontend(frontend_index(ip.protocol, ip.destination_port));
@@ -306,6 +327,7 @@ impl Live {
         match self.own_address(&F::wide(ip.destination)) {
             Some(own) if own & SERVES == 0 => Refusal::Address,
             Some(own) if own & frontend.flags & LEFT_TO_HOST != 0 => Refusal::LeftToHost,
+            Some(_) if self.frontend_of(ip).service == 0 => Refusal::OtherAddress,
             Some(_) => Refusal::NoIpv6,
             None => Refusal::Address,
         }
@@ -334,6 +356,27 @@ impl Live {
     }
 }
 
+impl ScreeningTables for Live {
+    fn allows(&self, client: &Client) -> bool {
+        self.allowed.get(&Key::new(Client::BITS, *client), 0).is_ok()
+    }
+
+    fn denies(&self, client: &Client) -> bool {
+        let has = |service| {
+            self.denied.get(&Key::new(Client::BITS, Client { service, ..*client }), 0).is_ok()
+        };
+        has(0) || has(client.service)
+    }
+
+    fn meter(&self, _: &Client, _: bool) -> Admission {
+        Admission::Admitted
+    }
+
+    fn bound_frontend(&self, index: u32, address: &Address) -> Option<Frontend> {
+        self.bound.get(&BoundKey { index, pad: 0, address: *address }, 0).ok()
+    }
+}
+
 impl Tables for Live {
     fn config(&self) -> Option<&Config> {
         Some(&self.config)
@@ -349,10 +392,6 @@ impl Tables for Live {
 
     fn uplink(&self, _: u32) -> Option<&Uplink> {
         None
-    }
-
-    fn allows(&self, client: &Client) -> bool {
-        self.allowed.get(&Key::new(Client::BITS, *client), 0).is_ok()
     }
 
     fn slot(&self, service: u16, hash: u32) -> Option<Slot> {

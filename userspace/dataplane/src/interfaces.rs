@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr};
 
+use ipnetwork::IpNetwork;
 use shoal_datapath::abi::UPLINKS_MAX;
 use tracing::debug;
 
@@ -12,7 +13,7 @@ use crate::error::{Error, LoadError};
 use crate::forwarding;
 use crate::local_routes;
 use crate::loopback::LOOPBACK;
-use crate::net::{Interface, Net, errno, failed};
+use crate::net::{Interface, Net, Subnets, errno, failed};
 use crate::options::Options;
 use crate::routes::{self, Route};
 
@@ -28,6 +29,10 @@ pub(crate) struct HostNetwork {
     pub(crate) addresses: Vec<(u32, IpAddr)>,
     /// Those of IPv6 that an interface keeps, the most useful first.
     pub(crate) lasting: Vec<(u32, Ipv6Addr)>,
+    /// Addresses of any scope, with their prefixes.
+    pub(crate) subnets: Vec<(u32, IpNetwork)>,
+    /// Floating IPs that this node has added. They are in no other list.
+    pub(crate) floating: Vec<(u32, IpAddr)>,
     /// Addresses that are the host's by a route alone.
     pub(crate) routed: Vec<IpAddr>,
     /// `None` where they were not read.
@@ -42,12 +47,18 @@ impl HostNetwork {
         let routes = if options.uplinks.is_empty() { Some(routes::read(net).await?) } else { None };
         let (interfaces, addresses) = (net.interfaces().await?, net.addresses().await?);
         let lasting = net.lasting_addresses().await?;
+        let Subnets { own: subnets, floating } = net.subnets().await?;
         let routed = local_routes::addresses().await?;
         let named =
             interfaces.iter().filter(|it| options.uplinks.iter().any(|name| fits(name, &it.name)));
         let named: Vec<u32> = named.map(|it| it.index).collect();
         let defaults = routes::defaults(net, &named).await;
-        Ok(Self { interfaces, addresses, lasting, routed, routes, defaults })
+        Ok(Self { interfaces, addresses, lasting, subnets, floating, routed, routes, defaults })
+    }
+
+    /// All addresses that others have given the host.
+    pub(crate) fn own(&self) -> impl Iterator<Item = IpAddr> {
+        self.subnets.iter().map(|(_, subnet)| subnet.ip()).chain(self.routed.iter().copied())
     }
 
     /// Addresses that are on no link: balancers that let the servers answer clients themselves, and

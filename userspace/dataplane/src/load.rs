@@ -23,6 +23,7 @@ use tracing::{debug, info};
 
 use crate::addresses::Addresses;
 use crate::error::{Error, LoadError};
+use crate::floating::FloatingIps;
 use crate::interfaces::{HostNetwork, choose, vxlan_device, vxlan_failed};
 use crate::kernel_release::has_gso_decap_fix;
 use crate::links::{Links, program_on, task_link};
@@ -56,6 +57,7 @@ pub struct Dataplane {
     pub(crate) tables: Tables,
     pub(crate) meter: Arc<MapMeter>,
     pub(crate) neighbours: Neighbours,
+    pub(crate) floating: FloatingIps,
     pub(crate) net: Net,
     pub(crate) links: Arc<Mutex<Links>>,
     pub(crate) uplinks: Arc<Uplinks>,
@@ -149,6 +151,8 @@ impl Dataplane {
             tables,
             meter: Arc::new(MapMeter::open(&pins.maps())?),
             neighbours,
+            floating: FloatingIps::start(uplinks.host_view(), pins.maps())
+                .map_err(Error::io("open a netlink socket"))?,
             net,
             links,
             uplinks,

@@ -9,7 +9,7 @@ use shoal_datapath::Reason;
 use shoal_datapath::abi::{Backend, Frontend, Slot};
 use shoal_datapath::protocol::Protocol;
 use shoal_routing::diff::{Step, diff};
-use shoal_routing::lower::{Filter, ProbeResponses};
+use shoal_routing::lower::{Filter, FloatingReport, ProbeResponses};
 use shoal_routing::meter::Meter;
 use shoal_routing::{Lower, Plan, TaskLink, TaskPort, Teller};
 use tracing::warn;
@@ -39,7 +39,12 @@ impl Lower for Dataplane {
         for run in steps.chunk_by(|one, next| is_ring(one) && is_ring(next)) {
             self.run(run)?;
         }
-        self.held = Some(plan);
+        let plan = self.held.insert(plan);
+        self.uplinks
+            .serve_floating(&self.net, plan.floating.ips.keys().copied().collect())
+            .await
+            .map_err(plain)?;
+        self.floating.follow(plan);
         if self.changing_over {
             self.attach_all().await.map_err(plain)?;
         }
@@ -110,7 +115,13 @@ impl Lower for Dataplane {
     fn troubles(&self) -> Vec<String> {
         let refused = self.tables.packets(Reason::TaskNoPort).unwrap_or_default();
         let shortage = self.shortage.lock().trouble(refused, Instant::now());
-        shortage.into_iter().chain(self.ports.troubles()).chain(own_ports::trouble()).collect()
+        let of_ports =
+            shortage.into_iter().chain(self.ports.troubles()).chain(own_ports::trouble());
+        of_ports.chain(self.floating.trouble()).collect()
+    }
+
+    fn floating(&self) -> Vec<FloatingReport> {
+        self.floating.reports()
     }
 
     fn choices(&self) -> Vec<(String, String)> {
@@ -170,8 +181,16 @@ impl Dataplane {
             Step::PutBackend(number, backend) => self.tables.put_backend(*number, *backend),
             Step::DropBackend(number) => self.tables.put_backend(*number, Backend::default()),
             Step::DropRing(service) => self.tables.drop_ring(*service),
-            Step::Allow(bits, client) => self.tables.allow(*bits, *client),
-            Step::Disallow(bits, client) => self.tables.disallow(*bits, *client),
+            Step::Allow(bits, client) => self.tables.screening.allowed.add((*bits, *client)),
+            Step::Disallow(bits, client) => self.tables.screening.allowed.remove((*bits, *client)),
+            Step::Deny(bits, client) => self.tables.screening.denied.add((*bits, *client)),
+            Step::Undeny(bits, client) => self.tables.screening.denied.remove((*bits, *client)),
+            Step::PutLimit(service, limit) => {
+                self.tables.screening.put_limit(*service, Some(*limit))
+            }
+            Step::DropLimit(service) => self.tables.screening.put_limit(*service, None),
+            Step::PutBound(key, frontend) => self.tables.screening.put_bound(*key, Some(*frontend)),
+            Step::DropBound(key) => self.tables.screening.put_bound(*key, None),
             Step::PutFrontend(key, frontend) => self.tables.put_frontend(*key, *frontend),
             Step::DropFrontend(key) => self.tables.put_frontend(*key, Frontend::default()),
             Step::PutPeer(key, peer) => self.tables.put_peer(*key, *peer),

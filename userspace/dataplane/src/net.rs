@@ -32,6 +32,7 @@ pub(crate) struct Interface {
     pub(crate) permanent_mac: Option<Mac>,
     pub(crate) mtu: u32,
     pub(crate) up: bool,
+    pub(crate) has_carrier: bool,
     pub(crate) alias: String,
     /// Index of the other end of a veth, in its own namespace.
     pub(crate) peer: Option<u32>,
@@ -48,6 +49,17 @@ pub(crate) struct Interface {
     pub(crate) is_bridge: bool,
     /// Its packets begin with their IP header, as those of most VPNs do.
     pub(crate) is_l3: bool,
+}
+
+/// The metric of the floating IPs that this node has given its interfaces. They have no route to
+/// which it could apply: it tells them from the host's own addresses.
+pub(crate) const FLOATING_METRIC: u32 = 2377;
+
+/// The host's addresses of any scope, each with the index of its interface.
+#[derive(Debug, Default)]
+pub(crate) struct Subnets {
+    pub(crate) own: Vec<(u32, IpNetwork)>,
+    pub(crate) floating: Vec<(u32, IpAddr)>,
 }
 
 /// A netlink socket in one network namespace. Closed when dropped.
@@ -145,6 +157,21 @@ impl Net {
     /// Addresses of global scope, with the index of their interface.
     pub(crate) async fn addresses(&self) -> Result<Vec<(u32, IpAddr)>, Error> {
         Ok(self.address_messages().await?.iter().filter_map(global_address).collect())
+    }
+
+    pub(crate) async fn subnets(&self) -> Result<Subnets, Error> {
+        let mut subnets = Subnets::default();
+        for message in self.address_messages().await? {
+            let Some((index, ip)) = address(&message) else { continue };
+            match is_floating(&message) {
+                true => subnets.floating.push((index, ip)),
+                false if message.header.flags.contains(AddressHeaderFlags::Tentative) => {}
+                false => subnets
+                    .own
+                    .extend(IpNetwork::new(ip, message.header.prefix_len).map(|it| (index, it))),
+            }
+        }
+        Ok(subnets)
     }
 
     async fn address_messages(&self) -> Result<Vec<AddressMessage>, Error> {
@@ -330,9 +357,17 @@ fn found(
 /// The address in a message, if clients can use it: neither of link or host scope, nor still being
 /// probed, nor a leftover.
 fn global_address(message: &AddressMessage) -> Option<(u32, IpAddr)> {
-    if message.header.scope != AddressScope::Universe {
-        return None;
-    }
+    address(message)
+        .filter(|_| message.header.scope == AddressScope::Universe && !is_floating(message))
+}
+
+/// Whether an address is a floating IP that Shoal has added, and none of the host's own.
+#[must_use]
+pub fn is_floating(message: &AddressMessage) -> bool {
+    message.attributes.contains(&AddressAttribute::RoutePriority(FLOATING_METRIC))
+}
+
+fn address(message: &AddressMessage) -> Option<(u32, IpAddr)> {
     // With a peer, `Local` is the own address; without, IPv6 has only `Address`.
     let local = message.attributes.iter().find_map(|attribute| match attribute {
         AddressAttribute::Local(address) => Some(*address),
@@ -350,6 +385,7 @@ impl From<LinkMessage> for Interface {
         let mut interface = Self {
             index: message.header.index,
             up: message.header.flags.contains(LinkFlags::Up),
+            has_carrier: message.header.flags.contains(LinkFlags::LowerUp),
             is_l3: {
                 use LinkLayerType::{None, Ppp, Rawip, Sit, Tunnel};
                 matches!(message.header.link_layer_type, None | Ppp | Rawip | Sit | Tunnel)

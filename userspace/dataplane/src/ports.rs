@@ -16,9 +16,10 @@ use std::time::{Duration, Instant};
 
 use nix::sys::resource::{Resource, getrlimit};
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrStorage, bind, socket};
-use shoal_datapath::abi::{ANY_IPV4, ANY_IPV6, Frontend, LEFT_TO_HOST};
+use shoal_datapath::abi::{ANY_IPV4, ANY_IPV6, BoundKey, Frontend, LEFT_TO_HOST};
 use shoal_datapath::protocol::Protocol;
 use shoal_routing::Plan;
+use shoal_routing::keys::address_bytes;
 use tracing::{info, warn};
 
 /// State of a TCP socket that listens, in `/proc/net/tcp`.
@@ -68,7 +69,16 @@ impl Ports {
         now: Instant,
     ) {
         let not_served = |key: &u32| {
-            held.frontends.get(key).map_or(LEFT_TO_HOST, |held| held.flags & LEFT_TO_HOST)
+            let Some(before) = held.frontends.get(key) else { return LEFT_TO_HOST };
+            let left = before.flags & LEFT_TO_HOST;
+            // On its other addresses, the host may have taken the port since.
+            match only_on(held, *key, serving) {
+                Some(had) if only_on(plan, *key, serving).as_ref() != Some(&had) => {
+                    let served = had.values().fold(0, |all, bits| all | bits);
+                    left | LEFT_TO_HOST & !(served & !(ANY_IPV4 | ANY_IPV6))
+                }
+                _ => left,
+            }
         };
         if plan.frontends.keys().any(|key| not_served(key) != 0) {
             let seen = listening(serving).into_iter().map(|port| (port, now));
@@ -99,14 +109,19 @@ impl Ports {
     fn tell(&mut self, plan: &Plan, serving: &BTreeMap<IpAddr, u32>) {
         let left = |key: &u32| plan.frontends.get(key).map_or(0, |it| it.flags & LEFT_TO_HOST);
         let keys: BTreeSet<u32> = self.left.keys().map(|(key, _)| *key).collect();
-        let troubles = keys.into_iter().map(|key| {
+        let troubles = keys.into_iter().filter_map(|key| {
+            let only_on = only_on(plan, key, serving);
+            let serving = only_on.as_ref().unwrap_or(serving);
+            if only_on.is_some() && serving.values().all(|bits| bits & left(&key) == 0) {
+                return None;
+            }
             let place = place(left(&key), serving);
             let name = name(key);
             let what = match plan.frontends.get(&key).is_some_and(Frontend::is_health) {
                 true => format!("health port {name} is not served"),
                 false => format!("port {name} is not published"),
             };
-            (key, format!("{what} {place}: a process of the host listens on it"))
+            Some((key, format!("{what} {place}: a process of the host listens on it")))
         });
         let before = std::mem::replace(&mut self.troubles, troubles.collect());
         for (_, trouble) in self.troubles.iter().filter(|(key, it)| before.get(key) != Some(it)) {
@@ -125,6 +140,8 @@ impl Ports {
         let mut too_many = false;
         let tcp = |key: &u32| key >> 16 == Protocol::Tcp.index();
         for (key, frontend) in plan.frontends.iter().filter(|(key, _)| tcp(key)) {
+            let only_on = only_on(plan, *key, serving);
+            let serving = only_on.as_ref().unwrap_or(serving);
             let served = |is_loopback: bool| {
                 let served = serving.iter().filter(|(_, bits)| *bits & frontend.flags == 0);
                 let served = served.map(|(address, _)| *address);
@@ -153,6 +170,19 @@ impl Ports {
         }
         self.too_many = too_many;
     }
+}
+
+/// The node's addresses on which a port is published, if that is not all.
+fn only_on(
+    plan: &Plan,
+    key: u32,
+    serving: &BTreeMap<IpAddr, u32>,
+) -> Option<BTreeMap<IpAddr, u32>> {
+    plan.frontends.get(&key).filter(|frontend| frontend.is_only_bound())?;
+    let has_it = |ip: &IpAddr| {
+        plan.bound.contains_key(&BoundKey { index: key, pad: 0, address: address_bytes(*ip) })
+    };
+    Some(serving.iter().filter(|(ip, _)| has_it(ip)).map(|(ip, bits)| (*ip, *bits)).collect())
 }
 
 /// Where a port is left to the host: `here`, or `on 10.0.0.5`.

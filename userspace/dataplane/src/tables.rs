@@ -10,7 +10,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use aya::Ebpf;
-use aya::maps::lpm_trie::{Key, LpmTrie};
 use aya::maps::{
     Array, HashMap, IterableMap, Map, MapData, PerCpuArray, PerCpuHashMap, PerCpuValues,
 };
@@ -18,9 +17,9 @@ use aya::util::nr_cpus;
 use parking_lot::Mutex;
 use shoal_datapath::Reason;
 use shoal_datapath::abi::{
-    Address, BACKENDS_MAX, BIG_RING_SIZE, Backend, Client, Config, Connections, Counter, Endpoint,
-    EndpointKey, FRONTENDS_MAX, Frontend, LEFT_TO_HOST, Mac, Peer, PeerKey, RING_SIZE, SERVES,
-    Slot, SnatEntry, SnatKey, TaskKey, maps,
+    Address, BACKENDS_MAX, BIG_RING_SIZE, Backend, Config, Connections, Counter, Endpoint,
+    EndpointKey, FLOATING, FRONTENDS_MAX, Frontend, LEFT_TO_HOST, Mac, Peer, PeerKey, RING_SIZE,
+    SERVES, Slot, SnatEntry, SnatKey, TaskKey, maps,
 };
 use shoal_datapath::ip::{mapped, unmapped};
 use shoal_routing::Plan;
@@ -30,6 +29,7 @@ use crate::error::Error;
 use crate::flow_table::FlowTable;
 use crate::maps::{failed, fd, gone, io_failed, open, remove, sum, take};
 use crate::rings::Rings;
+use crate::screening::Screening;
 use crate::sys;
 
 /// Up to so many ports or addresses are read one by one: a walk visits all places of their map,
@@ -39,7 +39,7 @@ const ONE_BY_ONE_MAX: usize = 10_000;
 /// The maps, open.
 pub(crate) struct Tables {
     frontends: Array<MapData, Frontend>,
-    allowed: LpmTrie<MapData, Client, u32>,
+    pub(crate) screening: Screening,
     rings: Rings<RING_SIZE>,
     big_rings: Rings<BIG_RING_SIZE>,
     backends: Array<MapData, Backend>,
@@ -91,7 +91,7 @@ impl Tables {
     pub(crate) fn take(ebpf: &mut Ebpf, pins: &Path) -> Result<Self, Error> {
         Ok(Self {
             frontends: take(ebpf, maps::FRONTENDS)?,
-            allowed: take(ebpf, maps::ALLOWED)?,
+            screening: Screening::take(ebpf)?,
             rings: Rings::take(ebpf, pins, maps::RINGS)?,
             big_rings: Rings::take(ebpf, pins, maps::BIG_RINGS)?,
             backends: take(ebpf, maps::BACKENDS)?,
@@ -118,10 +118,7 @@ impl Tables {
     pub(crate) fn read(&self, known: Option<&Plan>) -> Result<Plan, Error> {
         let mut plan = Plan { node: self.settings.read()?.node, ..Plan::default() };
         plan.frontends = self.read_frontends(known)?;
-        for key in self.allowed.keys() {
-            let key = key.map_err(failed(maps::ALLOWED))?;
-            plan.allowed.insert((key.prefix_len(), key.data()));
-        }
+        self.screening.read(&mut plan, known)?;
         let count = known.map_or(BACKENDS_MAX, |known| {
             known.backends.last_key_value().map_or(0, |(number, _)| number + 1)
         });
@@ -132,7 +129,11 @@ impl Tables {
             Some(known) => known.rings.keys().copied().collect(),
             // A ring is written after its tasks, and goes before them.
             None => {
-                let frontends = plan.frontends.values().filter(|frontend| !frontend.is_health());
+                let frontends = plan
+                    .frontends
+                    .values()
+                    .chain(plan.bound.values())
+                    .filter(|it| !it.is_health() && !it.is_only_bound());
                 let frontends = frontends.map(|frontend| frontend.service);
                 let backends = plan.backends.values().map(|backend| backend.service);
                 let addresses = plan.peers.values().map(|peer| peer.ring);
@@ -169,12 +170,13 @@ impl Tables {
         Ok(all)
     }
 
-    /// The node's addresses that serve frontends, with their bits of [`LEFT_TO_HOST`].
+    /// The node's addresses that serve frontends, with their bits of [`LEFT_TO_HOST`]. No
+    /// process of the host has a port on a floating IP.
     pub(crate) fn serving(&self) -> Result<BTreeMap<IpAddr, u32>, Error> {
         let mut serving = BTreeMap::new();
         for own in self.serving.iter() {
             let (address, flags) = own.map_err(failed(maps::ADDRESSES))?;
-            if flags & SERVES != 0 {
+            if flags & (SERVES | FLOATING) == SERVES {
                 serving.insert(Ipv6Addr::from(address).to_canonical(), flags & LEFT_TO_HOST);
             }
         }
@@ -183,14 +185,6 @@ impl Tables {
 
     pub(crate) fn put_frontend(&mut self, key: u32, frontend: Frontend) -> Result<(), Error> {
         self.frontends.set(key, frontend, 0).map_err(failed(maps::FRONTENDS))
-    }
-
-    pub(crate) fn allow(&mut self, bits: u32, client: Client) -> Result<(), Error> {
-        self.allowed.insert(&Key::new(bits, client), 1, 0).map_err(failed(maps::ALLOWED))
-    }
-
-    pub(crate) fn disallow(&mut self, bits: u32, client: Client) -> Result<(), Error> {
-        gone(self.allowed.remove(&Key::new(bits, client)), maps::ALLOWED)
     }
 
     pub(crate) fn put_backend(&mut self, number: u32, backend: Backend) -> Result<(), Error> {

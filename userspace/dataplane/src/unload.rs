@@ -6,6 +6,7 @@ use aya::maps::{Array, Map, MapData};
 use shoal_datapath::abi::{Mac, NODES_MAX, Node, maps};
 
 use crate::error::Error;
+use crate::floating;
 use crate::neighbours::{manage, managed};
 use crate::net::Net;
 use crate::options::Options;
@@ -24,6 +25,8 @@ pub async fn unload(options: &Options) -> Result<(), Error> {
     if let Some(file) = &options.xdp_boot_list {
         xdp_boot::write_list(file, &[]).map_err(Error::io(format!("remove {}", file.display())))?;
     }
+    // Clients are led elsewhere before the programs go.
+    floating::remove_all(&net).await?;
     // Programs first: what they forward to goes after them.
     if let Some(pins) = &pins {
         let hops = next_hops(pins);

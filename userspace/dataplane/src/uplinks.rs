@@ -5,17 +5,21 @@
 //! reports, for what has changed; a repair has everything attached again.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use shoal_datapath::abi::{
-    DIRECT_BY_UPLINK, DIRECT_RETURN, NODE_LOCAL, SEVERAL_UPLINKS, TUNNEL_IN_VPN, VIA_INGRESS,
+    DIRECT_BY_UPLINK, DIRECT_RETURN, HAS_FLOATING, NODE_LOCAL, SEVERAL_UPLINKS, TUNNEL_IN_VPN,
+    VIA_INGRESS,
 };
+use tokio::sync::watch;
 use tracing::{info, warn};
 
 use crate::addresses::Addresses;
 use crate::error::LoadError;
+use crate::floating::HostView;
 use crate::interfaces::{Choice, HostNetwork, choose, fits};
 use crate::links::Links;
 use crate::loopback::LOOPBACK;
@@ -39,11 +43,11 @@ const NAMED_MAX: usize = 16;
 
 /// The flags of the node's configuration that follow from its uplinks.
 pub(crate) const OF_UPLINKS: u32 =
-    SEVERAL_UPLINKS | DIRECT_RETURN | DIRECT_BY_UPLINK | TUNNEL_IN_VPN;
+    SEVERAL_UPLINKS | DIRECT_RETURN | DIRECT_BY_UPLINK | TUNNEL_IN_VPN | HAS_FLOATING;
 
 /// The uplinks, shared by who loads the data plane and the task in the background.
 pub(crate) struct Uplinks {
-    /// UplinkState while the host's interfaces are read and followed: the last to write has read
+    /// Held while the host's interfaces are read and followed: the last to write has read
     /// last.
     turn: tokio::sync::Mutex<()>,
     options: Options,
@@ -71,6 +75,7 @@ struct UplinkState {
     absent: Absent,
     /// Whether the data path's network was found to carry packets with other nodes' addresses.
     carries_foreign: bool,
+    host_view: watch::Sender<Arc<HostView>>,
 }
 
 /// Since when interfaces have been without an address, by index.
@@ -115,6 +120,7 @@ impl Uplinks {
             passed_over: Vec::new(),
             absent: Absent::default(),
             carries_foreign: false,
+            host_view: watch::Sender::default(),
         };
         Self { turn: tokio::sync::Mutex::default(), options, held: Mutex::new(held) }
     }
@@ -164,6 +170,24 @@ impl Uplinks {
     pub(crate) async fn probed(&self, net: &Net, carries_foreign: bool) -> Result<(), LoadError> {
         self.held.lock().carries_foreign = carries_foreign;
         self.follow(net).await.map(drop)
+    }
+
+    /// Serves these floating IPs from now on.
+    pub(crate) async fn serve_floating(
+        &self,
+        net: &Net,
+        ips: BTreeSet<IpAddr>,
+    ) -> Result<(), LoadError> {
+        if self.held.lock().addresses.floating == ips {
+            return Ok(());
+        }
+        self.held.lock().addresses.floating = ips;
+        self.follow(net).await.map(drop)
+    }
+
+    /// The host's network, whenever it changes.
+    pub(crate) fn host_view(&self) -> watch::Receiver<Arc<HostView>> {
+        self.held.lock().host_view.subscribe()
     }
 
     /// Attaches nothing any more. Whoever unloads afterwards leaves nothing behind.
@@ -309,12 +333,18 @@ impl UplinkState {
             config.flags &= !OF_UPLINKS;
             config.flags |= if serving.len() > 1 { SEVERAL_UPLINKS } else { 0 };
             config.flags |= if self.data_path.is_l3 { TUNNEL_IN_VPN } else { 0 };
+            config.flags |= if self.addresses.floating.is_empty() { 0 } else { HAS_FLOATING };
             config.flags |= match direct {
                 0 => 0,
                 all if all == serving.len() => DIRECT_RETURN,
                 _ => DIRECT_RETURN | DIRECT_BY_UPLINK,
             };
         })?;
+        let uplinks = self.all.iter().map(|uplink| &uplink.interface);
+        let view = HostView::of(seen, uplinks.filter(|it| serving.contains_key(&it.index)));
+        if **self.host_view.borrow() != view {
+            self.host_view.send_replace(Arc::new(view));
+        }
         let new = new?;
         if self.may_attach && self.attached.as_ref() != Some(&indexes) {
             let others = seen.interfaces.iter().filter(|it| {

@@ -1,28 +1,35 @@
 //! The endpoint of a service: `EndpointSpec` and its published ports.
 
-use shoal_api as cluster;
-use shoal_api::{Affinity, EndpointMode, PortConfig, Protocol, PublishMode};
+use std::collections::HashSet;
+use std::net::IpAddr;
 
-use crate::convert::{Adapter as _, mirror, non_default};
+use shoal_api as cluster;
+use shoal_api::{Affinity, EndpointMode, IpAddress, PortConfig, Protocol, PublishMode, address};
+
+use crate::convert::{Adapter, mirror, non_default};
 use crate::{Error, Rest, Texts, object};
 
 object! {
-    /// How clients reach a service. `Affinity` and `AllowFrom` are Shoal's own.
+    /// How clients reach a service. All but `Mode` and `Ports` are Shoal's own.
     EndpointSpec {
         mode: String = "Mode",
         ports: Vec<Port> = "Ports",
         affinity: Option<String> = "Affinity",
         allow_from: Option<Vec<String>> = "AllowFrom",
+        deny_from: Option<Vec<String>> = "DenyFrom",
+        rate_limit: Option<u32> = "RateLimit",
+        client_rate_limit: Option<u32> = "ClientRateLimit",
     }
 }
 
 mirror! {
-    /// A published port.
+    /// A published port. `HostIP` is Shoal's own.
     struct Port for PortConfig {
         protocol: String = "Protocol", via Protocol, compose "protocol";
         target_port: u32 = "TargetPort", compose "target";
         published_port: u32 = "PublishedPort", compose "published";
         publish_mode: String = "PublishMode", via PublishMode, compose "mode";
+        host_ip: Option<String> = "HostIP", via IpAddress, compose "host_ip";
     }
     // The endpoint holds it.
     docker_only { name: String = "Name" => String::new(); }
@@ -31,16 +38,49 @@ mirror! {
     check check_port;
 }
 
+impl Adapter<Option<Self>, Option<String>> for IpAddress {
+    fn to_json(stored: Option<Self>) -> Option<String> {
+        stored.map(|ip| IpAddr::from(ip).to_string())
+    }
+
+    fn to_stored(json: Option<String>) -> Result<Option<Self>, Error> {
+        let ip = address::host_ip(&json.unwrap_or_default());
+        Ok(ip.map_err(|error| Error::Invalid(error.to_string()))?.map(Self::from))
+    }
+}
+
+/// The addresses that a port had, also if its target has changed since.
+fn addresses(port: &PortConfig, stored: &[PortConfig]) -> Vec<Option<IpAddress>> {
+    let is_known = port.published_port == 0 || stored.iter().any(|it| it.is_like(port));
+    let is_it = |it: &&PortConfig| {
+        let target_port = if is_known { it.target_port } else { port.target_port };
+        PortConfig { target_port, ..**it }.is_like(port)
+    };
+    stored.iter().filter(is_it).map(|it| it.host_ip).collect()
+}
+
 impl EndpointSpec {
     pub(crate) fn of(spec: cluster::EndpointSpec) -> Self {
         let affinity = non_default(spec.affinity()).map(|it| it.word().to_owned());
         let ports = named(&spec.ports, &spec);
-        let cluster::EndpointSpec { mode, allow_from, affinity: _, ports: _, port_names: _ } = spec;
+        let cluster::EndpointSpec {
+            mode,
+            allow_from,
+            deny_from,
+            rate_limit,
+            client_rate_limit,
+            affinity: _,
+            ports: _,
+            port_names: _,
+        } = spec;
         Self {
             mode: EndpointMode::to_json(mode),
             ports,
             affinity,
             allow_from: non_default(allow_from),
+            deny_from: non_default(deny_from),
+            rate_limit: non_default(rate_limit),
+            client_rate_limit: non_default(client_rate_limit),
             rest: Rest::new(),
         }
     }
@@ -50,18 +90,42 @@ impl EndpointSpec {
         self,
         stored: Option<&cluster::EndpointSpec>,
     ) -> Result<cluster::EndpointSpec, Error> {
-        let Self { mode, ports, affinity, allow_from, rest: _ } = self;
+        let Self {
+            mode,
+            ports,
+            affinity,
+            allow_from,
+            deny_from,
+            rate_limit,
+            client_rate_limit,
+            rest: _,
+        } = self;
         let stored = stored.cloned().unwrap_or_default();
         let mut spec = cluster::EndpointSpec {
             affinity: affinity.map_or(Ok(stored.affinity), Affinity::to_stored)?,
             mode: EndpointMode::to_stored(mode)?,
             allow_from: allow_from.unwrap_or(stored.allow_from),
+            deny_from: deny_from.unwrap_or(stored.deny_from),
+            rate_limit: rate_limit.unwrap_or(stored.rate_limit),
+            client_rate_limit: client_rate_limit.unwrap_or(stored.client_rate_limit),
             ports: Vec::new(),
             port_names: Texts::new(),
         };
+        let has_bound = stored.ports.iter().any(|port| port.host_ip.is_some());
+        let stored: Vec<_> = cluster::single_ports(&stored.ports).filter(|_| has_bound).collect();
+        let mut restored = HashSet::new();
         for mut port in ports {
-            let name = std::mem::take(&mut port.name);
-            spec.push_port(port.try_into()?, &name);
+            let (name, is_stated) = (std::mem::take(&mut port.name), port.host_ip.is_some());
+            let port: PortConfig = port.try_into()?;
+            // Without its addresses, it would be open on all. Clients also merge ports that differ
+            // in nothing else.
+            let ips = addresses(&port, &stored);
+            if is_stated || ips.iter().all(Option::is_none) {
+                spec.push_port(port, &name);
+            } else if restored.insert(port) {
+                ips.into_iter()
+                    .for_each(|host_ip| spec.push_port(PortConfig { host_ip, ..port }, &name));
+            }
         }
         Ok(spec)
     }

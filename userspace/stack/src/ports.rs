@@ -4,7 +4,7 @@
 
 use std::ops::RangeInclusive;
 
-use shoal_api::{PortConfig, Protocol, PublishMode, Words as _};
+use shoal_api::{PortConfig, Protocol, PublishMode, Words as _, address};
 
 use crate::at::{Error, Note};
 use crate::budget::Budget;
@@ -25,14 +25,16 @@ pub(crate) fn long(
     budget: &Budget,
 ) -> Result<Vec<Node>, Error> {
     let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
+    let (ip, ports) = split_ip(ports);
     let pairs = pairs(ports).map_err(|why| node.at.error(format!("{what}: ports: {why}")))?;
-    budget.take(pairs.len().saturating_mul(PORT_BYTES + protocol.len()), &node.at)?;
+    budget.take(pairs.len().saturating_mul(PORT_BYTES + protocol.len() + ip.len()), &node.at)?;
     let long = |(published, target): (Option<u16>, u16)| {
         let published = published.map(|port| port.to_string()).unwrap_or_default();
         let entries = [
             ("target", target.to_string()),
             ("published", published),
             ("protocol", protocol.to_ascii_lowercase()),
+            ("host_ip", ip.to_owned()),
         ];
         Node::map(&node.at, entries)
     };
@@ -42,13 +44,6 @@ pub(crate) fn long(
 /// The published and the target port of each port of `8000-8001:80-81`.
 fn pairs(text: &str) -> Result<Vec<(Option<u16>, u16)>, String> {
     let (published, target) = text.rsplit_once(':').unwrap_or(("", text));
-    let published = match published.rsplit_once(':') {
-        Some((address, published)) => {
-            every(address)?;
-            published
-        }
-        None => published,
-    };
     let targets = range(target)?;
     if matches!(published, "" | "0") {
         return Ok(targets.map(|target| (None, target)).collect());
@@ -63,15 +58,9 @@ fn pairs(text: &str) -> Result<Vec<(Option<u16>, u16)>, String> {
     Ok(published.map(Some).zip(targets).collect())
 }
 
-/// Refuses to publish everywhere what was meant for one address.
-fn every(address: &str) -> Result<(), String> {
-    if matches!(address, "" | "0.0.0.0" | "[::]" | "::") {
-        return Ok(());
-    }
-    Err(format!(
-        "a service answers on every address of every node, not on {address} alone: leave the \
-         address out to publish the port, or the port to keep it within the stack"
-    ))
+/// The IP of `127.0.0.1:8080:80`, which is empty if there is none, and the ports.
+fn split_ip(text: &str) -> (&str, &str) {
+    text.rmatch_indices(':').nth(1).map_or(("", text), |(at, _)| (&text[..at], &text[at + 1..]))
 }
 
 fn range(text: &str) -> Result<RangeInclusive<u16>, String> {
@@ -108,7 +97,7 @@ pub(crate) fn port(node: &Node, what: &str, notes: &mut Vec<Note>) -> Result<Por
         notes.push(error.at.note(format!("{}: ingress applies", error.what)));
         None
     });
-    fields.read("host_ip", every)?;
+    let ip = fields.read("host_ip", |text| address::host_ip(text).map_err(|it| it.to_string()))?;
     fields.ignore(&[("app_protocol", "Shoal does not look into connections")], notes);
     // The endpoint holds it.
     fields.text("name")?;
@@ -118,6 +107,7 @@ pub(crate) fn port(node: &Node, what: &str, notes: &mut Vec<Note>) -> Result<Por
         target_port: target,
         published_port: published.unwrap_or(0),
         publish_mode: mode.unwrap_or_default().into(),
+        host_ip: ip.flatten().map(Into::into),
         ..PortConfig::default()
     })
 }
@@ -165,6 +155,20 @@ mod tests {
         check("", Err("'' is no port"));
         check("81-80", Err("the range 81-80 ends before it begins"));
         check("8000-8002:80-81", Err("'8000-8002:80-81' has ranges of different lengths"));
-        check("127.0.0.1:5432:5432", Err("not on 127.0.0.1 alone"));
+    }
+
+    #[test]
+    fn a_port_may_have_an_address() {
+        let ip = |text: &str| {
+            let node = Node::text(&At::new(&Arc::from("f"), 1), text);
+            let node = long(&node, text, "s", &Budget::default()).unwrap().remove(0);
+            let port = port(&node, "s", &mut Vec::new()).map_err(|error| error.what)?;
+            Ok::<_, String>(port.ip().map(|ip| ip.to_string()))
+        };
+        assert_eq!(ip("127.0.0.1:5432:5432"), Ok(Some("127.0.0.1".into())));
+        assert_eq!(ip("[2001:db8::80]:53:53/udp"), Ok(Some("2001:db8::80".into())));
+        assert_eq!(ip("::1::80"), Ok(Some("::1".into())));
+        assert_eq!(ip("0.0.0.0:80:80"), Ok(None));
+        assert!(ip("localhost:5432:5432").unwrap_err().contains("invalid IP \"localhost\""));
     }
 }

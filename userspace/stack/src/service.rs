@@ -153,7 +153,7 @@ pub(crate) fn read(
         }
     }
     // In one order, so that moving a line changes no service.
-    endpoint.ports.sort_by_key(|it| (it.published_port, it.target_port, it.protocol));
+    endpoint.ports.sort_by_key(|it| (it.published_port, it.target_port, it.protocol, it.ip()));
     let restart = fields.take("restart").map(|node| (what.as_str(), node));
     let mut spec = ServiceSpec { name: scoped(scope.stack, key), ..ServiceSpec::default() };
     deploy::read(fields.part("deploy")?, restart, &mut spec, &mut task, &mut endpoint)?;

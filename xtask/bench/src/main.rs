@@ -7,13 +7,15 @@
 //! between tasks with what the kernel has for them, and `bench names` asks a task's name server.
 //! `bench start` starts services beside a stock Docker Swarm, and `bench commands` compares the two
 //! under Docker's own command. `bench raft` measures the managers' writes, and a backup and
-//! restore; `bench scale` what size costs the leader.
+//! restore; `bench scale` what size costs the leader. `bench failover` cuts off the host that has a
+//! floating IP.
 //!
 //! Absolute figures of a lab mean little: all hosts share the machine's cores. Ratios of one run
 //! mean something.
 
 mod commands;
 mod exchange;
+mod failover;
 mod flows;
 mod lab;
 mod measure;
@@ -48,6 +50,8 @@ struct Args {
 enum What {
     /// Docker's own command with Shoal, beside a stock Docker Swarm.
     Commands(commands::Args),
+    /// What clients see when a floating IP moves, beside keepalived with nftables.
+    Failover(failover::Args),
     /// Small packets and new flows through one node, at up to a million flows.
     Flows(flows::Args),
     /// Requests through one host to a task on another: routed, Shoal both ways, nftables, HAProxy.
@@ -91,6 +95,7 @@ fn run(args: Args) -> Result<ExitCode> {
         What::Names(args) => names::run(&args),
         What::Start(args) => start::run(&args),
         What::Commands(args) => commands::run(&args),
+        What::Failover(args) => failover::run(&args),
         What::Flows(args) => flows::run(&args),
         What::Mesh(args) => mesh::run(&args),
     }

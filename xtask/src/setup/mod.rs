@@ -38,7 +38,7 @@ const NFT: Tool = ("nft", "nftables");
 /// And its VPN, which needs no kernel module.
 const WIREGUARD: [Tool; 2] = [("wireguard-go", "wireguard-go"), ("wg", "wireguard-tools")];
 /// What tests ask and listen with, beside a lab's tools.
-const TEST: [Tool; 16] = [
+const TEST: [Tool; 17] = [
     NFT,
     WIREGUARD[0],
     WIREGUARD[1],
@@ -58,6 +58,8 @@ const TEST: [Tool; 16] = [
     ("fusermount", "fuse3"),
     // Brings docker-py.
     ("pip3", "python3-pip"),
+    // A BGP speaker.
+    ("bird", "bird2"),
     // A Docker Engine.
     ("dockerd", "docker.io"),
 ];
@@ -69,12 +71,14 @@ const PROGRAMS: [Tool; 4] = [
     ("pgbouncer", "pgbouncer"),
 ];
 /// Packages that would run a server from now on, and its unit.
-const SERVERS: [(&str, &str); 10] = [
+const SERVERS: [(&str, &str); 12] = [
+    ("bird2", "bird"),
     ("docker-registry", "docker-registry"),
     ("docker.io", "docker"),
     ("docker.io", "docker.socket"),
     ("docker.io", "containerd"),
     ("haproxy", "haproxy"),
+    ("keepalived", "keepalived"),
     ("nginx", "nginx"),
     ("pgbouncer", "pgbouncer"),
     ("postgresql", "postgresql"),
@@ -244,6 +248,11 @@ fn apt_source() -> Result<(String, String)> {
 /// What benchmarks need.
 pub fn for_bench() -> Result<()> {
     packages(&[LAB.as_slice(), &BENCH].concat())
+}
+
+/// What `bench failover` compares with.
+pub fn for_failover() -> Result<()> {
+    packages(&[("keepalived", "keepalived")])
 }
 
 /// Installs the Debian packages of the tools that are not there, in one go.

@@ -120,7 +120,8 @@ pub const SUITES: [Suite; 15] = [
     Suite {
         name: "xdp",
         tests: "binary(=e2e) & test(/^(mesh|networks|egress|senders|sizes|trace|update)::/) \
-                - test(/former_release/) | test(/::daemons_find_name_address_and_mode/)",
+                - test(/former_release/) | test(/::daemons_find_name_address_and_mode/) \
+                | binary(=e2e) & test(/^ingress::(bound|screening::under)/)",
         when: When::Rotating("all()"),
         needs: Needs::NativeXdp,
         needs_root: true,

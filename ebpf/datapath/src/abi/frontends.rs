@@ -13,8 +13,8 @@ pub struct Frontend {
     /// Number of the one backend that answers, without a ring: a task of this node that has the
     /// port for itself. 0 means that the service's ring says which.
     pub backend: u32,
-    /// [`BY_CLIENT_ADDRESS`], [`RESTRICTED`], [`REFUSES_NEW`] and [`HEALTH_ENDPOINT`], or zero, and
-    /// bits of [`LEFT_TO_HOST`].
+    /// [`BY_CLIENT_ADDRESS`], [`HAS_BOUND`], [`RESTRICTED`], [`REFUSES_NEW`], [`HEALTH_ENDPOINT`],
+    /// [`DENIES`] and [`LIMITED`], or zero, and bits of [`LEFT_TO_HOST`].
     pub flags: u32,
 }
 
@@ -24,11 +24,40 @@ impl Frontend {
     pub const HEALTH: Self =
         Self { service: u16::MAX, target_port: 0, backend: u32::MAX, flags: HEALTH_ENDPOINT };
 
+    /// A port that is published on single addresses only. Its numbers are as [`Self::HEALTH`]'s.
+    pub const ONLY_BOUND: Self = Self { flags: HAS_BOUND, ..Self::HEALTH };
+
+    /// Whether it is [`Self::ONLY_BOUND`], whatever addresses are left to the host.
+    #[inline(always)]
+    #[must_use]
+    pub const fn is_only_bound(&self) -> bool {
+        self.flags & HAS_BOUND != 0 && self.target_port == 0
+    }
+
+    /// Whether it stands for a service's ring.
+    #[must_use]
+    pub const fn has_ring(&self) -> bool {
+        self.service != 0 && self.backend == 0
+    }
+
     /// Whether it is [`Self::HEALTH`], whatever addresses are left to the host.
     #[must_use]
     pub const fn is_health(&self) -> bool {
         self.flags & HEALTH_ENDPOINT != 0
     }
+}
+
+/// Key of `BOUND`, the frontends of ports that are published on one address. None has a backend of
+/// its own. One of zeros is closed: its service has no task, and no other gets its clients.
+#[repr(C, align(8))]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct BoundKey {
+    /// As into `FRONTENDS`.
+    pub index: u32,
+    /// Zero.
+    pub pad: u32,
+    /// The address.
+    pub address: Address,
 }
 
 /// Flags of a frontend: a process of this host has the port at those of the node's own addresses
@@ -45,6 +74,9 @@ pub const ANY_IPV6: u32 = 1 << 9;
 /// connections lead to one task.
 pub const BY_CLIENT_ADDRESS: u32 = 1;
 
+/// Flag of a frontend: `BOUND` has its port for some addresses, and wins there.
+pub const HAS_BOUND: u32 = 2;
+
 /// Flag of a frontend: only clients that `ALLOWED` knows may ask, but for those of this host.
 pub const RESTRICTED: u32 = 4;
 
@@ -55,12 +87,18 @@ pub const REFUSES_NEW: u32 = 8;
 /// Flag of [`Frontend::HEALTH`]: the programs answer themselves.
 pub const HEALTH_ENDPOINT: u32 = 16;
 
-/// A client of a service, as `ALLOWED` is asked for it: a trie, whose keys are these and how many
-/// of their bits count. The service and the family always do.
+/// Flag of a frontend: `DENIED` has clients of its service, or of all. Those of this host pass.
+pub const DENIES: u32 = 32;
+
+/// Flag of a frontend: `LIMITS` has its service. Clients of this host pass.
+pub const LIMITED: u32 = 64;
+
+/// A client of a service, as `ALLOWED` and `DENIED` are asked for it: tries, whose keys are these
+/// and how many of their bits count. The service and the family always do.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Client {
-    /// The service's number.
+    /// The service's number; in `DENIED`, 0 stands for all.
     pub service: u16,
     /// 4 or 6: `::/0` has no IPv4 client in it.
     pub family: u16,

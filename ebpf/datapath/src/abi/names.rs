@@ -7,12 +7,21 @@ pub mod maps {
     /// Published ports.
     pub const FRONTENDS: &str = "FRONTENDS";
     /// The node's own addresses; the value is zero, or [`SERVES`](crate::abi::SERVES) and bits of
-    /// [`LEFT_TO_HOST`](crate::abi::LEFT_TO_HOST).
+    /// [`LEFT_TO_HOST`](crate::abi::LEFT_TO_HOST). Also the cluster's
+    /// [floating IPs](crate::abi::FLOATING).
     pub const ADDRESSES: &str = "ADDRESSES";
     /// Source addresses of tasks' egress flows, by interface index.
     pub const UPLINKS: &str = "UPLINKS";
     /// Clients of restricted services, by network; the value is 1.
     pub const ALLOWED: &str = "ALLOWED";
+    /// Clients that are denied, by network; the value is 1.
+    pub const DENIED: &str = "DENIED";
+    /// Ports that are published on one address.
+    pub const BOUND: &str = "BOUND";
+    /// Rate limits by service.
+    pub const LIMITS: &str = "LIMITS";
+    /// Rates of clients.
+    pub const RATE_CELLS: &str = "RATE_CELLS";
     /// Rings by service.
     pub const RINGS: &str = "RINGS";
     /// Big services' rings, by service.
@@ -84,11 +93,15 @@ pub mod maps {
     /// Whether it is in use.
     pub const FLOW_LOG_STATE: &str = "FLOW_LOG_STATE";
     /// All of them.
-    pub const ALL: [&str; 38] = [
+    pub const ALL: [&str; 42] = [
         FRONTENDS,
         ADDRESSES,
         UPLINKS,
         ALLOWED,
+        DENIED,
+        BOUND,
+        LIMITS,
+        RATE_CELLS,
         RINGS,
         BIG_RINGS,
         BACKENDS,

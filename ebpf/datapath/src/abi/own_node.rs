@@ -30,7 +30,8 @@ pub struct Config {
     /// [`Config::uplink`] has a default route too: then that one is taken. Else 0.
     pub overruled: [u32; 2],
     /// [`DIRECT_RETURN`], [`SEVERAL_UPLINKS`], [`RETURN_BY_XDP`], [`DIRECT_BY_UPLINK`],
-    /// [`DECAP_GSO`] and [`TUNNEL_IN_VPN`], or zero; and see [`Config::address_flags`].
+    /// [`DECAP_GSO`], [`TUNNEL_IN_VPN`] and [`HAS_FLOATING`], or zero; and see
+    /// [`Config::address_flags`].
     pub flags: u32,
 }
 
@@ -89,6 +90,8 @@ pub const DECAP_GSO: u32 = 32;
 /// Flag of a node's configuration: [`Config::uplink`] is a VPN, and the tunnel must not leave by
 /// another interface, as the kernel's routes would have it while the VPN is down.
 pub const TUNNEL_IN_VPN: u32 = 64;
+/// Flag of a node's configuration: some address is [`FLOATING`].
+pub const HAS_FLOATING: u32 = 128;
 
 /// One counter; per CPU in the kernel.
 #[repr(C)]
@@ -102,6 +105,10 @@ pub struct Counter {
 
 /// Flag of one of the node's own addresses: clients reach frontends there.
 pub const SERVES: u32 = 1;
+/// Flag of an address: it is a floating IP, where nothing but frontends is served.
+pub const FLOATING: u32 = 2;
+/// Flag of a floating IP: the host's stack does not have it.
+pub const ELSEWHERE: u32 = 4;
 
 /// `UPLINKS[interface index]`: the source addresses of tasks' flows that leave by that interface.
 /// All zero stands for none of that family. A flow goes on from the new address when one changes,

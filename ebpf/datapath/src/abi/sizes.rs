@@ -33,6 +33,10 @@ pub const UPLINKS_MAX: u32 = 256;
 /// Networks that services allow, 256 for each: the kernel takes memory only for those that are
 /// there.
 pub const ALLOWED_MAX: u32 = SERVICES_MAX << 8;
+/// The same for those that services and the cluster deny.
+pub const DENIED_MAX: u32 = 2 * ALLOWED_MAX;
+/// Ports that are published on one address.
+pub const BOUND_MAX: u32 = 1 << 16;
 /// Addresses of overlay networks: every backend's, and a virtual one for each ring.
 pub const PEERS_MAX: u32 = BACKENDS_MAX + SERVICES_MAX;
 /// Counters by [`Reason`](crate::Reason), with room for more of them.

@@ -57,6 +57,22 @@ impl SharedSet {
         Way::all().filter(remove).count()
     }
 
+    /// Gives flows the ingress node that `node_of` names, and returns their number.
+    pub fn move_flows(&self, node_of: impl Fn(&FlowKey, &Flow) -> Option<u16>) -> usize {
+        const NODE: u64 = 0xffff << 16;
+        const ENDS: u64 = 0xffff << 48;
+        let is_moved = |way: &Way| {
+            let word = &self.entries[index(*way)].flow[2];
+            let seen = word.load(Relaxed);
+            let Some(node) = node_of(&self.key(*way), &self.flow(*way)) else { return false };
+            // Unless a packet has named a node meanwhile, or the entry has become another flow's.
+            let moved =
+                |now: u64| ((now ^ seen) & !ENDS == 0).then(|| now & !NODE | u64::from(node) << 16);
+            word.try_update(Relaxed, Relaxed, moved).is_ok()
+        };
+        Way::all().filter(|way| self.header(*way).tag() != 0).filter(is_moved).count()
+    }
+
     /// A copy, as the kernel's map takes it.
     #[must_use]
     pub fn plain(&self) -> FlowSet {

@@ -5,10 +5,13 @@
 //! Source: `SwarmKit`, manager/controlapi/service.go, `validateEndpointSpec`, for the texts.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 
-use crate::{Affinity, EndpointMode, EndpointSpec, Protocol, PublishMode};
+use crate::{
+    Affinity, EndpointMode, EndpointSpec, Protocol, PublishMode, address, deny_list, rate,
+};
 
 /// Networks that one service can allow as clients. The whole list is sent to every node when the
 /// service's routes change. Providers that publish lists of their networks stay below this number.
@@ -59,6 +62,21 @@ pub enum InvalidEndpoint {
         /// Their number.
         count: usize,
     },
+    /// The same for the deny list.
+    #[error(
+        "EndpointSpec: {count} networks are denied, and {ALLOW_FROM_MAX} are the most for one \
+         service: put longer lists into the cluster's, with `shoal deny add`"
+    )]
+    TooManyDenied { count: usize },
+    /// An entry of the deny list is no network.
+    #[error("EndpointSpec: {0}")]
+    Denied(#[from] deny_list::InvalidDenied),
+    /// More than [`rate::MOST`].
+    #[error("EndpointSpec: a rate limit of {rate}/s is above the most, {}/s", rate::MOST)]
+    Rate { rate: u32 },
+    /// No node can have this address.
+    #[error("EndpointSpec: a port cannot be published on {ip}: {why}")]
+    HostIp { ip: IpAddr, why: &'static str },
     /// This release has no such value.
     #[error("EndpointSpec: invalid {what}: \"{number}\"")]
     Unknown {
@@ -76,6 +94,14 @@ pub(super) fn check(endpoint: &EndpointSpec) -> Result<(), InvalidEndpoint> {
         return Err(InvalidEndpoint::TooManyNetworks { count: endpoint.allow_from.len() });
     }
     endpoint.allow_from.iter().try_for_each(|network| client_network(network).map(drop))?;
+    if endpoint.deny_from.len() > ALLOW_FROM_MAX {
+        return Err(InvalidEndpoint::TooManyDenied { count: endpoint.deny_from.len() });
+    }
+    endpoint.deny_from.iter().try_for_each(|network| deny_list::network(network).map(drop))?;
+    let rate = endpoint.rate_limit.max(endpoint.client_rate_limit);
+    if rate > rate::MOST {
+        return Err(InvalidEndpoint::Rate { rate });
+    }
     let mut published = BTreeSet::new();
     for port in &endpoint.ports {
         known::<Protocol>("protocol", port.protocol)?;
@@ -93,8 +119,14 @@ pub(super) fn check(endpoint: &EndpointSpec) -> Result<(), InvalidEndpoint> {
         if mode == EndpointMode::Dnsrr && publish == PublishMode::Ingress {
             return Err(InvalidEndpoint::IngressByName);
         }
+        if let Some(ip) = port.ip() {
+            let in_host_mode = port.is_host().then_some("host mode takes no address: use ingress");
+            if let Some(why) = address::unusable(ip).or(in_host_mode) {
+                return Err(InvalidEndpoint::HostIp { ip, why });
+            }
+        }
         let mut singles = port.each().filter(|single| single.published_port != 0);
-        if !singles.all(|single| published.insert((single.protocol, single.published_port))) {
+        if !singles.all(|single| published.insert(single.key())) {
             return Err(InvalidEndpoint::Duplicate);
         }
     }

@@ -13,6 +13,7 @@ mod drains;
 mod files;
 mod messages;
 mod routes;
+mod table;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
@@ -56,6 +57,8 @@ pub(crate) struct AssignmentSets {
 struct News {
     /// Everything must be looked at.
     everything: bool,
+    /// Floating IPs or the deny list.
+    ingress: bool,
     nodes: BTreeSet<Id>,
     services: BTreeSet<Id>,
     networks: BTreeSet<Id>,
@@ -96,6 +99,7 @@ impl Default for News {
     fn default() -> Self {
         Self {
             everything: true,
+            ingress: false,
             nodes: BTreeSet::new(),
             services: BTreeSet::new(),
             networks: BTreeSet::new(),
@@ -119,6 +123,7 @@ impl AssignmentSets {
                 Touched::Service(id) => drop(self.news.services.insert(*id)),
                 Touched::Task { id, .. } => drop(self.news.tasks.insert(*id)),
                 Touched::Network(id) => drop(self.news.networks.insert(*id)),
+                Touched::Ingress => self.news.ingress = true,
                 Touched::Cluster => {}
             }
         }
@@ -216,6 +221,12 @@ impl AssignmentSets {
             if self.routes.node(id, store.node(id).map(|node| &**node)) {
                 news.tasks.extend(store.tasks_of_node(id).filter(has_address).map(id_of));
             }
+        }
+        if news.everything || news.ingress {
+            self.routes.deny_lists(store);
+        }
+        if news.everything || news.ingress || !news.nodes.is_empty() {
+            self.routes.addresses(store);
         }
         for id in &news.services {
             if self.routes.service(id, store.service(id).map(|service| &**service)) {

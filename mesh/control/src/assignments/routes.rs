@@ -8,10 +8,9 @@
 use std::collections::BTreeMap;
 
 use shoal_api::{
-    AssignmentChange, Attachment, BackendNames, BackendState, Network, Node, NodeAvailability,
-    NodeState, RouteBackend, RouteNetwork, RouteNode, RouteService, RouteVirtualIp, Service, Task,
-    TaskState, VirtualIp,
-    assignment_change::Item,
+    Address, Attachment, BackendNames, BackendState, DenyList, Network, Node, NodeAvailability,
+    NodeState, RouteAddress, RouteAddresses, RouteBackend, RouteNetwork, RouteNode, RouteService,
+    RouteVirtualIp, Service, Task, TaskState, VirtualIp, constraint,
     template::{self, NodeFacts},
 };
 
@@ -19,6 +18,7 @@ use crate::id::{Id, digest64};
 use crate::store::Store;
 
 use super::messages::Changes;
+use super::table::RouteTable;
 
 /// The routes, by number.
 #[derive(Debug, Default)]
@@ -28,6 +28,8 @@ pub(super) struct Routes {
     backends: RouteTable<RouteBackend>,
     networks: RouteTable<RouteNetwork>,
     virtual_ips: RouteTable<RouteVirtualIp>,
+    addresses: RouteTable<RouteAddresses>,
+    deny_lists: RouteTable<DenyList>,
     /// VNI of each overlay network.
     known_networks: BTreeMap<Id, u32>,
     /// The parts of nodes and services that the routes of their tasks depend on.
@@ -47,156 +49,6 @@ struct NodeView(u32, bool, bool);
 /// Number of the service, whether it publishes ports, and its virtual IPs.
 #[derive(Clone, Debug, PartialEq)]
 struct ServiceView(u32, bool, Vec<VirtualIp>);
-
-/// The routes of one kind, by number.
-#[derive(Debug)]
-struct RouteTable<T> {
-    now: BTreeMap<u32, T>,
-    /// What the sessions were told, for the numbers where it differs.
-    told: BTreeMap<u32, Option<T>>,
-}
-
-/// One kind of route.
-trait Route: Clone + PartialEq {
-    /// Id of the object that the route belongs to.
-    fn owner(&self) -> &str;
-    /// The route's key alone, to remove it.
-    fn key(number: u32) -> Item;
-    fn item(self) -> Item;
-}
-
-impl Route for RouteNode {
-    fn owner(&self) -> &str {
-        &self.node_id
-    }
-
-    fn key(number: u32) -> Item {
-        Item::Node(Self { number, ..Self::default() })
-    }
-
-    fn item(self) -> Item {
-        Item::Node(self)
-    }
-}
-
-impl Route for RouteService {
-    fn owner(&self) -> &str {
-        &self.service_id
-    }
-
-    fn key(number: u32) -> Item {
-        Item::Service(Self { number, ..Self::default() })
-    }
-
-    fn item(self) -> Item {
-        Item::Service(self)
-    }
-}
-
-impl Route for RouteBackend {
-    fn owner(&self) -> &str {
-        &self.task_id
-    }
-
-    fn key(number: u32) -> Item {
-        Item::Backend(Self { number, ..Self::default() })
-    }
-
-    fn item(self) -> Item {
-        Item::Backend(self)
-    }
-}
-
-impl Route for RouteNetwork {
-    fn owner(&self) -> &str {
-        &self.network_id
-    }
-
-    fn key(number: u32) -> Item {
-        Item::Network(Self { vni: number, ..Self::default() })
-    }
-
-    fn item(self) -> Item {
-        Item::Network(self)
-    }
-}
-
-impl Route for RouteVirtualIp {
-    fn owner(&self) -> &str {
-        &self.service_id
-    }
-
-    fn key(number: u32) -> Item {
-        Item::VirtualIp(Self { number, ..Self::default() })
-    }
-
-    fn item(self) -> Item {
-        Item::VirtualIp(self)
-    }
-}
-
-impl<T> Default for RouteTable<T> {
-    fn default() -> Self {
-        Self { now: BTreeMap::new(), told: BTreeMap::new() }
-    }
-}
-
-impl<T: Route> RouteTable<T> {
-    /// Sets the object's route. It replaces the one with number `old`.
-    fn set(&mut self, owner: &str, old: u32, new: Option<(u32, T)>) {
-        let number = new.as_ref().map_or(0, |(number, _)| *number);
-        if old != number && self.now.get(&old).is_some_and(|route| route.owner() == owner) {
-            let before = self.now.remove(&old);
-            self.told.entry(old).or_insert(before);
-        }
-        if let Some((number, route)) = new
-            && self.now.get(&number) != Some(&route)
-        {
-            let before = self.now.insert(number, route);
-            self.told.entry(number).or_insert(before);
-        }
-    }
-
-    /// Sets all routes of the object. They replace those with the numbers `old`. Returns the new
-    /// numbers.
-    fn set_all(&mut self, owner: &str, old: &[u32], new: Vec<(u32, T)>) -> Vec<u32> {
-        let numbers: Vec<u32> = new.iter().map(|(number, _)| *number).collect();
-        for gone in old.iter().filter(|number| !numbers.contains(number)) {
-            self.set(owner, *gone, None);
-        }
-        for route in new {
-            self.set(owner, 0, Some(route));
-        }
-        numbers
-    }
-
-    /// The changes since the sessions were told, removals first.
-    fn changes(&mut self, changes: &mut Changes) {
-        let told = std::mem::take(&mut self.told);
-        for number in told.iter().filter(|(_, old)| old.is_some()).map(|(number, _)| *number) {
-            if !self.now.contains_key(&number) {
-                changes.push(AssignmentChange { remove: true, item: Some(T::key(number)) });
-            }
-        }
-        for (number, old) in told {
-            if let Some(route) = self.now.get(&number)
-                && old.as_ref() != Some(route)
-            {
-                changes.push(put(route));
-            }
-        }
-    }
-
-    fn all(&self, changes: &mut Changes) {
-        for route in self.now.values() {
-            changes.push(put(route));
-        }
-    }
-}
-
-fn put<T: Route>(route: &T) -> AssignmentChange {
-    AssignmentChange { remove: false, item: Some(route.clone().item()) }
-}
 
 impl Routes {
     /// Ids of all nodes, services and networks with routes.
@@ -280,14 +132,19 @@ impl Routes {
         let route = published.map(|service| {
             let endpoint = service.spec.as_ref().and_then(|spec| spec.endpoint.as_ref());
             let ports = service.ports.iter().filter(|port| !port.is_host()).copied();
+            let (bound_ports, ports) = ports.partition(|port| port.host_ip.is_some());
             let route = RouteService {
                 number: service.number,
                 service_id: service.id.clone(),
                 name: service.name().to_owned(),
-                ports: ports.collect(),
+                ports,
+                bound_ports,
                 places,
                 affinity: endpoint.map_or(0, |endpoint| endpoint.affinity),
                 allow_from: endpoint.map_or_else(Vec::new, |endpoint| endpoint.allow_from.clone()),
+                deny_from: endpoint.map_or_else(Vec::new, |endpoint| endpoint.deny_from.clone()),
+                rate_limit: endpoint.map_or(0, |endpoint| endpoint.rate_limit),
+                client_rate_limit: endpoint.map_or(0, |endpoint| endpoint.client_rate_limit),
             };
             (service.number, route)
         });
@@ -345,6 +202,21 @@ impl Routes {
         }
     }
 
+    /// Floating IPs or nodes have changed.
+    pub(super) fn addresses(&mut self, store: &Store) {
+        let all: Vec<_> = store.addresses().map(|address| route_of(store, address)).collect();
+        self.addresses.set("", 1, (!all.is_empty()).then_some((1, RouteAddresses { all })));
+    }
+
+    /// The deny list has changed.
+    pub(super) fn deny_lists(&mut self, store: &Store) {
+        for shard in 0..=u8::MAX {
+            let number = u32::from(shard) + 1;
+            let list = store.deny_list(shard).map(|list| (number, DenyList::clone(list)));
+            self.deny_lists.set("", number, list);
+        }
+    }
+
     /// The changes since the last call.
     pub(super) fn changes(&mut self) -> Changes {
         let mut changes = Changes::default();
@@ -353,6 +225,8 @@ impl Routes {
         self.virtual_ips.changes(&mut changes);
         self.services.changes(&mut changes);
         self.backends.changes(&mut changes);
+        self.addresses.changes(&mut changes);
+        self.deny_lists.changes(&mut changes);
         changes
     }
 
@@ -364,8 +238,23 @@ impl Routes {
         self.virtual_ips.all(&mut changes);
         self.services.all(&mut changes);
         self.backends.all(&mut changes);
+        self.addresses.all(&mut changes);
+        self.deny_lists.all(&mut changes);
         changes
     }
+}
+
+fn route_of(store: &Store, address: &Address) -> RouteAddress {
+    let mut spec = address.spec.clone().unwrap_or_default();
+    spec.labels.clear();
+    let nodes = match constraint::parse(&spec.constraints) {
+        Ok(constraints) if !constraints.is_empty() => {
+            let nodes = store.nodes().filter(|node| constraint::matches(&constraints, node));
+            nodes.map(|node| node.number).collect()
+        }
+        _ => Vec::new(),
+    };
+    RouteAddress { spec: Some(spec), nodes }
 }
 
 /// The routes to a task; none if it must not get packets. On overlay networks a task has them
@@ -473,31 +362,4 @@ fn gives_ipv6(node: &Node) -> bool {
 /// An address without its prefix length.
 fn bare(address: &str) -> String {
     address.split('/').next().unwrap_or_default().to_owned()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_number_passes_from_one_object_to_another() {
-        let node = |number| RouteNode { number, node_id: number.to_string(), ..Default::default() };
-        let mut table = RouteTable::default();
-        table.set("a", 0, Some((5, RouteNode { node_id: "a".into(), ..node(5) })));
-        table.changes(&mut Changes::default());
-        table.set("b", 0, Some((5, RouteNode { node_id: "b".into(), ..node(5) })));
-        table.set("a", 5, None);
-        assert_eq!(table.now[&5].owner(), "b");
-        let mut changes = Changes::default();
-        table.changes(&mut changes);
-        let item = Item::Node(RouteNode { node_id: "b".into(), ..node(5) });
-        let mut expected = Changes::default();
-        expected.push(AssignmentChange { remove: false, item: Some(item) });
-        assert_eq!(format!("{changes:?}"), format!("{expected:?}"));
-        table.set("b", 5, None);
-        table.set("b", 0, Some((5, RouteNode { node_id: "b".into(), ..node(5) })));
-        let mut changes = Changes::default();
-        table.changes(&mut changes);
-        assert!(changes.is_empty(), "it is as it was");
-    }
 }

@@ -140,7 +140,10 @@ impl Role for Dispatcher {
                     ended.extend(self.look_at(draft, id));
                 }
                 Touched::Cluster => self.due_policies.cluster = true,
-                Touched::Service(_) | Touched::Task { .. } | Touched::Network(_) => {}
+                Touched::Service(_)
+                | Touched::Task { .. }
+                | Touched::Network(_)
+                | Touched::Ingress => {}
             }
         }
         self.judge_silent_nodes(draft, context);

@@ -64,7 +64,10 @@ impl Cron {
                     self.dirty.insert(*service_id);
                 }
                 Touched::Node(_) => self.dirty.extend(&self.queued),
-                Touched::Task { .. } | Touched::Network(_) | Touched::Cluster => {}
+                Touched::Task { .. }
+                | Touched::Network(_)
+                | Touched::Cluster
+                | Touched::Ingress => {}
             }
         }
         let now = draft.now();

@@ -92,7 +92,10 @@ impl<K: NodeSlotKey> Role for PerNode<K> {
                     Some(service) => self.hear_of_service(service),
                     None => drop(self.desired_services.remove(id)),
                 },
-                Touched::Task { .. } | Touched::Network(_) | Touched::Cluster => {}
+                Touched::Task { .. }
+                | Touched::Network(_)
+                | Touched::Cluster
+                | Touched::Ingress => {}
             }
         }
         self.reconciler.step(draft, news, context.ids, fill);

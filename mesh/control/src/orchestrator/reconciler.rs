@@ -117,7 +117,7 @@ impl<K: SlotKey> Reconciler<K> {
                     None => self.enqueue(*id),
                 },
                 Touched::Task { id, service_id } => self.hear_of_task(draft, *id, *service_id),
-                Touched::Network(_) | Touched::Cluster => {}
+                Touched::Network(_) | Touched::Cluster | Touched::Ingress => {}
             }
         }
         let now = draft.now();

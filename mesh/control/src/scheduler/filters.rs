@@ -16,7 +16,7 @@ use shoal_api::{
 
 use super::node_set::{HostPort, NodeInfo, host_port};
 use crate::ports::DYNAMIC_PORTS;
-use crate::store::{Claim, Store};
+use crate::store::Store;
 
 /// All filters, in the order in which they are applied, which is that of their numbers.
 pub(super) const FILTERS: [Filter; 10] = [
@@ -192,7 +192,7 @@ pub(super) fn choose_ports(
                 |it: &PortConfig| it.protocol == requested.protocol && it.is_published_as(*port);
             !chosen.iter().any(is_chosen)
                 && !row.uses_port(candidate)
-                && store.holder(&Claim::Port(requested.protocol, *port)).is_none()
+                && store.publisher(requested.protocol, *port).is_none()
         };
         let port = DYNAMIC_PORTS.clone().find(free)?;
         chosen[index].published_port = port;

@@ -140,7 +140,7 @@ impl Role for Scheduler {
                 Touched::Task { id, .. } => self.see_task(draft, *id, draft.task(id), now),
                 Touched::Node(id) => self.nodes.see_node(*id, draft.node(id)),
                 Touched::Service(id) => self.see_service(draft, id),
-                Touched::Network(_) | Touched::Cluster => {}
+                Touched::Network(_) | Touched::Cluster | Touched::Ingress => {}
             }
         }
         self.confirm_bound(draft);

@@ -19,8 +19,9 @@ pub enum Claim {
     ServiceName(String),
     /// Number of a ring in the data plane. A service has one, and one for each virtual IP.
     ServiceNumber(u32),
-    /// A port published in ingress mode: protocol, by its protobuf number, and port.
-    Port(i32, u32),
+    /// A port published in ingress mode: protocol, by its protobuf number, port, and the only
+    /// address that has it.
+    Port(i32, u32, Option<IpAddr>),
     /// A node's number in the data plane.
     NodeNumber(u32),
     /// A manager's id in Raft.
@@ -42,7 +43,7 @@ impl fmt::Display for Claim {
         match self {
             Self::ServiceName(name) => write!(f, "service name {name}"),
             Self::ServiceNumber(number) => write!(f, "service number {number}"),
-            Self::Port(protocol, port) => write!(f, "port {port} of protocol {protocol}"),
+            Self::Port(protocol, port, _) => write!(f, "port {port} of protocol {protocol}"),
             Self::NodeNumber(number) => write!(f, "node number {number}"),
             Self::RaftId(id) => write!(f, "raft id {id}"),
             Self::Backend(number) => write!(f, "backend number {number}"),
@@ -63,7 +64,7 @@ pub(super) fn of(object: &Stored) -> Vec<Claim> {
         Stored::Network(network) => of_network(network),
         Stored::Secret(secret) => vec![Claim::FileName(FileKind::Secret, secret.name().to_owned())],
         Stored::Config(config) => vec![Claim::FileName(FileKind::Config, config.name().to_owned())],
-        Stored::Cluster(_) => Vec::new(),
+        Stored::Cluster(_) | Stored::Address(_) | Stored::DenyList(_) => Vec::new(),
     }
 }
 
@@ -95,7 +96,7 @@ fn of_service(service: &Service) -> Vec<Claim> {
         .chain(
             ports
                 .flat_map(|port| port.each())
-                .map(|it| Claim::Port(it.protocol, it.published_port)),
+                .map(|it| Claim::Port(it.protocol, it.published_port, it.ip())),
         )
         .chain(service.virtual_ips.iter().flat_map(|virtual_ip| {
             let number = (virtual_ip.number != 0).then_some(virtual_ip.number);

@@ -19,8 +19,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use shoal_api::{
-    Cluster, Config, FileKind, FileSpec, Kind, Network, Node, Object, Secret, Service, Snapshot,
-    Task,
+    Address, Cluster, Config, DenyList, FileKind, FileSpec, Kind, Network, Node, Object, Secret,
+    Service, Snapshot, Task,
 };
 
 use crate::id::Id;
@@ -43,6 +43,8 @@ pub struct Store {
     networks: Table<Id, Arc<Network>>,
     secrets: Table<Id, Arc<Secret>>,
     configs: Table<Id, Arc<Config>>,
+    addresses: Table<Id, Arc<Address>>,
+    deny_lists: Table<Id, Arc<DenyList>>,
     /// Tasks by service id, slot and id.
     by_slot: Table<(Id, u64, Id), ()>,
     /// Tasks by node id, service id and id.
@@ -230,6 +232,37 @@ impl Store {
         self.configs.iter().map(|(_, config)| config)
     }
 
+    /// The floating IPs with that id.
+    #[must_use]
+    pub fn address(&self, id: &str) -> Option<&Arc<Address>> {
+        self.addresses.get(&Id::of(id))
+    }
+
+    /// All floating IPs by id.
+    pub fn addresses(&self) -> impl Iterator<Item = &Arc<Address>> {
+        self.addresses.iter().map(|(_, address)| address)
+    }
+
+    /// A shard of the deny list, unless it is empty.
+    #[must_use]
+    pub fn deny_list(&self, shard: u8) -> Option<&Arc<DenyList>> {
+        self.deny_lists.get(&Id::of(&DenyList::id_of(shard)))
+    }
+
+    /// All shards of the deny list.
+    pub fn deny_lists(&self) -> impl Iterator<Item = &Arc<DenyList>> {
+        self.deny_lists.iter().map(|(_, list)| list)
+    }
+
+    /// Id of a service that publishes a port in ingress mode, on whichever address.
+    #[must_use]
+    pub fn publisher(&self, protocol: i32, port: u32) -> Option<&str> {
+        let [first, last] =
+            [port, port.saturating_add(1)].map(|it| Claim::Port(protocol, it, None));
+        let mut claims = self.claims.range(first, last.clone());
+        claims.find(|(claim, _)| **claim != last).map(|(_, id)| id.as_str())
+    }
+
     /// The spec of the secret or config with that id.
     #[must_use]
     pub fn file(&self, kind: FileKind, id: &str) -> Option<&FileSpec> {
@@ -261,7 +294,9 @@ impl Store {
         let secrets = self.secrets().map(|object| Secret::clone(object).into());
         let configs = self.configs().map(|object| Config::clone(object).into());
         let objects = clusters.chain(nodes).chain(services).chain(tasks).chain(networks);
-        objects.chain(secrets).chain(configs)
+        let addresses = self.addresses().map(|object| Address::clone(object).into());
+        let deny_lists = self.deny_lists().map(|object| DenyList::clone(object).into());
+        objects.chain(secrets).chain(configs).chain(addresses).chain(deny_lists)
     }
 
     /// All objects, for a Raft snapshot. Equal stores give equal bytes.
@@ -346,6 +381,8 @@ impl Store {
             Kind::Network => self.networks.is_staged(id),
             Kind::Secret => self.secrets.is_staged(id),
             Kind::Config => self.configs.is_staged(id),
+            Kind::Address => self.addresses.is_staged(id),
+            Kind::DenyList => self.deny_lists.is_staged(id),
         }
     }
 
@@ -358,6 +395,8 @@ impl Store {
             + self.networks.staged_len()
             + self.secrets.staged_len()
             + self.configs.staged_len()
+            + self.addresses.staged_len()
+            + self.deny_lists.staged_len()
     }
 
     /// Removes and returns all staged objects, by kind and id. Removals are `None`.
@@ -371,7 +410,7 @@ impl Store {
             };
         }
         take!(clusters Cluster, nodes Node, services Service, tasks Task, networks Network);
-        take!(secrets Secret, configs Config);
+        take!(secrets Secret, configs Config, addresses Address, deny_lists DenyList);
         staged
     }
 
@@ -384,6 +423,8 @@ impl Store {
             Kind::Network => self.networks.get(id).cloned().map(Stored::Network),
             Kind::Secret => self.secrets.get(id).cloned().map(Stored::Secret),
             Kind::Config => self.configs.get(id).cloned().map(Stored::Config),
+            Kind::Address => self.addresses.get(id).cloned().map(Stored::Address),
+            Kind::DenyList => self.deny_lists.get(id).cloned().map(Stored::DenyList),
         }
     }
 
@@ -411,6 +452,8 @@ impl Store {
             Some(Stored::Network(object)) => self.networks.stage(id, Some(object)),
             Some(Stored::Secret(object)) => self.secrets.stage(id, Some(object)),
             Some(Stored::Config(object)) => self.configs.stage(id, Some(object)),
+            Some(Stored::Address(object)) => self.addresses.stage(id, Some(object)),
+            Some(Stored::DenyList(object)) => self.deny_lists.stage(id, Some(object)),
             None => match kind {
                 Kind::Cluster => self.clusters.stage(id, None),
                 Kind::Node => self.nodes.stage(id, None),
@@ -419,6 +462,8 @@ impl Store {
                 Kind::Network => self.networks.stage(id, None),
                 Kind::Secret => self.secrets.stage(id, None),
                 Kind::Config => self.configs.stage(id, None),
+                Kind::Address => self.addresses.stage(id, None),
+                Kind::DenyList => self.deny_lists.stage(id, None),
             },
         }
     }
@@ -468,6 +513,8 @@ impl Store {
         self.networks.settle();
         self.secrets.settle();
         self.configs.settle();
+        self.addresses.settle();
+        self.deny_lists.settle();
         self.by_slot.settle();
         self.by_node.settle();
         self.by_address.settle();

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use shoal_api::{
-    Cluster, Config, Event, EventAction, Kind, Meta, Network, Node, Object, Secret, Service, Task,
-    object,
+    Address, Cluster, Config, DenyList, Event, EventAction, Kind, Meta, Network, Node, Object,
+    Secret, Service, Task, object,
 };
 
 use crate::id::Id;
@@ -81,7 +81,7 @@ macro_rules! stored {
     };
 }
 
-stored!(Cluster, Node, Service, Task, Network, Secret, Config);
+stored!(Cluster, Node, Service, Task, Network, Secret, Config, Address, DenyList);
 
 impl Stored {
     pub(crate) fn key(&self) -> Id {
@@ -95,11 +95,12 @@ impl Stored {
     }
 
     /// The object as events show it. Secrets and configs lose their data: those who watch may not
-    /// see it, and it would stay in memory with the event.
+    /// see it, and it would stay in memory with the event. So would a deny list's networks.
     pub(super) fn for_events(self) -> Self {
         match self {
             Self::Secret(secret) => secret.without_data().into(),
             Self::Config(config) => config.without_data().into(),
+            Self::DenyList(list) => list.without_networks().into(),
             other => other,
         }
     }

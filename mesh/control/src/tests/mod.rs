@@ -14,6 +14,7 @@ mod drain;
 mod enforcer;
 mod features;
 mod global;
+mod ingress;
 mod jobs;
 mod long_life;
 mod membership;

@@ -278,7 +278,9 @@ impl Agent {
                     assert!(self.secrets.remove(&secret.id), "only what it has is taken away");
                 }
                 Item::Secret(secret) => drop(self.secrets.insert(secret.id)),
-                Item::Config(_) => panic!("nobody made one"),
+                Item::Config(_) | Item::Addresses(_) | Item::DenyList(_) => {
+                    panic!("nobody made one")
+                }
             }
         }
         assert!(message.results_in >= self.held, "the index only grows");

@@ -21,9 +21,11 @@ impl State {
         u16::try_from(port).ok().filter(|port| *port != 0)
     }
 
+    /// Returns whether the node can serve clients, which a drained one may.
+    ///
     /// * `serves_all` - whether the node reaches a task of each published service that has one. The
     ///   last survivor of a cluster is a minority, too, and must keep its clients.
-    pub(super) fn plan_health(&mut self, plan: &mut Plan, serves_all: bool) {
+    pub(super) fn plan_health(&mut self, plan: &mut Plan, serves_all: bool) -> bool {
         let is_drained = self.nodes.get(&plan.node.into()).is_some_and(|node| node.drained);
         let is_isolated = !serves_all && self.local_view.is_in_minority(plan.nodes.len());
         self.unhealthy = self
@@ -34,5 +36,6 @@ impl State {
         if let Some(port) = self.health_port().filter(|_| self.unhealthy.is_none()) {
             plan.frontends.entry(frontend_key(Protocol::Tcp, port)).or_insert(Frontend::HEALTH);
         }
+        self.local_view.unhealthy.is_none() && !is_isolated
     }
 }

@@ -37,13 +37,19 @@ pub enum Problem {
         /// The service that goes without.
         name: String,
         /// The published port.
-        port: u16,
+        port: u32,
         /// Number of the service that has it.
         owner: u16,
     },
-    /// What clients are allowed from is no network. The others of the list are.
-    #[error("service {name:?}: clients cannot be allowed from {network:?}")]
-    Allowed {
+    /// The table of ports on one address is full.
+    #[error("service {name:?}: the cluster has more than 65,536 ports on single addresses")]
+    TooManyBound {
+        /// The service that goes without some.
+        name: String,
+    },
+    /// An entry of an allow list or a deny list is no network. The others apply.
+    #[error("service {name:?}: {network:?} is no network of clients")]
+    Clients {
         /// The service's name.
         name: String,
         /// The network as given.

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use shoal_api::assignment_change::Item;
-use shoal_api::{AssignmentChange, Assignments, AssignmentsType};
-use shoal_datapath::abi::{BY_CLIENT_ADDRESS, Frontend, Peer, RESTRICTED};
+use shoal_api::{AssignmentChange, Assignments, AssignmentsType, RouteAddresses};
+use shoal_datapath::abi::{Frontend, LEFT_TO_HOST, Peer, REFUSES_NEW};
 
 use super::{Plan, State};
 
@@ -13,11 +13,14 @@ impl State {
     /// are in it as removed backends, which [`Self::apply`] ignores.
     #[must_use]
     pub fn save(&self) -> Assignments {
+        let addresses = || Item::Addresses(RouteAddresses { all: self.addresses.clone() });
         let items = (self.nodes.values().cloned().map(Item::Node))
             .chain(self.networks.values().cloned().map(Item::Network))
             .chain(self.virtual_ips.values().cloned().map(Item::VirtualIp))
             .chain(self.services.values().cloned().map(Item::Service))
-            .chain(self.backends.values().cloned().map(Item::Backend));
+            .chain(self.backends.values().cloned().map(Item::Backend))
+            .chain(self.deny_lists.values().cloned().map(Item::DenyList))
+            .chain((!self.addresses.is_empty()).then(addresses));
         let ended = self.former.backends().map(|backend| (true, Item::Backend(backend)));
         Assignments {
             r#type: AssignmentsType::Complete.into(),
@@ -39,9 +42,11 @@ impl State {
         let plan = state.plan(node_id);
         let is_held = plan.node != 0
             && (plan.node, &plan.nodes, &plan.backends) == (held.node, &held.nodes, &held.backends)
-            && plan.allowed == held.allowed
+            && (&plan.allowed, &plan.denied, &plan.limits)
+                == (&held.allowed, &held.denied, &held.limits)
             && plan.peers.iter().eq(held.peers.iter().filter(|(_, it)| it.state < Peer::ENDED))
-            && assigned(&plan) == assigned(held);
+            && assigned(&plan.frontends) == assigned(&held.frontends)
+            && assigned(&plan.bound) == assigned(&held.bound);
         // The kernel's rings know the previous owners.
         (state.rings, state.named) = (BTreeMap::new(), BTreeMap::new());
         state.recall(held);
@@ -60,9 +65,8 @@ impl State {
 }
 
 /// The frontends without what the node decides by itself.
-fn assigned(plan: &Plan) -> Vec<(u32, Frontend)> {
-    let published = plan.frontends.iter().filter(|(_, frontend)| !frontend.is_health());
-    let bare =
-        |it: &Frontend| Frontend { flags: it.flags & (BY_CLIENT_ADDRESS | RESTRICTED), ..*it };
+fn assigned<K: Copy>(frontends: &BTreeMap<K, Frontend>) -> Vec<(K, Frontend)> {
+    let published = frontends.iter().filter(|(_, frontend)| !frontend.is_health());
+    let bare = |it: &Frontend| Frontend { flags: it.flags & !(REFUSES_NEW | LEFT_TO_HOST), ..*it };
     published.map(|(key, frontend)| (*key, bare(frontend))).collect()
 }

@@ -1,10 +1,13 @@
 //! Plans, as they follow from assignments.
 
-use shoal_api::{PortConfig, PublishMode};
+use shoal_api::{Affinity, PortConfig, Protocol, PublishMode};
+use shoal_datapath::abi::{BY_CLIENT_ADDRESS, Client, RESTRICTED};
 
 use super::*;
 use crate::diff::Step;
+use crate::keys::frontend_key;
 
+mod ingress;
 mod local_view;
 
 fn node(number: u32, id: &str, address: &str) -> Item {
@@ -142,7 +145,7 @@ fn a_restricted_service_allows_its_networks_on_ports_of_both_modes() {
         (32 + 96 + 8, Client { service: 5, family: 4, address: ten }),
     ];
     assert_eq!(plan.allowed, expected.into());
-    let wrong = Problem::Allowed { name: "web".into(), network: "10.0.0.1".into() };
+    let wrong = Problem::Clients { name: "web".into(), network: "10.0.0.1".into() };
     assert_eq!(state.problems(), [wrong], "and it lets nobody in");
 }
 

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use shoal_datapath::abi::{FlowKey, L3_MAC, Mark};
+use shoal_datapath::abi::{FlowKey, HAS_FLOATING, L3_MAC, Mark};
 use shoal_datapath::protocol::Protocol;
 use shoal_datapath::{Reason, Verdict};
 
@@ -51,6 +51,8 @@ pub fn cases() -> Vec<Case> {
             world.marks.insert((Mark::Snat, 2_000));
         }),
         framed("the tunnel's packets get one", &v4().udp(50_000, VXLAN_PORT)),
+        framed("so does everything while there are floating IPs", &v4().tcp(40_000, 22))
+            .when(|world| world.config.flags |= HAS_FLOATING),
         framed("ICMP gets one", &v4().icmp(8, 0, 1)),
         framed("ICMPv6 gets one", &v6().icmp(128, 0, 1)),
         framed("a fragment gets one", &v4().protocol(17).fragment(4).payload(&[7; 24])),

@@ -1,6 +1,7 @@
 //! The cases, by hook.
 
 mod allowed;
+mod bound;
 mod connections;
 mod errors;
 mod flows;
@@ -21,6 +22,7 @@ mod previous_owners;
 mod probes;
 mod rejections;
 mod reply_xdp;
+mod screening;
 mod snat;
 mod snat_ports;
 mod task_tc;
@@ -48,6 +50,8 @@ pub fn all() -> Vec<Case> {
         errors::cases(),
         fragments::cases(),
         allowed::cases(),
+        screening::cases(),
+        bound::cases(),
         snat::cases(),
         host::cases(),
         tunnel::cases(),

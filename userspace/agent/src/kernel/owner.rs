@@ -337,6 +337,7 @@ impl<L: Lower> Owner<L> {
                 .chain(problems)
                 .take(TROUBLES_MAX)
                 .collect(),
+            floating: self.lower.floating(),
             ..KernelReport::default()
         };
         self.outputs.report.send_if_modified(|told| {

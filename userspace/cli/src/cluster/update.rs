@@ -1,9 +1,12 @@
 //! `shoal update`: changes what the cluster was told at its beginning.
 
+use ipnetwork::IpNetwork;
+use shoal_api::deny_list;
+
 use super::spec::SpecFlags;
 use super::{change, key, unlock_key};
 use crate::client::Client;
-use crate::{Usage, say};
+use crate::{Usage, deny, say};
 
 /// Flags of `shoal update`.
 #[derive(clap::Args)]
@@ -12,6 +15,12 @@ pub struct Args {
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true",
         value_name = "true|false", hide_possible_values = true)]
     autolock: Option<bool>,
+    /// Add an address or network to the cluster's deny list, as `shoal deny add` does. Repeatable.
+    #[arg(long, alias = "deny-from-add", value_name = "NETWORK", value_parser = deny_list::network)]
+    deny_from: Vec<IpNetwork>,
+    /// Remove an entry of the cluster's deny list. Repeatable.
+    #[arg(long, value_name = "NETWORK", value_parser = deny_list::network)]
+    deny_from_rm: Vec<IpNetwork>,
     #[command(flatten)]
     spec: SpecFlags,
 }
@@ -22,6 +31,15 @@ pub struct Args {
 /// No flag at all, or what the daemon answered.
 pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     let any = args.autolock.is_some() || args.spec.merge(&mut shoal_api::ClusterSpec::default());
+    let [add, remove] =
+        [&args.deny_from, &args.deny_from_rm].map(|it| it.iter().copied().collect());
+    if !(args.deny_from.is_empty() && args.deny_from_rm.is_empty()) {
+        deny::update(client, &add, &remove).await?;
+        if !any {
+            say("Swarm updated.\n");
+            return Ok(());
+        }
+    }
     if !any {
         let text = "\"shoal update\" requires at least 1 flag.\nSee 'shoal update --help'.";
         return Err(Usage(text.to_owned()).into());

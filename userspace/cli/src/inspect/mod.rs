@@ -118,7 +118,8 @@ pub fn formatted(documents: &[Value], format: Option<&Format>) -> anyhow::Result
     })
 }
 
-fn with_meta(id: &str, meta: Option<&Meta>, rest: Value) -> Value {
+/// A document with the fields that every object has, and `rest`.
+pub fn with_meta(id: &str, meta: Option<&Meta>, rest: Value) -> Value {
     let meta = meta.copied().unwrap_or_default();
     let mut document = json!({
         "ID": id,

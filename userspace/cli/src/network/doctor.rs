@@ -76,9 +76,14 @@ pub async fn run(client: &Client, output: &Output) -> anyhow::Result<()> {
     for (port, protocol) in closed.collect::<BTreeSet<_>>() {
         eprintln!("{}", firewall::advice(port, protocol));
     }
+    let unannounced = crate::address::troubles(client).await?;
+    for trouble in &unannounced {
+        eprintln!("{trouble}");
+    }
     let is_wrong = |findings: &&Vec<Finding>| findings.iter().any(|(it, _)| *it >= State::Late);
     match findings.iter().filter(is_wrong).count() {
-        0 => Ok(()),
+        0 if unannounced.is_empty() => Ok(()),
+        0 => bail!("not all floating IPs are announced"),
         wrong => bail!("something is wrong with {wrong} of {} nodes", nodes.len()),
     }
 }

@@ -38,7 +38,10 @@ pub async fn change(
             ..UpdateServiceRequest::default()
         };
         match edit(service)? {
-            Change::Spec(spec) => request.spec = Some(*spec),
+            Change::Spec(spec) => {
+                super::feature_gate::check(client, &spec, service.spec.as_ref()).await?;
+                request.spec = Some(*spec);
+            }
             Change::Rollback => request.rollback = true,
             Change::Rebalance => request.rebalance = true,
         }

@@ -70,6 +70,8 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     labels::apply(&mut labelled, None)?;
     validate::service_spec(&labelled)?;
     warnings::warn(None, &spec);
+    super::feature_gate::check(client, &spec, None).await?;
+    crate::address::warn_of_unknown(client, labelled.ports()).await;
     let networks = task(&mut spec).networks.iter_mut();
     networks::identify(client, networks.map(|network| &mut network.target)).await?;
     let container = container(&mut spec);

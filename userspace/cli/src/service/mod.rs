@@ -5,6 +5,7 @@ mod change;
 mod convergence;
 pub mod create;
 mod envfile;
+pub mod feature_gate;
 mod files;
 mod flags;
 mod inspect;

@@ -251,16 +251,27 @@ fn resources(out: &mut String, resources: Resources) -> Result {
 
 fn endpoint(out: &mut String, spec: &EndpointSpec, ports: &[Port]) -> Result {
     writeln!(out, "Endpoint Mode:\t{}", spec.mode)?;
-    // Docker lacks these two, so they are shown only if they are set.
+    // Docker lacks these, so they are shown only if they are set.
     if let Some(affinity) = &spec.affinity {
         writeln!(out, "Affinity:\t{affinity}")?;
     }
     if let Some(networks) = &spec.allow_from {
         writeln!(out, "Allowed From:\t{}", networks.join(", "))?;
     }
+    if let Some(networks) = &spec.deny_from {
+        writeln!(out, "Denied From:\t{}", networks.join(", "))?;
+    }
+    for (name, rate) in
+        [("Rate Limit", spec.rate_limit), ("Client Rate Limit", spec.client_rate_limit)]
+    {
+        if let Some(rate) = rate {
+            writeln!(out, "{name}:\t{rate}/s")?;
+        }
+    }
     let ports = ports.iter().map(|it| {
+        let ip = it.host_ip.as_ref().map(|ip| format!("\n  HostIP = {ip}")).unwrap_or_default();
         format!(
-            "PublishedPort = {}\n  Protocol = {}\n  TargetPort = {}\n  PublishMode = {}",
+            "PublishedPort = {}\n  Protocol = {}\n  TargetPort = {}\n  PublishMode = {}{ip}",
             it.published_port, it.protocol, it.target_port, it.publish_mode
         )
     });

@@ -109,6 +109,7 @@ async fn finish(
 ) -> anyhow::Result<()> {
     if let Some(spec) = &changed.spec {
         warnings::warn(changed.previous_spec.as_ref(), spec);
+        crate::address::warn_of_unknown(client, spec.ports()).await;
     }
     say(&format!("{word}\n"));
     if wait.detach {

@@ -26,7 +26,8 @@ pub fn warn_beside_notes(before: Option<&ServiceSpec>, now: &ServiceSpec) {
 
 /// One warning for each label `shoal.NAME` that sets no option.
 fn idle_labels(spec: &ServiceSpec) -> Vec<String> {
-    let keys = spec.labels.keys().filter(|key| *key != labels::API);
+    let keys =
+        spec.labels.keys().filter(|key| *key != labels::API && !key.starts_with(labels::PUBLISH));
     let unknown = keys.filter_map(|key| key.strip_prefix("shoal."));
     let unknown = unknown.filter(|name| !labels::NAMES.contains(name)).map(|name| {
         let (name, known) = (escape::terminal(name), labels::NAMES.join(", shoal."));

@@ -14,10 +14,12 @@ pub fn carry_over(old: &ServiceSpec, new: &mut ServiceSpec) {
     new.schedule.clone_from(&old.schedule);
     new.set_reschedule_after_ns(old.reschedule_after_ns());
     // Also without ports: one that is published later must not be open to everybody.
-    let EndpointSpec { affinity, allow_from, ports: _, port_names: _, mode: _ } =
-        old.endpoint.clone().unwrap_or_default();
-    let endpoint = EndpointSpec { affinity, allow_from, ..new.endpoint.take().unwrap_or_default() };
+    let EndpointSpec { ports, port_names, mode, .. } = new.endpoint.take().unwrap_or_default();
+    let endpoint =
+        EndpointSpec { ports, port_names, mode, ..old.endpoint.clone().unwrap_or_default() };
     new.endpoint = (endpoint != EndpointSpec::default()).then_some(endpoint);
+    // So that an unchanged file is no change. A wrong label is refused later.
+    let _ = labels::bind_ports(new, Some(old));
     if let (Some(old), Some(new)) = (&old.task, &mut new.task) {
         task(old, new);
     }

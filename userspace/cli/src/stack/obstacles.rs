@@ -32,13 +32,13 @@ pub fn ports(stack: &Stack, present: &Present, pruned: Option<&str>) -> Result<(
         if !other.pending_delete && !replaced.contains(other.name()) {
             let held = |port| (port, other.name());
             let ports = single_ports(&other.ports);
-            holders.extend(ports.map(|it| ((it.protocol, it.published_port), held(it))));
+            holders.extend(ports.map(|it| (it.key(), held(it))));
         }
     }
     for service in &stack.services {
         for port in single_ports(service.spec.ports()).filter(|it| it.published_port != 0) {
             let (number, name) = (port.published_port, &*service.spec.name);
-            if let Some((held, holder)) = holders.insert((port.protocol, number), (port, name))
+            if let Some((held, holder)) = holders.insert(port.key(), (port, name))
                 && !(held.is_host() && port.is_host())
             {
                 bail!(

@@ -105,7 +105,8 @@ const FLAGS: &str = "create --name s_web --replicas 2
     --health-start-period 3s --health-start-interval 4s
     --log-driver local --log-opt max-file=2 --network name=s_default,alias=web,driver-opt=a=b
     --publish target=80,published=8080,protocol=udp,mode=host --endpoint-mode dnsrr
-    --affinity client-ip --allow-from 10.0.0.0/8
+    --affinity client-ip --allow-from 10.0.0.0/8 --deny-from 10.1.0.0/16
+    --limit-rate 5000/s --limit-client-rate 50/s
     --mount type=bind,src=/a,dst=/a,readonly,bind-propagation=rslave,bind-recursive=disabled
     --mount src=s_data,dst=/b,volume-nocopy,volume-subpath=sub,volume-driver=local,\
             volume-opt=type=tmpfs,volume-opt=device=tmpfs,volume-label=com.docker.stack.namespace=s
@@ -292,10 +293,15 @@ pub fn stored() -> ServiceSpec {
                 publish_mode: PublishMode::Host.into(),
                 // It follows from many ports in a row.
                 count: 0,
+                // Host mode takes none. The tests of `publish.rs` and the stack's `ports.rs` do.
+                host_ip: None,
             }],
             mode: EndpointMode::Dnsrr.into(),
             affinity: Affinity::ClientIp.into(),
             allow_from: one("10.0.0.0/8"),
+            deny_from: one("10.1.0.0/16"),
+            rate_limit: 5_000,
+            client_rate_limit: 50,
             port_names: pairs([("8080:80/udp", "dns")]),
         }),
         // Jobs have no update configuration, so these two have a test of their own.
@@ -336,6 +342,7 @@ fn every_field_is_set() {
     let unset = [
         "autoscale",
         "endpoint.ports.count",
+        "endpoint.ports.host_ip",
         "max_concurrent",
         "schedule",
         "task.attached_container",

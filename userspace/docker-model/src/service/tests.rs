@@ -209,3 +209,27 @@ fn what_shoal_has_not_is_refused_by_name() {
     let both = json!({ "TaskTemplate": { "ContainerSpec": {} }, "Mode": { "Global": {}, "Replicated": {} } });
     assert_eq!(read(both).unwrap_err().to_string(), "must specify only one service mode");
 }
+
+#[test]
+fn a_port_keeps_its_addresses_when_a_client_drops_or_merges_them() {
+    let ports = |ports: Value, stored: Option<&cluster::ServiceSpec>| {
+        let sent = json!({
+            "TaskTemplate": { "ContainerSpec": { "Image": "nginx" } },
+            "EndpointSpec": { "Ports": ports },
+        });
+        serde_json::from_value::<ServiceSpec>(sent).unwrap().into_cluster(stored).unwrap()
+    };
+    let on = |ip: Option<&str>| json!({ "PublishedPort": 443, "TargetPort": 80, "HostIP": ip });
+    let stored = ports(json!([on(Some("192.0.2.80")), on(Some("::1"))]), None);
+    assert_eq!(stored.ports().iter().filter_map(PortConfig::ip).count(), 2);
+    for sent in [json!([on(None)]), json!([on(None), on(None)])] {
+        assert_eq!(ports(sent, Some(&stored)), stored);
+    }
+    for published in [0, 443] {
+        let to = |target, ip: Option<&str>| json!({ "PublishedPort": published, "TargetPort": target, "HostIP": ip });
+        let stored = ports(json!([to(5432, Some("127.0.0.1")), to(80, None)]), None);
+        assert_eq!(ports(json!([to(5432, None), to(80, None)]), Some(&stored)), stored);
+    }
+    let opened = ports(json!([on(Some("0.0.0.0"))]), Some(&stored));
+    assert_eq!(opened.ports().iter().map(PortConfig::ip).collect::<Vec<_>>(), [None]);
+}

@@ -9,8 +9,8 @@ use prost::Message as _;
 use shoal_api::escape::terminal;
 use shoal_api::{KernelReport, NodeProgress};
 
-/// Bytes of one report: some words of the data plane and ten sentences.
-const REPORT_BYTES: usize = 16 << 10;
+/// Bytes of one report: some words of the data plane, ten sentences, and the floating IPs.
+const REPORT_BYTES: usize = 32 << 10;
 
 /// What each node said last.
 #[derive(Debug, Default)]
@@ -21,11 +21,18 @@ impl Kernels {
     pub fn heard(&mut self, node_id: &str, mut report: KernelReport) {
         if report.encoded_len() <= REPORT_BYTES {
             let KernelReport {
-                dataplane, troubles, silent_nodes, narrow_nodes, lost_nodes, ..
+                dataplane,
+                troubles,
+                silent_nodes,
+                narrow_nodes,
+                lost_nodes,
+                floating,
+                ..
             } = &mut report;
-            for text in
-                [dataplane, troubles, silent_nodes, narrow_nodes, lost_nodes].into_iter().flatten()
-            {
+            let lists = [dataplane, troubles, silent_nodes, narrow_nodes, lost_nodes];
+            let floating =
+                floating.iter_mut().flat_map(|it| [&mut it.ip, &mut it.mac, &mut it.interface]);
+            for text in lists.into_iter().flatten().chain(floating) {
                 *text = terminal(text).into_owned();
             }
             self.0.insert(node_id.to_owned(), report);

@@ -8,19 +8,21 @@ use shoal_api::control_server::Control;
 use shoal_api::write::Write as Kind;
 use shoal_api::write_result::Result as Of;
 use shoal_api::{
-    Cluster, Config, CreateConfigRequest, CreateConfigResponse, CreateNetworkRequest,
-    CreateNetworkResponse, CreateSecretRequest, CreateSecretResponse, CreateServiceRequest,
-    CreateServiceResponse, FindRequest, FindResponse, GetClusterRequest, GetClusterResponse,
-    GetConfigRequest, GetConfigResponse, GetUnlockKeyRequest, GetUnlockKeyResponse,
+    Cluster, Config, CreateAddressRequest, CreateAddressResponse, CreateConfigRequest,
+    CreateConfigResponse, CreateNetworkRequest, CreateNetworkResponse, CreateSecretRequest,
+    CreateSecretResponse, CreateServiceRequest, CreateServiceResponse, FindRequest, FindResponse,
+    GetClusterRequest, GetClusterResponse, GetConfigRequest, GetConfigResponse,
+    GetDenyListResponse, GetUnlockKeyRequest, GetUnlockKeyResponse, ListAddressesResponse,
     ListConfigsResponse, ListNetworksResponse, ListNodesResponse, ListRequest, ListSecretsResponse,
     ListServicesResponse, ListTasksRequest, ListTasksResponse, OverviewRequest, OverviewResponse,
-    Predefined, RemoveConfigRequest, RemoveConfigResponse, RemoveNetworkRequest,
-    RemoveNetworkResponse, RemoveNodeRequest, RemoveNodeResponse, RemoveSecretRequest,
-    RemoveSecretResponse, RemoveServiceRequest, RemoveServiceResponse, Service, StatusRequest,
-    StatusResponse, SummaryRequest, SummaryResponse, Task, UpdateClusterRequest,
-    UpdateClusterResponse, UpdateClusterWrite, UpdateConfigRequest, UpdateConfigResponse,
-    UpdateNodeRequest, UpdateNodeResponse, UpdateSecretRequest, UpdateSecretResponse,
-    UpdateServiceRequest, UpdateServiceResponse, WatchRequest, Write,
+    Predefined, RemoveAddressRequest, RemoveAddressResponse, RemoveConfigRequest,
+    RemoveConfigResponse, RemoveNetworkRequest, RemoveNetworkResponse, RemoveNodeRequest,
+    RemoveNodeResponse, RemoveSecretRequest, RemoveSecretResponse, RemoveServiceRequest,
+    RemoveServiceResponse, Service, StatusRequest, StatusResponse, SummaryRequest, SummaryResponse,
+    Task, UpdateClusterRequest, UpdateClusterResponse, UpdateClusterWrite, UpdateConfigRequest,
+    UpdateConfigResponse, UpdateDenyListRequest, UpdateDenyListResponse, UpdateNodeRequest,
+    UpdateNodeResponse, UpdateSecretRequest, UpdateSecretResponse, UpdateServiceRequest,
+    UpdateServiceResponse, WatchRequest, Write,
 };
 use shoal_control::{Refusal, Store, check_features};
 use tonic::{Request, Response, Status};
@@ -333,6 +335,52 @@ impl Control for ControlRpc {
         let config = self.0.view.store().config(id).map(|config| Config::clone(config));
         let missing = || status::refused(&Refusal::NotFound { what: "config", id: id.clone() });
         Ok(Response::new(GetConfigResponse { config: Some(config.ok_or_else(missing)?) }))
+    }
+
+    async fn create_address(
+        &self,
+        request: Request<CreateAddressRequest>,
+    ) -> Result<Response<CreateAddressResponse>, Status> {
+        match self.write(request, Kind::CreateAddress).await? {
+            Of::Address(it) => Ok(Response::new(CreateAddressResponse { address: Some(it) })),
+            _ => Err(status::unexpected()),
+        }
+    }
+
+    async fn remove_address(
+        &self,
+        request: Request<RemoveAddressRequest>,
+    ) -> Result<Response<RemoveAddressResponse>, Status> {
+        match self.write(request, Kind::RemoveAddress).await? {
+            Of::Removed(_) => Ok(Response::new(RemoveAddressResponse {})),
+            _ => Err(status::unexpected()),
+        }
+    }
+
+    async fn list_addresses(
+        &self,
+        request: Request<ListRequest>,
+    ) -> Result<Response<ListAddressesResponse>, Status> {
+        let addresses = self.read(&request, |store| store.addresses().cloned().collect()).await?;
+        Ok(Response::new(ListAddressesResponse { addresses }))
+    }
+
+    async fn update_deny_list(
+        &self,
+        request: Request<UpdateDenyListRequest>,
+    ) -> Result<Response<UpdateDenyListResponse>, Status> {
+        match self.write(request, Kind::UpdateDenyList).await? {
+            Of::DenyList(counts) => Ok(Response::new(counts)),
+            _ => Err(status::unexpected()),
+        }
+    }
+
+    async fn get_deny_list(
+        &self,
+        request: Request<ListRequest>,
+    ) -> Result<Response<GetDenyListResponse>, Status> {
+        let shards = self.read(&request, |store| store.deny_lists().cloned().collect()).await?;
+        Ok(Response::new(GetDenyListResponse { shards }))
     }
 
     async fn status(

@@ -1,7 +1,7 @@
 //! Objects by what users call them. However many there are, only those that can be meant are copied
 //! and sent.
 
-use shoal_api::{FindRequest, Kind, Network, Node, Object, Predefined, Service, Task};
+use shoal_api::{Address, FindRequest, Kind, Network, Node, Object, Predefined, Service, Task};
 use shoal_control::Store;
 use tonic::Status;
 
@@ -19,7 +19,11 @@ pub fn find(store: &Store, request: &FindRequest) -> Result<Vec<Object>, Status>
         words.any(|word| name == word || id.starts_with(word.as_str()))
     };
     let objects: Vec<Object> = match kind {
-        Kind::Cluster => Vec::new(),
+        Kind::Cluster | Kind::DenyList => Vec::new(),
+        Kind::Address => {
+            let addresses = store.addresses().filter(|it| means(&it.id, it.name()));
+            addresses.map(|address| Address::clone(address).into()).collect()
+        }
         Kind::Node => {
             let nodes = store.nodes().filter(|it| means(&it.id, it.hostname()));
             nodes.map(|node| Node::clone(node).into()).collect()

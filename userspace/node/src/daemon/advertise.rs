@@ -109,6 +109,10 @@ pub fn addresses() -> anyhow::Result<Vec<Address>> {
     for entry in getifaddrs()? {
         let up = entry.flags.contains(InterfaceFlags::IFF_UP);
         let Some(address) = entry.address.filter(|_| up).and_then(ip_of) else { continue };
+        // A floating IP that this node holds for now.
+        if !is_passing.contains_key(&address) {
+            continue;
+        }
         let mask = entry.netmask.and_then(ip_of);
         let subnet = mask.and_then(|mask| IpNetwork::with_netmask(address, mask).ok());
         let has_carrier = entry.flags.contains(InterfaceFlags::IFF_RUNNING);

@@ -33,8 +33,8 @@ pub fn kinds() -> std::io::Result<BTreeMap<String, Kind>> {
     Ok(classify(&links.collect::<Vec<_>>()))
 }
 
-/// All addresses of this host, each with whether it is an IPv6 address that will not last:
-/// temporary (RFC 8981), deprecated, or not known to be unique yet.
+/// This host's addresses, without floating IPs, each with whether it is an IPv6 address that will
+/// not last: temporary (RFC 8981), deprecated, or not known to be unique yet.
 pub fn addresses() -> std::io::Result<BTreeMap<IpAddr, bool>> {
     const PASSING: AddressHeaderFlags =
         AddressHeaderFlags::Secondary.union(AddressHeaderFlags::Deprecated);
@@ -42,10 +42,11 @@ pub fn addresses() -> std::io::Result<BTreeMap<IpAddr, bool>> {
         AddressHeaderFlags::Tentative.union(AddressHeaderFlags::Dadfailed);
     let messages = netlink::dump(RouteNetlinkMessage::GetAddress(AddressMessage::default()))?;
     let address = |message| {
-        let RouteNetlinkMessage::NewAddress(AddressMessage { header, attributes, .. }) = message
-        else {
+        let RouteNetlinkMessage::NewAddress(message) = message else { return None };
+        if shoal_dataplane::is_floating(&message) {
             return None;
-        };
+        }
+        let AddressMessage { header, attributes, .. } = message;
         // With a peer, `Local` is the own address; without, IPv6 has only `Address`.
         let own = attributes.iter().filter_map(|attribute| match attribute {
             AddressAttribute::Local(address) => Some((0, *address)),

@@ -52,8 +52,8 @@ fn a_wrong_key_or_value_is_told_with_its_line() {
         "a.yml:4: service web: ports: 'http' is no port: use a number from 1 to 65535",
     );
     service(
-        "ports: [127.0.0.1:80:80]",
-        "a.yml:4: service web: ports: a service answers on every address of every node",
+        "ports: [localhost:80:80]",
+        "a.yml:4: service web: ports: host_ip: invalid IP \"localhost\"",
     );
     service("ports: [{published: 80}]", "a.yml:4: service web: ports: 'target' is missing");
     service(

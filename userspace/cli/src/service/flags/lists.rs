@@ -8,7 +8,7 @@ use ipnetwork::IpNetwork;
 use shoal_api::{
     ContainerSpec, Device, EndpointSpec, FileReference, GenericResource, Mount,
     NetworkAttachmentConfig, PlacementPreference, PortConfig, ServiceSpec, TaskSpec, Ulimit,
-    single_ports,
+    deny_list, single_ports,
 };
 
 use super::{container, task};
@@ -106,8 +106,8 @@ lists! {
     preferences: "placement-pref", "placement-pref-add"
             => PlacementPreference, parse::preference, "spread=LABEL";
         "placement-pref-rm" => PlacementPreference, parse::preference, "spread=LABEL";
-    /// Publish a port: 8080:80, 8080:80/udp, 80, or
-    /// published=8080,target=80,protocol=tcp,mode=ingress|host.
+    /// Publish a port: 8080:80, 8080:80/udp, 80, 192.0.2.80:443:8443 (on that address only), or
+    /// published=8080,target=80,protocol=tcp,mode=ingress|host,host_ip=192.0.2.80.
     ports: "publish" ['p'], "publish-add" => Ports, publish::parse, "PORT";
         "publish-rm" => Ports, publish::parse, "TARGET";
     /// Allow only this source CIDR, such as 10.0.0.0/8 or 2001:db8::/32, to reach published ports;
@@ -115,6 +115,10 @@ lists! {
     /// [default: allow all].
     allow_from: "allow-from", "allow-from-add" => IpNetwork, parse::network, "NETWORK";
         "allow-from-rm" => IpNetwork, parse::network, "NETWORK";
+    /// Drop traffic to published ports from this address or CIDR, even if --allow-from has it.
+    /// Repeatable.
+    deny_from: "deny-from", "deny-from-add" => IpNetwork, deny_list::network, "NETWORK";
+        "deny-from-rm" => IpNetwork, deny_list::network, "NETWORK";
     /// Attach the tasks to a network: backend, or name=backend,alias=db.
     networks: "network", "network-add" => NetworkAttachmentConfig, networks::attachment, "NETWORK";
         "network-rm" => String, any, "NETWORK";
@@ -247,7 +251,7 @@ impl Added {
         placement.preferences.extend(self.preferences.iter().cloned());
     }
 
-    /// A port is removed by its target, protocol and mode.
+    /// A port is removed by its target, protocol and mode: on one address, or on whichever it is.
     fn ports(&self, removed: &Removed, endpoint: &mut Option<EndpointSpec>) {
         let all = |ports: &[Ports]| ports.iter().flat_map(|p| p.0.clone()).collect::<Vec<_>>();
         let (added, removed) = (all(&self.ports), all(&removed.ports));
@@ -255,21 +259,28 @@ impl Added {
             return;
         }
         let key = |port: &PortConfig| (port.target_port, port.protocol, port.publish_mode);
-        let removed: HashSet<_> = removed.iter().map(key).collect();
+        let removed: HashSet<_> = removed.iter().map(|port| (key(port), port.host_ip)).collect();
+        let goes = |port: &PortConfig| {
+            [None, port.host_ip].into_iter().any(|ip| removed.contains(&(key(port), ip)))
+        };
         let ports = &mut endpoint.get_or_insert_default().ports;
-        *ports = single_ports(ports).filter(|port| !removed.contains(&key(port))).collect();
+        *ports = single_ports(ports).filter(|port| !goes(port)).collect();
         let before: HashSet<_> = ports.iter().copied().collect();
         ports.extend(added.into_iter().filter(|port| !before.contains(port)));
     }
 
     fn clients(&self, removed: &Removed, endpoint: &mut Option<EndpointSpec>) {
-        if endpoint.is_none() && self.allow_from.is_empty() {
+        if endpoint.is_none() && self.allow_from.is_empty() && self.deny_from.is_empty() {
             return;
         }
-        let [added, removed] = [&self.allow_from, &removed.allow_from]
-            .map(|networks| networks.iter().map(IpNetwork::to_string).collect::<Vec<_>>());
-        let allow_from = &mut endpoint.get_or_insert_default().allow_from;
-        keyed(allow_from, &removed, added.into_iter(), String::clone);
+        let change = |list: &mut Vec<String>, networks: [&Vec<IpNetwork>; 2]| {
+            let [added, removed] =
+                networks.map(|it| it.iter().map(IpNetwork::to_string).collect::<Vec<_>>());
+            keyed(list, &removed, added.into_iter(), String::clone);
+        };
+        let endpoint = endpoint.get_or_insert_default();
+        change(&mut endpoint.allow_from, [&self.allow_from, &removed.allow_from]);
+        change(&mut endpoint.deny_from, [&self.deny_from, &removed.deny_from]);
     }
 
     fn resources(&self, removed: &Removed, task: &mut TaskSpec) -> anyhow::Result<()> {

@@ -45,6 +45,13 @@ pub struct Flags {
     /// Changing it moves clients to other tasks and breaks most established connections.
     #[arg(long, value_name = "KIND", value_parser = shoal_api::labels::affinity)]
     affinity: Option<Affinity>,
+    /// Limit new connections and UDP datagrams to published ports, on each node: 5000/s, or none
+    /// [default: none].
+    #[arg(long, value_name = "RATE", value_parser = shoal_api::rate::parse)]
+    limit_rate: Option<u32>,
+    /// The same limit for each client, which is an IPv4 address or an IPv6 /64 [default: none].
+    #[arg(long, value_name = "RATE", value_parser = shoal_api::rate::parse)]
+    limit_client_rate: Option<u32>,
     /// How long a node must be down before its tasks are rescheduled: a duration, never, or
     /// default. The default is 0s, or 5m for global services and tasks with a node-local volume.
     #[arg(long, value_name = "DURATION", value_parser = reschedule_after)]
@@ -178,6 +185,12 @@ impl Flags {
         }
         if let Some(affinity) = self.affinity {
             spec.endpoint.get_or_insert_default().affinity = affinity.into();
+        }
+        if let Some(rate) = self.limit_rate {
+            spec.endpoint.get_or_insert_default().rate_limit = rate;
+        }
+        if let Some(rate) = self.limit_client_rate {
+            spec.endpoint.get_or_insert_default().client_rate_limit = rate;
         }
         if let Some(RescheduleAfter(after)) = self.reschedule_after {
             spec.set_reschedule_after_ns(after);

@@ -48,6 +48,8 @@ const DECISIONS: &[(&str, Decision, &str)] = &[
         Stated,
         "dataplane repairs troubles answers_probes silent_nodes narrow_nodes lost_nodes",
     ),
+    ("KernelReport", Nested, "floating"),
+    ("FloatingReport", Stated, "ip state mac interface"),
     ("UpdateTaskStatusRequest", Checked, "session_id"),
     ("UpdateTaskStatusRequest", Nested, "updates"),
     ("TaskStatusUpdate", Checked, "task_id"),

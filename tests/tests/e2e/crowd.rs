@@ -39,6 +39,13 @@ struct Tally {
 impl Crowd {
     /// Starts clients that ask a port by IPv4, an equal share through each host.
     pub fn start(lab: &Lab, port: u16, clients: u32) -> Result<Self> {
+        let targets: Vec<_> =
+            lab.nodes().iter().map(|host| (lab.addr(host), port).into()).collect();
+        Self::start_at(lab, &targets, clients)
+    }
+
+    /// Starts clients, an equal share for each target.
+    pub fn start_at(lab: &Lab, targets: &[SocketAddr], clients: u32) -> Result<Self> {
         let (_, most) = getrlimit(Resource::RLIMIT_NOFILE)?;
         setrlimit(Resource::RLIMIT_NOFILE, most, most)?;
         // Its thread begins in the namespace of the one that makes it.
@@ -50,9 +57,8 @@ impl Crowd {
             connections: AtomicUsize::new(0),
             failures: Mutex::default(),
         });
-        let hosts = lab.nodes();
-        for (client, host) in (0..clients).zip(hosts.iter().cycle()) {
-            let (target, tally) = (SocketAddr::from((lab.addr(host), port)), tally.clone());
+        for (client, &target) in (0..clients).zip(targets.iter().cycle()) {
+            let tally = tally.clone();
             runtime.spawn(async move {
                 // So that they do not all ask at once.
                 tokio::time::sleep(PERIOD * client / clients).await;

@@ -1,0 +1,191 @@
+//! The maps that only some frontends ask: allow and deny lists, rate limits, and ports on one
+//! address.
+//!
+//! They are behind a [global function](super::global_functions) that takes numbers, so that the
+//! hooks have no key on their stack, and the verifier follows no more paths through them.
+
+use aya_ebpf::{
+    bindings::BPF_F_NO_PREALLOC,
+    btf_maps::{Array, HashMap, LpmTrie},
+    helpers::bpf_ktime_get_coarse_ns,
+    macros::btf_map,
+};
+use shoal_datapath::{
+    Tables as _,
+    abi::{
+        ALLOWED_MAX, Address, BACKEND_BITS, BOUND_MAX, BoundKey, Client, DENIED_MAX, Frontend,
+        Limit, RATE_SEED, SERVICES_MAX,
+    },
+    rate_limit::{self, Admission, RateTables},
+    screening::{self, Arrival, Miss, Origin, ScreeningTables},
+};
+
+use super::{Maps, NOW};
+use crate::skb::TEST;
+
+const LAZY: usize = BPF_F_NO_PREALLOC as usize;
+
+#[btf_map]
+static ALLOWED: LpmTrie<Client, u32, { ALLOWED_MAX as usize }> = LpmTrie::new();
+#[btf_map]
+static DENIED: LpmTrie<Client, u32, { DENIED_MAX as usize }> = LpmTrie::new();
+#[btf_map]
+static BOUND: HashMap<BoundKey, Frontend, { BOUND_MAX as usize }, LAZY> = HashMap::new();
+#[btf_map]
+static LIMITS: HashMap<u32, Limit, { SERVICES_MAX as usize }, LAZY> = HashMap::new();
+#[btf_map]
+static RATE_CELLS: Array<u64, { RATE_SEED as usize + 1 }> = Array::new();
+
+/// Beside a frontend in one word: there is one.
+const FOUND: u64 = 1 << 63;
+
+#[inline(always)]
+fn words(address: &Address) -> [u64; 2] {
+    const { assert!(cfg!(target_endian = "little")) };
+    let bits = u128::from_ne_bytes(*address);
+    [bits as u64, (bits >> 64) as u64]
+}
+
+#[inline(always)]
+fn address(first: u64, second: u64) -> Address {
+    (u128::from(second) << 64 | u128::from(first)).to_ne_bytes()
+}
+
+/// A frontend in one word, without the flags that are about addresses.
+#[inline(always)]
+fn pack(it: Frontend) -> u64 {
+    let backend = u64::from(it.backend) & ((1 << BACKEND_BITS) - 1);
+    let numbers = backend << 40 | u64::from(it.target_port) << 16 | u64::from(it.service);
+    FOUND | u64::from(it.flags as u8) << 32 | numbers
+}
+
+#[inline(always)]
+fn unpack(word: u64) -> Option<Frontend> {
+    (word & FOUND != 0).then_some(Frontend {
+        service: word as u16,
+        target_port: (word >> 16) as u16,
+        backend: (word >> 40) as u32 & ((1 << BACKEND_BITS) - 1),
+        flags: ((word >> 32) as u8).into(),
+    })
+}
+
+#[inline(always)]
+pub fn screen(arrival: &Arrival) -> Result<Frontend, Miss> {
+    let facts = arrival.index
+        | u32::from(arrival.family) << 20
+        | (arrival.origin as u32) << 24
+        | u32::from(arrival.opens) << 28
+        | u32::from(arrival.is_later_fragment) << 29;
+    let ([a, b], [c, d]) = (words(&arrival.source), words(&arrival.destination));
+    let word = screen_arrival(facts, a, b, c, d);
+    unpack(word).ok_or(match word {
+        it if it == Miss::NotAllowed as u64 => Miss::NotAllowed,
+        it if it == Miss::Denied as u64 => Miss::Denied,
+        it if it == Miss::OverRate as u64 => Miss::OverRate,
+        it if it == Miss::OverClientRate as u64 => Miss::OverClientRate,
+        it if it == Miss::Uncharged as u64 => Miss::Uncharged,
+        it if it == Miss::Unreachable as u64 => Miss::Unreachable,
+        it if it == Miss::Health as u64 => Miss::Health,
+        _ => Miss::Foreign,
+    })
+}
+
+/// Takes an [`Arrival`] in words, and gives a frontend's word or a [`Miss`].
+#[unsafe(no_mangle)]
+#[inline(never)]
+pub extern "C" fn screen_arrival(facts: u32, a: u64, b: u64, c: u64, d: u64) -> u64 {
+    let arrival = Arrival {
+        index: facts & 0xf_ffff,
+        family: (facts >> 20) as u16 & 0xf,
+        origin: match facts >> 24 & 0xf {
+            it if it == Origin::Host as u32 => Origin::Host,
+            it if it == Origin::NetworkAtXdp as u32 => Origin::NetworkAtXdp,
+            _ => Origin::Network,
+        },
+        opens: facts >> 28 & 1 != 0,
+        is_later_fragment: facts >> 29 & 1 != 0,
+        source: address(a, b),
+        destination: address(c, d),
+    };
+    let Some(port) = Maps.frontend(arrival.index) else { return Miss::Foreign as u64 };
+    screening::screen(&Maps, *port, &arrival).map_or_else(|miss| miss as u64, pack)
+}
+
+#[unsafe(no_mangle)]
+#[inline(never)]
+pub extern "C" fn find_bound(index: u32, first: u64, second: u64) -> u64 {
+    let key = [u64::from(index), first, second];
+    // SAFETY: three words are a key; the value is copied out before anything else runs.
+    unsafe { BOUND.get(&*(&raw const key).cast()) }.copied().map_or(0, pack)
+}
+
+/// Whether a trie has a client of this service. Its key begins with the number of bits.
+#[inline(always)]
+fn has<const N: usize>(trie: &LpmTrie<Client, u32, N>, service: u16, client: &Client) -> bool {
+    let whose = u64::from(service) | u64::from(client.family) << 16;
+    let [first, second] = words(&client.address);
+    let key = [u64::from(Client::BITS) | whose << 32, first, second];
+    // SAFETY: three words are as long as a key, which is packed and may lie anywhere.
+    trie.get(unsafe { &*(&raw const key).cast() }).is_some()
+}
+
+impl ScreeningTables for Maps {
+    #[inline(always)]
+    fn bound_frontend(&self, index: u32, address: &Address) -> Option<Frontend> {
+        let [first, second] = words(address);
+        unpack(find_bound(index, first, second))
+    }
+
+    #[inline(always)]
+    fn allows(&self, client: &Client) -> bool {
+        has(&ALLOWED, client.service, client)
+    }
+
+    #[inline(always)]
+    fn denies(&self, client: &Client) -> bool {
+        has(&DENIED, 0, client) || has(&DENIED, client.service, client)
+    }
+
+    #[inline(always)]
+    fn meter(&self, client: &Client, charges: bool) -> Admission {
+        rate_limit::meter(self, client, charges)
+    }
+}
+
+impl RateTables for Maps {
+    #[inline(always)]
+    fn nanoseconds(&self) -> u64 {
+        if TEST.load() == 1 {
+            return u64::from(NOW.load()) * 1_000_000_000;
+        }
+        // SAFETY: the helper takes nothing.
+        unsafe { bpf_ktime_get_coarse_ns() }
+    }
+
+    #[inline(always)]
+    fn limit(&self, service: u16) -> Option<Limit> {
+        // SAFETY: copied out before anything else runs.
+        unsafe { LIMITS.get(&u32::from(service)) }.copied()
+    }
+
+    #[inline(always)]
+    fn charge_service(&self, service: u16, until: u64) {
+        if let Some(limit) = LIMITS.get_ptr_mut(&u32::from(service)) {
+            // SAFETY: the memory stays while the program runs, and a word is written whole.
+            unsafe { (*limit).paid_until = until };
+        }
+    }
+
+    #[inline(always)]
+    fn cell(&self, index: u32) -> u64 {
+        RATE_CELLS.get(index).copied().unwrap_or(0)
+    }
+
+    #[inline(always)]
+    fn charge_cell(&self, index: u32, until: u64) {
+        if let Some(cell) = RATE_CELLS.get_ptr_mut(index) {
+            // SAFETY: an array's memory stays, and a word is written whole.
+            unsafe { *cell = until };
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! Frontends: the published ports of services, on all addresses or on one, and of tasks.
+
+use std::collections::BTreeMap;
+use std::mem::take;
+
+use shoal_api::{Affinity, BackendState, PortConfig, Protocol, RouteService, single_ports};
+use shoal_datapath::abi::{
+    BOUND_MAX, BY_CLIENT_ADDRESS, BoundKey, Frontend, HAS_BOUND, REFUSES_NEW,
+};
+
+use super::{Plan, Problem, State};
+use crate::keys::{address_bytes, frontend_key};
+use crate::local_view::Condition;
+use crate::ring::{self, Member};
+
+impl State {
+    pub(super) fn plan_frontends(&mut self, plan: &mut Plan, members: &BTreeMap<u32, Vec<Member>>) {
+        let services = take(&mut self.services);
+        for (number, service) in &services {
+            let Some(number) = u16::try_from(*number).ok().filter(|number| *number != 0) else {
+                let name = service.name.clone();
+                self.problems.push(Problem::Service { number: *number, name });
+                continue;
+            };
+            self.plan_screening(plan, number, service);
+            let members = members.get(&u32::from(number));
+            let any = self.plan_ports(plan, number, service, members.is_some());
+            if let Some(members) = members.filter(|_| any) {
+                let ring = self.ring(number, members, service.places, &plan.backends);
+                plan.rings.insert(number, ring);
+            }
+        }
+        self.services = services;
+    }
+
+    /// Plans a service's frontends. Returns whether there are any.
+    ///
+    /// * `has_tasks` - without any, only its ports on one address stay, closed. Else another
+    ///   service that has the port on all addresses would get their clients.
+    fn plan_ports(
+        &mut self,
+        plan: &mut Plan,
+        number: u16,
+        service: &RouteService,
+        has_tasks: bool,
+    ) -> bool {
+        let mut any = false;
+        let affine = if service.affinity() == Affinity::ClientIp { BY_CLIENT_ADDRESS } else { 0 };
+        let flags = affine | self.screening(service);
+        let unbound = if has_tasks { &service.ports[..] } else { &[] };
+        let ports = single_ports(unbound).chain(single_ports(&service.bound_ports));
+        for port in ports.filter(|port| !port.is_host()) {
+            let name = || service.name.clone();
+            let Some((index, target_port)) = numbers(&port) else {
+                self.problems.push(Problem::Port {
+                    name: name(),
+                    published: port.published_port,
+                    target: port.target_port,
+                    protocol: port.protocol,
+                });
+                continue;
+            };
+            let frontend = match has_tasks {
+                true => Frontend { service: number, target_port, backend: 0, flags },
+                false => Frontend::default(),
+            };
+            let held = match port.ip() {
+                None => *plan.frontends.entry(index).or_insert(frontend),
+                Some(_) if plan.bound.len() == BOUND_MAX as usize => {
+                    self.problems.push(Problem::TooManyBound { name: name() });
+                    break;
+                }
+                Some(ip) => {
+                    let key = BoundKey { index, pad: 0, address: address_bytes(ip) };
+                    *plan.bound.entry(key).or_insert(frontend)
+                }
+            };
+            any |= held == frontend;
+            if held != frontend {
+                let (port, owner) = (port.published_port, held.service);
+                self.problems.push(Problem::PortTaken { name: name(), port, owner });
+            }
+        }
+        any
+    }
+
+    /// Plans the ports in host mode of this node's tasks. Managers give each port to one task at a
+    /// time. While a task is replaced, two may have the port: then the one that takes new
+    /// connections gets it, or else the newer one.
+    pub(super) fn plan_host_ports(&mut self, plan: &mut Plan) {
+        let mut holders: BTreeMap<u32, (bool, Frontend)> = BTreeMap::new();
+        for (number, backend) in &self.backends {
+            let planned = plan.backends.get(number);
+            let Some(planned) =
+                planned.filter(|planned| planned.node == plan.node && planned.service != 0)
+            else {
+                continue;
+            };
+            let active = backend.state() == BackendState::Active;
+            let has_ended = self.local_view.backends.get(number) == Some(&Condition::Ended);
+            let flags =
+                self.services.get(&planned.service.into()).map_or(0, |it| self.screening(it))
+                    | if has_ended { REFUSES_NEW } else { 0 };
+            for port in single_ports(&backend.host_ports) {
+                let Some((key, target_port)) = numbers(&port) else {
+                    self.problems.push(Problem::HostPort {
+                        task_id: backend.task_id.clone(),
+                        published: port.published_port,
+                        target: port.target_port,
+                        protocol: port.protocol,
+                    });
+                    continue;
+                };
+                let frontend =
+                    Frontend { service: planned.service, target_port, backend: *number, flags };
+                let holder = holders.entry(key).or_insert((active, frontend));
+                let wins = match (active, holder.0) {
+                    (true, false) => true,
+                    (false, true) => false,
+                    _ => ring::is_later(*number, holder.1.backend),
+                };
+                if wins {
+                    *holder = (active, frontend);
+                }
+            }
+        }
+        for (key, (_, frontend)) in holders {
+            plan.frontends.entry(key).or_insert(frontend);
+        }
+    }
+}
+
+/// Has the programs look for ports on one address. All other frontends must be planned.
+pub(super) fn mark_bound(plan: &mut Plan) {
+    for key in plan.bound.keys() {
+        plan.frontends.entry(key.index).or_insert(Frontend::ONLY_BOUND).flags |= HAS_BOUND;
+    }
+}
+
+/// A port's key among the frontends, and its target port.
+fn numbers(port: &PortConfig) -> Option<(u32, u16)> {
+    let number = |port: u32| u16::try_from(port).ok().filter(|port| *port != 0);
+    let key = frontend_key(Protocol::try_from(port.protocol).ok()?, number(port.published_port)?);
+    Some((key, number(port.target_port)?))
+}

@@ -1,0 +1,42 @@
+//! How clients come in: ports on one address, floating IPs, BGP, deny lists and rate limits.
+
+mod bgp;
+mod bound;
+mod floating;
+mod screening;
+
+use std::net::{IpAddr, SocketAddr};
+
+use anyhow::{Context as _, Result, ensure};
+use shoal_tests::cluster::Cluster;
+use shoal_tests::lab::asker::TIMEOUT;
+use shoal_tests::lab::http;
+
+/// Runs `shoal` on `n1` with the words of a line.
+fn shoal(cluster: &Cluster, line: &str) -> String {
+    cluster.shoal(&line.split_whitespace().collect::<Vec<_>>())
+}
+
+/// The error of a line that must fail.
+fn refused(cluster: &Cluster, line: &str) -> String {
+    let outcome = cluster.lab.shoal("n1", &line.split_whitespace().collect::<Vec<_>>());
+    format!("{:#}", outcome.expect_err(line))
+}
+
+/// The service that responds to a host at an address.
+fn service_at(cluster: &Cluster, from: &str, ip: IpAddr, port: u16) -> Result<String> {
+    let answer = cluster.lab.inside(from, || http::ask(SocketAddr::new(ip, port), TIMEOUT))??;
+    Ok(answer.task.split('.').next().context("the task has no name")?.to_owned())
+}
+
+/// Waits until a host's requests get this service, or an error with this text.
+fn await_outcome(cluster: &Cluster, from: &str, (ip, port): (IpAddr, u16), wanted: &str) {
+    cluster.wait(&format!("{wanted:?} for {from} at {ip} port {port}"), 20, || {
+        for _ in 0..3 {
+            let outcome =
+                service_at(cluster, from, ip, port).unwrap_or_else(|it| format!("{it:#}"));
+            ensure!(outcome.contains(wanted), "it gets {outcome:?}");
+        }
+        Ok(())
+    });
+}

@@ -1,0 +1,175 @@
+//! `shoal address create|ls|inspect|rm|config`: floating IPs.
+
+mod create;
+mod routing_daemon;
+mod standing;
+
+use clap::Subcommand;
+use serde_json::{Value, json};
+use shoal_api::{Address, PortConfig, RemoveAddressRequest};
+
+use self::standing::Reports;
+use crate::client::Client;
+use crate::each::each;
+use crate::inspect::{formatted, with_meta};
+use crate::listing::{Format, Listing, Output, short};
+use crate::resolve::resolve;
+use crate::say;
+
+/// Verbs of `shoal address`.
+#[derive(Subcommand)]
+pub enum Verb {
+    /// Create floating IPs, and wait until a node announces them.
+    ///
+    /// Every node serves published ports on them. Exits with status 1 if no node can announce
+    /// one, or if another host has one; in that case the address is removed again.
+    Create(create::Args),
+    /// List floating IPs and the nodes that announce them.
+    #[command(visible_alias = "list")]
+    Ls(Output),
+    /// Show details of addresses, and each node's part in announcing them, as JSON.
+    Inspect {
+        /// Output format: json, or a Go template such as '{{.Spec.Name}}'.
+        #[arg(short, long, value_name = "FORMAT")]
+        format: Option<Format>,
+        /// IDs or names.
+        #[arg(required = true, value_name = "ADDRESS")]
+        addresses: Vec<String>,
+    },
+    /// Remove addresses on which no service publishes a port of its own.
+    #[command(visible_alias = "remove")]
+    Rm {
+        /// IDs or names.
+        #[arg(required = true, value_name = "ADDRESS")]
+        addresses: Vec<String>,
+    },
+    /// Print a BIRD or FRR configuration that exports the addresses with `--announce route` by BGP.
+    Config(routing_daemon::Args),
+}
+
+const COLUMNS: &[(&str, &str)] = &[
+    ("ID", "ID"),
+    ("NAME", "Name"),
+    ("IP", "IP"),
+    ("ANNOUNCE", "Announce"),
+    ("NODES", "Nodes"),
+    ("STATUS", "Status"),
+];
+
+/// Does what the verb says.
+///
+/// # Errors
+/// What the daemon answered, or a word that means nothing.
+pub async fn run(client: &Client, verb: Verb) -> anyhow::Result<()> {
+    match verb {
+        Verb::Create(args) => create::run(client, args).await,
+        Verb::Ls(output) => ls(client, &output).await,
+        Verb::Inspect { format, addresses } => inspect(client, &addresses, format.as_ref()).await,
+        Verb::Rm { addresses } => rm(client, &addresses).await,
+        Verb::Config(args) => {
+            say(&routing_daemon::text(&args)?);
+            Ok(())
+        }
+    }
+}
+
+async fn ls(client: &Client, output: &Output) -> anyhow::Result<()> {
+    let (mut addresses, reports) = (client.addresses().await?, Reports::fetch(client).await?);
+    addresses.sort_by(|one, other| one.name().cmp(other.name()));
+    let mut listing = Listing::new(COLUMNS);
+    for address in &addresses {
+        let announce = address.spec.clone().unwrap_or_default().announce();
+        // `--quiet` names each address once.
+        for ip in address.ips().take(if output.quiet { 1 } else { usize::MAX }) {
+            let standing = reports.standing(ip, announce);
+            let cells = [
+                short(&address.id),
+                address.name().to_owned(),
+                ip.to_string(),
+                announce.word().to_owned(),
+                standing.nodes().join(","),
+                standing.to_string(),
+            ];
+            listing.push(&short(&address.id), cells.into(), Vec::new());
+        }
+    }
+    say(&listing.render(output));
+    Ok(())
+}
+
+async fn inspect(client: &Client, words: &[String], format: Option<&Format>) -> anyhow::Result<()> {
+    let (addresses, reports) = (client.addresses().await?, Reports::fetch(client).await?);
+    let found: Vec<_> = words.iter().map(|word| resolve(word, &addresses)).collect();
+    let documents: Vec<Value> = found.iter().flatten().map(|it| document(it, &reports)).collect();
+    say(&formatted(&documents, format)?);
+    Ok(found.into_iter().try_for_each(|found| found.map(drop))?)
+}
+
+fn document(address: &Address, reports: &Reports) -> Value {
+    let spec = address.spec.clone().unwrap_or_default();
+    let status = |ip| {
+        let standing = reports.standing(ip, spec.announce());
+        json!({ "IP": ip, "Status": standing.to_string(), "Announcing": standing.nodes(), "Nodes": reports.documents(ip) })
+    };
+    let rest = json!({
+        "Spec": {
+            "Name": spec.name,
+            "Labels": spec.labels,
+            "IPs": spec.ips,
+            "Announce": spec.announce().word(),
+            "Constraints": spec.constraints,
+            "Interface": spec.interface,
+        },
+        "Status": address.ips().map(status).collect::<Vec<_>>(),
+    });
+    with_meta(&address.id, address.meta.as_ref(), rest)
+}
+
+async fn rm(client: &Client, words: &[String]) -> anyhow::Result<()> {
+    let (addresses, control) = (client.addresses().await?, client.control().await?);
+    each(words, async |word| {
+        let address_id = resolve(word, &addresses)?.id.clone();
+        control.clone().remove_address(RemoveAddressRequest { address_id }).await?;
+        Ok(())
+    })
+    .await
+}
+
+/// Warns of ports on addresses that no node is known to have. The managers know only one or two of
+/// each node's, so it may be right all the same.
+pub async fn warn_of_unknown(client: &Client, ports: &[PortConfig]) {
+    let mut unknown: Vec<_> =
+        ports.iter().filter_map(PortConfig::ip).filter(|ip| !ip.is_loopback()).collect();
+    if unknown.is_empty() {
+        return;
+    }
+    let (Ok(addresses), Ok(nodes)) = (client.addresses().await, client.nodes().await) else {
+        return;
+    };
+    unknown.sort_unstable();
+    unknown.dedup();
+    for ip in unknown {
+        if !addresses.iter().flat_map(Address::ips).any(|it| it == ip)
+            && !nodes.iter().any(|node| node.is_at(ip))
+        {
+            eprintln!(
+                "WARNING: {ip} is no floating IP, so only a node that has this address serves it. \
+                 To make it one: shoal address create NAME {ip}"
+            );
+        }
+    }
+}
+
+/// Floating IPs that nobody announces, one sentence each.
+///
+/// # Errors
+/// What the daemon answered.
+pub async fn troubles(client: &Client) -> anyhow::Result<Vec<String>> {
+    // An older daemon has none.
+    let addresses = client.addresses().await.unwrap_or_default();
+    if addresses.is_empty() {
+        return Ok(Vec::new());
+    }
+    let reports = Reports::fetch(client).await?;
+    Ok(addresses.iter().flat_map(|address| reports.troubles(address)).collect())
+}

@@ -1,0 +1,34 @@
+//! Refuses options that keep clients out, if a node's release does not know them.
+//!
+//! The managers check this too, but an older one would drop the option and open the port.
+
+use shoal_api::features::Feature;
+use shoal_api::{ServiceSpec, labels};
+
+use crate::client::Client;
+
+/// * `stored` - the spec that this one replaces.
+///
+/// # Errors
+/// A node is too old, or what the daemon answered.
+pub async fn check(
+    client: &Client,
+    spec: &ServiceSpec,
+    stored: Option<&ServiceSpec>,
+) -> anyhow::Result<()> {
+    let mut labelled = spec.clone();
+    // A wrong label is the managers' to report.
+    let _ = labels::apply(&mut labelled, stored);
+    let feature = Feature::of_service(stored, &labelled);
+    let Some(Feature { name, level }) = feature.filter(|it| it.level >= Feature::DENY_FROM.level)
+    else {
+        return Ok(());
+    };
+    match client.nodes().await?.iter().find(|node| node.feature_level() < level) {
+        Some(node) => anyhow::bail!(
+            "{name} needs a newer release on node {}: upgrade or remove that node first",
+            node.hostname()
+        ),
+        None => Ok(()),
+    }
+}

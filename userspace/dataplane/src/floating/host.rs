@@ -1,0 +1,179 @@
+//! What the host has of floating IPs, and the links on which it could announce them.
+//!
+//! The holder has the IP on its interface, so that its kernel answers ARP, NDP and ping while no
+//! daemon runs. A node that announces by routes has it on the loopback, and a route to it in a
+//! table that no rule uses.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv6Addr};
+
+use futures::{StreamExt as _, TryStreamExt as _};
+use ipnetwork::IpNetwork;
+use rtnetlink::RouteMessageBuilder;
+use rtnetlink::packet_route::AddressFamily;
+use rtnetlink::packet_route::address::{
+    AddressAttribute, AddressFlags, AddressMessage, AddressScope, CacheInfo,
+};
+use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteType};
+use shoal_datapath::abi::Mac;
+use shoal_routing::floating::ROUTE_TABLE;
+use shoal_routing::floating::frames::Sender;
+
+use crate::error::Error;
+use crate::interfaces::HostNetwork;
+use crate::net::{FLOATING_METRIC, Interface, Net, errno, failed};
+
+/// Index of the loopback, in every namespace.
+pub(super) const LOOPBACK: u32 = 1;
+
+/// The host's network, as far as floating IPs depend on it.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct HostView {
+    links: Vec<Link>,
+    /// Any interface of the host may answer its own probe.
+    pub(super) macs: BTreeSet<Mac>,
+    /// Addresses that others have given the host.
+    pub(super) own: BTreeSet<IpAddr>,
+    /// The floating IPs that it has, with the index of their interface.
+    pub(super) floating: BTreeSet<(u32, IpAddr)>,
+}
+
+/// An Ethernet uplink with carrier.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Link {
+    pub(super) index: u32,
+    pub(super) name: String,
+    mac: Mac,
+    subnets: Vec<IpNetwork>,
+}
+
+impl HostView {
+    pub(crate) fn of<'a>(seen: &HostNetwork, uplinks: impl Iterator<Item = &'a Interface>) -> Self {
+        let link = |it: &Interface| {
+            let subnets = seen.subnets.iter().filter(|(index, _)| *index == it.index);
+            let subnets = subnets.map(|(_, subnet)| *subnet).collect();
+            Some(Link { index: it.index, name: it.name.clone(), mac: it.mac?, subnets })
+        };
+        let uplinks = uplinks.filter(|it| it.has_carrier && !it.is_l3 && it.index != LOOPBACK);
+        Self {
+            links: uplinks.filter_map(link).collect(),
+            macs: seen.interfaces.iter().filter_map(|it| it.mac).collect(),
+            own: seen.own().collect(),
+            floating: seen.floating.iter().copied().collect(),
+        }
+    }
+
+    /// The link of an IP.
+    ///
+    /// * `name` - of the interface; empty for the one whose subnet contains the IP.
+    pub(super) fn link_of(&self, ip: IpAddr, name: &str) -> Option<&Link> {
+        let fits = |link: &&Link| match name {
+            "" => link.subnets.iter().any(|subnet| subnet.contains(ip)),
+            name => {
+                link.name == name && (ip.is_ipv4() || link.subnets.iter().any(IpNetwork::is_ipv6))
+            }
+        };
+        self.links.iter().find(fits)
+    }
+}
+
+impl Link {
+    /// NDP's answers come to the link-local address if there is one: it needs no route.
+    pub(super) fn sender(&self) -> Sender {
+        let own = self.subnets.iter().filter_map(|subnet| match subnet.ip() {
+            IpAddr::V6(ip) => Some(ip),
+            IpAddr::V4(_) => None,
+        });
+        let ipv6 = own.max_by_key(Ipv6Addr::is_unicast_link_local);
+        Sender { mac: self.mac, ipv6: ipv6.unwrap_or(Ipv6Addr::UNSPECIFIED) }
+    }
+}
+
+/// Gives an interface a floating IP, which the host never chooses as its own source address.
+pub(super) async fn add_ip(net: &Net, (index, ip): (u32, IpAddr)) -> Result<(), Error> {
+    let mut request = net.handle.address().add(index, ip, IpNetwork::from(ip).prefix()).replace();
+    let message = request.message_mut();
+    let mut flags = AddressFlags::Noprefixroute;
+    if ip.is_ipv6() {
+        // The election has done what duplicate address detection would.
+        flags |= AddressFlags::Nodad;
+        let mut deprecated = CacheInfo::default();
+        deprecated.ifa_valid = u32::MAX;
+        message.attributes.push(AddressAttribute::CacheInfo(deprecated));
+    } else if index == LOOPBACK {
+        message.header.scope = AddressScope::Host;
+    }
+    message.attributes.retain(|it| !matches!(it, AddressAttribute::Broadcast(_)));
+    message
+        .attributes
+        .extend([AddressAttribute::Flags(flags), AddressAttribute::RoutePriority(FLOATING_METRIC)]);
+    request.execute().await.map_err(failed(&index.to_string(), "add a floating IP"))
+}
+
+/// Removes it; that it is gone already is no error.
+pub(super) async fn remove_ip(net: &Net, (index, ip): (u32, IpAddr)) -> Result<(), Error> {
+    let mut message = AddressMessage::default();
+    message.header.family = if ip.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
+    (message.header.index, message.header.prefix_len) = (index, IpNetwork::from(ip).prefix());
+    message.attributes = vec![AddressAttribute::Local(ip), AddressAttribute::Address(ip)];
+    match net.handle.address().del(message).execute().await {
+        Err(error) if matches!(errno(&error), Some(libc::EADDRNOTAVAIL | libc::ENODEV)) => Ok(()),
+        removed => removed.map_err(failed(&index.to_string(), "remove a floating IP")),
+    }
+}
+
+/// Makes the table hold a route to each of these IPs, and to no other single one.
+pub(super) async fn put_routes(wanted: &BTreeSet<IpAddr>) -> Result<(), Error> {
+    // The kernel picks the table: a router may have a million other routes.
+    let net = Net::open_strict().map_err(Error::io("open a netlink socket for routes"))?;
+    let mut held = BTreeSet::new();
+    for family in [AddressFamily::Inet, AddressFamily::Inet6] {
+        let mut question = RouteMessage::default();
+        (question.header.address_family, question.header.kind) = (family, RouteType::BlackHole);
+        question.attributes.push(RouteAttribute::Table(ROUTE_TABLE));
+        let mut routes = net.handle.route().get(question).execute().boxed();
+        // A table that has never had a route does not exist.
+        while let Ok(Some(route)) = routes.try_next().await {
+            held.extend(destination(&route));
+        }
+    }
+    for ip in wanted.difference(&held) {
+        let added = net.handle.route().add(route_to(*ip)).replace().execute().await;
+        added.map_err(failed("*", "add a floating IP's route"))?;
+    }
+    for ip in held.difference(wanted) {
+        let removed = net.handle.route().del(route_to(*ip)).execute().await;
+        removed.map_err(failed("*", "remove a floating IP's route"))?;
+    }
+    Ok(())
+}
+
+/// Leaves the host no floating IP and no route to one.
+pub(crate) async fn remove_all(net: &Net) -> Result<(), Error> {
+    put_routes(&BTreeSet::new()).await?;
+    for held in net.subnets().await?.floating {
+        remove_ip(net, held).await?;
+    }
+    Ok(())
+}
+
+fn route_to(ip: IpAddr) -> RouteMessage {
+    let route =
+        RouteMessageBuilder::<IpAddr>::new().destination_prefix(ip, IpNetwork::from(ip).prefix());
+    let route = route.expect("the prefix is its family's");
+    route.table_id(ROUTE_TABLE).kind(RouteType::BlackHole).build()
+}
+
+/// The IP, if the route is like those of [`route_to`].
+fn destination(route: &RouteMessage) -> Option<IpAddr> {
+    let ip = route.attributes.iter().find_map(|attribute| match attribute {
+        RouteAttribute::Destination(RouteAddress::Inet(ip)) => Some(IpAddr::from(*ip)),
+        RouteAttribute::Destination(RouteAddress::Inet6(ip)) => Some(IpAddr::from(*ip)),
+        _ => None,
+    })?;
+    let like = route_to(ip).header;
+    let is_ours = route.attributes.contains(&RouteAttribute::Table(ROUTE_TABLE))
+        && (route.header.kind, route.header.protocol) == (like.kind, like.protocol)
+        && route.header.destination_prefix_length == like.destination_prefix_length;
+    is_ours.then_some(ip)
+}

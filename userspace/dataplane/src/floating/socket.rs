@@ -1,0 +1,107 @@
+//! Packet sockets for ARP and NDP, on all interfaces. The host's firewall does not see them.
+
+#![allow(unsafe_code, reason = "no crate builds a sockaddr_ll safely")]
+
+use std::io;
+use std::os::fd::AsRawFd as _;
+
+use nix::sys::socket::{LinkAddr, MsgFlags, SockaddrLike as _, recvfrom, sendto};
+use shoal_datapath::abi::Mac;
+use shoal_routing::floating::frames::{self, ADVERTISEMENT, Claim, ETHERTYPE_IPV6, Frame, ICMPV6};
+use socket2::{Domain, SockFilter, Socket, Type};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+
+/// Messages that are read at a time, so that a flood leaves time for the rest.
+const READ_MAX: usize = 256;
+/// Enough of a message to read its claim.
+const SNAPSHOT: u8 = 64;
+
+/// A claim, with who made it and where.
+pub(super) struct Heard {
+    pub(super) claim: Claim,
+    pub(super) from: Mac,
+    /// Index of the interface.
+    pub(super) interface: u32,
+}
+
+/// The socket of one Ethernet type.
+pub(super) struct LinkSocket {
+    socket: AsyncFd<Socket>,
+    ethertype: u16,
+}
+
+impl LinkSocket {
+    pub(super) fn open(ethertype: u16) -> io::Result<Self> {
+        let protocol = i32::from(ethertype.to_be()).into();
+        let socket = Socket::new(Domain::PACKET, Type::DGRAM.nonblocking(), Some(protocol))?;
+        if ethertype == ETHERTYPE_IPV6 {
+            socket.attach_filter(&only_advertisements())?;
+        }
+        Ok(Self { socket: crate::sys::watch(socket)?, ethertype })
+    }
+
+    /// Returns when something may have arrived.
+    pub(super) async fn readable(&self) {
+        if self.socket.readable().await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// The claims that have arrived.
+    pub(super) fn read(&self) -> Vec<Heard> {
+        let (mut heard, mut buffer) = (Vec::new(), [0; SNAPSHOT as usize]);
+        for _ in 0..READ_MAX {
+            let mut receive = || Ok(recvfrom::<LinkAddr>(self.socket.as_raw_fd(), &mut buffer)?);
+            // Also what the runtime has not heard of yet: silence moves an IP.
+            let received =
+                self.socket.try_io(Interest::READABLE, |_| receive()).or_else(|_| receive());
+            let Ok((length, Some(from))) = received else { break };
+            // Of another VLAN, or the host's own.
+            if from.pkttype() >= libc::PACKET_OTHERHOST {
+                continue;
+            }
+            let claim = frames::claim(self.ethertype, &buffer[..length]);
+            if let (Some(claim), Some(mac), Ok(interface)) =
+                (claim, from.addr(), from.ifindex().try_into())
+            {
+                heard.push(Heard { claim, from: mac, interface });
+            }
+        }
+        heard
+    }
+
+    /// * `interface` - its index.
+    pub(super) fn send(&self, interface: u32, frame: &Frame) -> io::Result<()> {
+        let [a, b, c, d, e, f] = frame.to;
+        let raw = libc::sockaddr_ll {
+            sll_family: u16::try_from(libc::AF_PACKET).expect("a small constant"),
+            sll_protocol: frame.ethertype.to_be(),
+            sll_ifindex: interface.cast_signed(),
+            sll_hatype: 0,
+            sll_pkttype: 0,
+            sll_halen: 6,
+            sll_addr: [a, b, c, d, e, f, 0, 0],
+        };
+        // SAFETY: it points to a whole `sockaddr_ll`, which is copied.
+        let to = unsafe { LinkAddr::from_raw((&raw const raw).cast(), None) };
+        let to = to.ok_or(io::ErrorKind::InvalidInput)?;
+        sendto(self.socket.as_raw_fd(), &frame.payload, &to, MsgFlags::empty())?;
+        Ok(())
+    }
+}
+
+/// A filter for IPv6 packets.
+fn only_advertisements() -> [SockFilter; 6] {
+    const LOAD_BYTE: u16 = 0x30;
+    const JUMP_IF_EQUAL: u16 = 0x15;
+    const RETURN: u16 = 0x06;
+    [
+        SockFilter::new(LOAD_BYTE, 0, 0, 6),
+        SockFilter::new(JUMP_IF_EQUAL, 0, 3, ICMPV6.into()),
+        SockFilter::new(LOAD_BYTE, 0, 0, 40),
+        SockFilter::new(JUMP_IF_EQUAL, 0, 1, ADVERTISEMENT.into()),
+        SockFilter::new(RETURN, 0, 0, SNAPSHOT.into()),
+        SockFilter::new(RETURN, 0, 0, 0),
+    ]
+}

@@ -1,0 +1,107 @@
+//! The maps that only some frontends ask: allow and deny lists, rate limits, and ports on one
+//! address.
+
+use aya::Ebpf;
+use aya::maps::lpm_trie::{Key, LpmTrie};
+use aya::maps::{Array, HashMap, MapData};
+use shoal_datapath::abi::{BoundKey, Client, Frontend, Limit, RATE_SEED, maps};
+use shoal_routing::Plan;
+use shoal_routing::plan::Prefix;
+
+use crate::error::Error;
+use crate::maps::{failed, gone, remove, take};
+
+/// A list of clients.
+pub(crate) struct Trie {
+    map: LpmTrie<MapData, Client, u32>,
+    name: &'static str,
+}
+
+impl Trie {
+    fn take(ebpf: &mut Ebpf, name: &'static str) -> Result<Self, Error> {
+        Ok(Self { map: take(ebpf, name)?, name })
+    }
+
+    pub(crate) fn add(&mut self, (bits, client): Prefix) -> Result<(), Error> {
+        self.map.insert(&Key::new(bits, client), 1, 0).map_err(failed(self.name))
+    }
+
+    pub(crate) fn remove(&mut self, (bits, client): Prefix) -> Result<(), Error> {
+        gone(self.map.remove(&Key::new(bits, client)), self.name)
+    }
+
+    fn prefixes(&self) -> impl Iterator<Item = Result<Prefix, Error>> {
+        self.map
+            .keys()
+            .map(|key| key.map(|key| (key.prefix_len(), key.data())).map_err(failed(self.name)))
+    }
+}
+
+/// The maps, open.
+pub(crate) struct Screening {
+    pub(crate) allowed: Trie,
+    pub(crate) denied: Trie,
+    limits: HashMap<MapData, u32, Limit>,
+    bound: HashMap<MapData, BoundKey, Frontend>,
+}
+
+impl Screening {
+    /// Takes the maps out of the object. New ones get the key of the clients' hash, so that nobody
+    /// can choose addresses that share another's cells.
+    pub(crate) fn take(ebpf: &mut Ebpf) -> Result<Self, Error> {
+        let mut cells: Array<MapData, u64> = take(ebpf, maps::RATE_CELLS)?;
+        if cells.get(&RATE_SEED, 0).map_err(failed(maps::RATE_CELLS))? == 0 {
+            cells.set(RATE_SEED, rand::random::<u64>(), 0).map_err(failed(maps::RATE_CELLS))?;
+        }
+        Ok(Self {
+            allowed: Trie::take(ebpf, maps::ALLOWED)?,
+            denied: Trie::take(ebpf, maps::DENIED)?,
+            limits: take(ebpf, maps::LIMITS)?,
+            bound: take(ebpf, maps::BOUND)?,
+        })
+    }
+
+    /// Fills a plan with what the kernel holds.
+    ///
+    /// * `known` - what it held last. Its deny list is believed: each entry costs a system call.
+    pub(crate) fn read(&self, plan: &mut Plan, known: Option<&Plan>) -> Result<(), Error> {
+        plan.allowed = self.allowed.prefixes().collect::<Result<_, _>>()?;
+        match known {
+            Some(known) => plan.denied = known.denied.clone(),
+            None => {
+                for prefix in self.denied.prefixes() {
+                    plan.denied.insert(prefix?);
+                }
+            }
+        }
+        plan.bound = self.bound.iter().collect::<Result<_, _>>().map_err(failed(maps::BOUND))?;
+        for entry in &self.limits {
+            let (service, limit) = entry.map_err(failed(maps::LIMITS))?;
+            let service = u16::try_from(service).ok();
+            plan.limits.extend(service.map(|service| (service, Limit { paid_until: 0, ..limit })));
+        }
+        Ok(())
+    }
+
+    /// * `limit` - `None` removes it.
+    pub(crate) fn put_limit(&mut self, service: u16, limit: Option<Limit>) -> Result<(), Error> {
+        match limit {
+            Some(limit) => {
+                self.limits.insert(u32::from(service), limit, 0).map_err(failed(maps::LIMITS))
+            }
+            None => remove(&mut self.limits, &service.into(), maps::LIMITS),
+        }
+    }
+
+    /// * `frontend` - `None` removes it.
+    pub(crate) fn put_bound(
+        &mut self,
+        key: BoundKey,
+        frontend: Option<Frontend>,
+    ) -> Result<(), Error> {
+        match frontend {
+            Some(frontend) => self.bound.insert(key, frontend, 0).map_err(failed(maps::BOUND)),
+            None => remove(&mut self.bound, &key, maps::BOUND),
+        }
+    }
+}
