@@ -103,7 +103,7 @@ fn keepalived(lab: &Lab, host: &str, interval: &str) -> Result<Server> {
 }
 
 fn shoal_task(lab: &Lab) -> Result<StreamServer> {
-    lab.sh("n1", &format!("ip route del {}", lab.addr(CLIENT)))?;
+    lab.sh("n1", &format!("ip link del plain0; ip route del {}", lab.addr(CLIENT)))?;
     lab.form_with(1, 2)?;
     let [ipv4, ipv6] = FLOATING.map(|ip| ip.to_string());
     let create = ["address", "create", "--constraint", "node.role==worker", "bench"];
@@ -128,8 +128,11 @@ fn measure(lab: &Lab, server: &StreamServer, ip: IpAddr, rounds: u32) -> Result<
         let connect = || Ok(TcpStream::connect_timeout(&target, PAUSE_MIN)?);
         lab.inside(CLIENT, || poll("a new connection", DEADLINE, PAUSE_MIN, connect))??;
         figures.until_new.push(cut.elapsed().as_secs_f64());
+        // TCP has retransmitted by then, however long the address was away.
+        let end = Instant::now() + cut.elapsed() + DEADLINE / 4;
         for stream in streams {
-            match stream.longest_pause(DEADLINE / 2) {
+            let left = end.saturating_duration_since(Instant::now());
+            match stream.longest_pause(left.max(DEADLINE / 20)) {
                 Ok(pause) => figures.pauses.push(pause.as_secs_f64()),
                 Err(_) => figures.broken += 1,
             }
