@@ -53,7 +53,7 @@ impl FloatingIps {
         let (wanted, plans) = watch::channel(None);
         let (status, mut task) = (Arc::default(), JoinSet::new());
         let announcer = Announcer::new(maps, Arc::clone(&status))?;
-        task.spawn(supervise("floating IPs", announcer.run(plans, host)));
+        task.spawn(supervise("floating-ips", announcer.run(plans, host)));
         Ok(Self { wanted, status, _task: task })
     }
 

@@ -11,7 +11,7 @@ use shoal_tests::needs_root;
 use crate::hosts::{Hosts, until};
 
 /// All that a manager with a task runs for as long as it lives.
-const LOOPS: [&str; 26] = [
+const LOOPS: [&str; 27] = [
     "address",
     "announcer",
     "attached-containers",
@@ -21,6 +21,7 @@ const LOOPS: [&str; 26] = [
     "data-path",
     "engine-api",
     "engine-api-tasks",
+    "floating-ips",
     "images",
     "keeper",
     "kernel",
