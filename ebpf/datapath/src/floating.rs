@@ -20,5 +20,14 @@ pub(crate) fn is_closed<F: Family, P: Packet, T: Tables>(packet: &P, tables: &T)
         return false;
     };
     let flags = tables.own_address(&F::wide(destination)).unwrap_or(0);
-    flags & FLOATING != 0 && (flags & ELSEWHERE != 0 || F::protocol(packet) != Some(F::ICMP))
+    flags & FLOATING != 0
+        && (F::protocol(packet) != Some(F::ICMP)
+            || flags & ELSEWHERE != 0 && !is_ndp::<F, _>(packet))
+}
+
+/// Whether an ICMP message is a neighbour solicitation or advertisement. A new holder's kernel
+/// solicits from the IP before the tables say that it has it, and repeats that only after a second.
+#[inline(always)]
+fn is_ndp<F: Family, P: Packet>(packet: &P) -> bool {
+    F::VERSION == 6 && packet.head::<55>().is_some_and(|head| matches!(head[54], 135 | 136))
 }

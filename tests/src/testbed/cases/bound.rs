@@ -111,6 +111,11 @@ fn floating_ips() -> Vec<Case> {
         ),
         refused("nor by datagrams", &datagram, 0, unreachable(&datagram)),
         passed("its stack answers a ping", &ping).when(|world| float(world, 0)),
+        passed(
+            "NDP passes before the tables know of a new holder",
+            &to().ipv6(beside(CLIENT), beside(FLOATER)).hops(255).icmp(136, 0, 0).payload(&[0; 16]),
+        )
+        .when(|world| float(world, ELSEWHERE)),
         refused("no other node's stack gets one", &ping, ELSEWHERE, unreachable(&ping)),
         passed("the node's own addresses stay its stack's", &request(22))
             .when(|world| float(world, 0)),
