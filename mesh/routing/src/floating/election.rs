@@ -22,7 +22,7 @@ const SLOW_PERIOD: Duration = Duration::from_secs(1);
 /// After this time, a probe is unanswered and repeated.
 const TIMEOUT: Duration = Duration::from_millis(50);
 /// Unanswered probes before an IP is taken that nobody has ever claimed, and by an unfit node.
-const PATIENCE: u32 = 20;
+const EXTRA_PROBES: u32 = 20;
 /// After the start of holding, when announcements are sent, in milliseconds.
 const ANNOUNCEMENTS: [u64; 6] = [0, 50, 200, 1_000, 2_000, 3_000];
 /// Between later ones: a holder that was cut off does not know that another had the IP meanwhile.
@@ -132,7 +132,7 @@ impl Election {
         if let Role::Standby { holder, unanswered } = self.role
             && now >= self.probe_at
         {
-            if unanswered < self.patience(holder.is_some()) {
+            if unanswered < self.probe_limit(holder.is_some()) {
                 self.role = Role::Standby { holder, unanswered: unanswered + 1 };
                 self.probe_at = now + TIMEOUT;
                 return vec![Action::Probe(holder.filter(|_| unanswered == 0))];
@@ -157,12 +157,12 @@ impl Election {
 
     /// Unanswered probes before this node takes the IP: the first three ranks after 200, 300 and
     /// 400 ms. The others share the third's time, since those before them may be on no such link.
-    fn patience(&self, was_claimed: bool) -> u32 {
+    fn probe_limit(&self, was_claimed: bool) -> u32 {
         let Candidacy { rank, is_fit } = self.candidacy;
         let by_rank = [4, 6, 8][rank.min(2)];
         by_rank
-            + if was_claimed && is_fit { 0 } else { PATIENCE }
-            + if is_fit { 0 } else { PATIENCE }
+            + if was_claimed && is_fit { 0 } else { EXTRA_PROBES }
+            + if is_fit { 0 } else { EXTRA_PROBES }
     }
 }
 
