@@ -138,7 +138,8 @@ fn traced_programs_do_the_same_and_tell_it() {
     for hook in Hook::ALL.into_iter().filter(|hook| is_traced(*hook)) {
         tell_size(&mut loaded, hook, "traced");
     }
-    tell_stages(&mut loaded, &Stage::ALL[1..Stage::Uplink as usize], "traced");
+    let stages = [&Stage::ALL[1..Stage::Uplink as usize], &[Stage::Affinity]].concat();
+    tell_stages(&mut loaded, &stages, "traced");
 }
 
 #[test]

@@ -26,7 +26,7 @@ pub use self::{
 
 /// Grows with every change to this module; kept in [`Config::abi`] so that a daemon recognises the
 /// maps of another release.
-pub const ABI_VERSION: u32 = 37;
+pub const ABI_VERSION: u32 = 38;
 
 const _: () = {
     assert!(size_of::<Frontend>() == 12);
@@ -36,7 +36,7 @@ const _: () = {
     assert!(8 * size_of::<Client>() == Client::BITS as usize);
     assert!(size_of::<Slot>() == 8);
     assert!((1 + PREVIOUS_OWNERS) * BACKEND_BITS as usize <= 64);
-    assert!(size_of::<Backend>() == 26);
+    assert!(size_of::<Backend>() == 28);
     assert!(size_of::<Node>() == 44);
     assert!(size_of::<NextHop>() == 56);
     assert!(size_of::<Endpoint>() == 48);

@@ -2,17 +2,17 @@
 //! [previous owner](crate::owner_search).
 //!
 //! Those are SYNs, TCP segments whose flow the named task does not have under the client's own
-//! port, and datagrams whose port is another flow's. The hook has made all its checks and chosen
-//! the task.
+//! port, and datagrams whose port is another flow's or whose service has session affinity. The
+//! hook has made all its checks and chosen the task.
 
 use crate::{
     Action, Reason, Skb, Tables, Verdict,
     abi::{Caller, Counter, Request},
     delivery::{deliver, leave_host},
-    headers::{UPLINK, read},
+    headers::read,
     ip::{ETHERTYPE_IPV4, Family, V4, V6},
     packet::ethertype,
-    stage::Within,
+    stage::{Within, conclude},
 };
 
 /// Decides on a request that a hook has handed over.
@@ -27,9 +27,7 @@ pub fn begin_tc<P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
         ETHERTYPE_IPV4 => decide::<V4, _, _>(packet, request, tables, add),
         _ => decide::<V6, _, _>(packet, request, tables, add),
     };
-    let (verdict, reason) = finish(packet, sent, tables, add);
-    tables.count(reason, add);
-    verdict
+    conclude(finish(packet, sent, tables, add), tables, add)
 }
 
 #[inline(always)]
@@ -39,8 +37,7 @@ fn decide<F: Family, P: Skb, T: Tables>(
     tables: &T,
     add: Counter,
 ) -> (Verdict, Reason) {
-    let network = if request.caller.is_ingress() { UPLINK } else { request.vni };
-    let (ip, error) = read::<F, _, _>(packet, network, tables);
+    let (ip, error) = read::<F, _, _>(packet, request.network(), tables);
     // Since the hook read it, the ports of a fragment may have been evicted.
     if error.is_some() {
         return (Verdict::DROP, Reason::FlowUnknown);
@@ -54,12 +51,15 @@ fn decide<F: Family, P: Skb, T: Tables>(
 /// Does what hooks do after a delivery. It looks everything up again, because values that are kept
 /// through the searches take room on the stack.
 #[inline(always)]
-fn finish<P: Skb, T: Tables>(
+pub(crate) fn finish<P: Skb, T: Tables>(
     packet: &mut P,
     sent: (Verdict, Reason),
     tables: &T,
     add: Counter,
 ) -> (Verdict, Reason) {
+    if sent.0.action == Action::Stage {
+        return sent;
+    }
     let (Some(request), Some(config)) = (tables.handover(), tables.config()) else {
         return sent;
     };

@@ -4,7 +4,7 @@
 use crate::{
     Action, Reason, Skb, Tables, Tunnel, Verdict,
     abi::{Caller, Config, Counter, Request, Stage},
-    dnat::{Delivery, dnat_to_task, send_on},
+    dnat::{Delivery, NextHop, dnat_to_task, send_on},
     ip::{Family, Ip},
     stage::{Within, leave_to},
 };
@@ -29,14 +29,8 @@ pub(crate) fn deliver<F: Family, P: Skb, T: Tables>(
                 request.reason(Reason::TcDelivered, Reason::MeshDelivered, Reason::TaskDelivered);
             (Verdict::peer(interface), reason)
         }
-        Ok(Delivery::NextHop(next)) => {
-            if !send_on(packet, next, request, &config.address) {
-                return (Verdict::DROP, request.refused());
-            }
-            let reason =
-                request.reason(Reason::TcSecond, Reason::MeshSecond, Reason::TaskForwarded);
-            (Verdict::redirect(config.vxlan), reason)
-        }
+        Ok(Delivery::NextHop(next)) => return pass_on(packet, next, request, config),
+        Ok(Delivery::Search) if within == Within::Stage => return leave_to(Stage::Affinity),
         Ok(Delivery::Search) => {
             tables.hand_over(request);
             return leave_to(Stage::Begin);
@@ -47,6 +41,21 @@ pub(crate) fn deliver<F: Family, P: Skb, T: Tables>(
         tables.count_service(request.service, add);
     }
     sent
+}
+
+/// Sends a request to the node of a previous owner. Only stages do.
+#[inline(always)]
+pub(crate) fn pass_on<P: Skb>(
+    packet: &mut P,
+    next: NextHop,
+    request: &Request,
+    config: &Config,
+) -> (Verdict, Reason) {
+    if !send_on(packet, next, request, &config.address) {
+        return (Verdict::DROP, request.refused());
+    }
+    let reason = request.reason(Reason::TcSecond, Reason::MeshSecond, Reason::TaskForwarded);
+    (Verdict::redirect(config.vxlan), reason)
 }
 
 /// Lets a packet go to a task without the route that it has within this host: older kernels would

@@ -24,8 +24,8 @@
 //!
 //! # Floods
 //! Who sends one packet under each of a million addresses must not push out the flows of others. So
-//! a new flow is unconfirmed until its second packet, which of a connection is the client's first
-//! acknowledgement, and evicts no flow that is confirmed.
+//! a new flow is unconfirmed, and evicts no flow that is confirmed. A connection is confirmed when
+//! its client acknowledges the task's last segment, a UDP flow by its second datagram.
 
 use crate::{
     Skb, Tables, Tunnel,
@@ -35,10 +35,7 @@ use crate::{
     },
     bytes::{MacWords, mac_words},
     connection::Transition,
-    flow::{
-        self, Side, awaits_last, begins, ending, flow_protocol, has_ended, is_acknowledged_by,
-        is_same, is_udp, stamp,
-    },
+    flow::{self, Side, awaits_last, begins, has_ended, is_acknowledged_by, is_same, is_udp},
     ip::{Coverage, Family, Ip, V6, tcp_flags},
     nat::rewrite,
     owner_search::endpoint_on,
@@ -50,43 +47,13 @@ use crate::{
     tables::Candidates,
 };
 
-impl Request {
-    /// MAC of the task that it is for.
-    #[inline(always)]
-    const fn mac(&self) -> MacWords {
-        (self.mac_start, self.mac_end)
-    }
-
-    /// Of the reasons of TC at the uplink, behind the tunnel and at a task, the caller's.
-    #[inline(always)]
-    pub(crate) const fn reason(&self, uplink: Reason, mesh: Reason, task: Reason) -> Reason {
-        match self.caller {
-            Caller::Uplink | Caller::Host => uplink,
-            Caller::Mesh => mesh,
-            Caller::Overlay => task,
-        }
-    }
-
-    /// The kernel refuses a change.
-    #[inline(always)]
-    pub(crate) const fn refused(&self) -> Reason {
-        self.reason(Reason::TcRefused, Reason::MeshRefused, Reason::TaskRefused)
-    }
-
-    /// No task has the MAC.
-    #[inline(always)]
-    const fn no_endpoint(&self) -> Reason {
-        self.reason(Reason::TcNoEndpoint, Reason::MeshNoEndpoint, Reason::TaskNoEndpoint)
-    }
-}
-
 /// What became of a request.
 pub(crate) enum Delivery {
     /// It goes into the veth with this index.
     Task(u32),
     /// It goes to the node of a previous owner, unchanged so far.
     NextHop(NextHop),
-    /// It needs a search, which no hook does. Nothing is changed.
+    /// It needs a search, which the next stage does. Nothing is changed.
     Search,
 }
 
@@ -123,28 +90,16 @@ pub(crate) fn dnat_to_task<F: Family, P: Skb, T: Tables>(
     }
     let flags = tcp_flags(packet, ip);
     let [_, acknowledged] = F::tcp_numbers(packet).unwrap_or_default();
-    let flow = Flow {
-        frontend: F::wide(ip.destination),
-        frontend_port: ip.destination_port.to_be(),
-        node: request.ingress,
-        client_port: ip.source_port.to_be(),
-        client_end: ending(flags),
-        task_end: stamp(ip.protocol, || tables.now()),
-    };
+    let flow = request.flow(ip, flags, tables);
     // A local of its own: what a map is given stays in memory, all else in registers.
-    let mut key = FlowKey {
-        client: F::wide(ip.source),
-        // Not known yet. Zeros would be written by a loop.
-        task: F::wide(ip.destination),
-        client_port: ip.source_port.to_be(),
-        task_port: request.target_port.to_be(),
-        protocol: flow_protocol(request.vni, ip.protocol),
-    };
+    let mut key = request.key(ip);
     let named =
         named_task::<F, _>(&mut key, &flow, (request, within), (ip.protocol, flags), tables)?;
     let target = match named.target {
         Some(target) => target,
-        None if within == Within::Hook => return Ok(Delivery::Search),
+        None if within == Within::Hook || named.candidates.is_empty() => {
+            return Ok(Delivery::Search);
+        }
         None => {
             let Named { candidates, open_only, .. } = named;
             let is_ipv6 = F::NUMBER == V6::NUMBER;
@@ -215,7 +170,7 @@ struct Target<'t, F: Family> {
 
 /// What the task says that a request names.
 struct Named<'t, F: Family> {
-    /// `None` where another one may know the flow, or a hook would have to search its port.
+    /// `None` where another one may know the flow, or another stage must choose its task or port.
     target: Option<Target<'t, F>>,
     /// Those to ask then.
     candidates: Candidates,
@@ -237,8 +192,8 @@ fn named_task<'t, F: Family, T: Tables>(
 ) -> Result<Named<'t, F>, Reason> {
     let mut open_only = request.open_only;
     let Some(endpoint) = endpoint_on(request.vni, request.mac(), tables) else {
-        let candidates = candidates_of(request, &NO_ENDPOINT);
-        if request.is_first_hop || candidates.is_empty() {
+        let candidates = candidates_of(request, 0);
+        if request.is_first_hop() || candidates.is_empty() {
             return Err(request.no_endpoint());
         }
         return Ok(Named { target: None, candidates, open_only });
@@ -254,22 +209,25 @@ fn named_task<'t, F: Family, T: Tables>(
     let address = F::address_of(endpoint).ok_or_else(|| request.no_endpoint())?;
     key.task = F::wide(address);
     // The hook has looked under the client's own port, and the search begins there too.
+    let needs_affinity = || request.needs_affinity(endpoint, tables);
+    let is_new = || protocol == Protocol::Udp && !needs_affinity();
     let own =
-        if within == Within::Stage { None } else { own_entry(key, flow, protocol, flags, tables) };
+        if within == Within::Stage { None } else { own_entry(key, flow, flags, is_new, tables) };
+    let opens = protocol == Protocol::Udp || begins(flags);
     let entry = match own {
         Some(entry) => entry,
-        None if within == Within::Hook => {
+        None if within == Within::Hook || opens && needs_affinity() => {
             return Ok(Named { target: None, candidates: Candidates::EMPTY, open_only });
         }
         None => search_entry(key, flow, flags, tables),
     };
     let takes = match entry.known {
         Some(known) if has_ended(known) => {
-            let takes = match request.is_first_hop {
+            let takes = match request.is_first_hop() {
                 true => awaits_last(known),
                 false => !open_only,
             };
-            open_only |= request.is_first_hop;
+            open_only |= request.is_first_hop();
             takes
         }
         known => known.is_some(),
@@ -280,9 +238,9 @@ fn named_task<'t, F: Family, T: Tables>(
     }
     let mut candidates = Candidates::EMPTY;
     if within == Within::Stage && may_be_others {
-        candidates = candidates_of(request, endpoint);
+        candidates = candidates_of(request, endpoint.backend());
     }
-    let is_previous_owner = takes && !request.is_first_hop;
+    let is_previous_owner = takes && !request.is_first_hop();
     let target = Target { endpoint, mac: request.mac(), address, entry, is_previous_owner };
     let target = (takes || candidates.is_empty()).then_some(target);
     Ok(Named { target, candidates, open_only })
@@ -312,7 +270,7 @@ fn previous_owner<'t, F: Family, T: Tables>(
 ///
 /// * `rest` - who may be asked after it.
 #[inline(always)]
-fn next_hop<T: Tables>(
+pub(crate) fn next_hop<T: Tables>(
     backend: &Backend,
     rest: Candidates,
     open_only: bool,
@@ -345,27 +303,17 @@ fn translate<F: Family, P: Skb>(
     rewrite(packet, ip, Side::Client, target.address, ports) && put_macs(packet, macs)
 }
 
-/// Stands for a task that is not here.
-const NO_ENDPOINT: Endpoint = Endpoint {
-    address: [0; 16],
-    ifindex: 0,
-    gateway: [0; 6],
-    backend_low: 0,
-    vni: 0,
-    prefix: [0; 12],
-    flags: 0,
-    backend_high: 0,
-};
-
 /// Whom to ask when the task does not know the flow. The task where the search began comes last;
 /// one without a number could not be found again, so nobody else is asked.
+///
+/// * `named` - backend number of the request's task; 0 if it is not here.
 #[inline(always)]
-fn candidates_of(request: &Request, endpoint: &Endpoint) -> Candidates {
+pub(crate) fn candidates_of(request: &Request, named: u32) -> Candidates {
     let [one, two] = request.previous_owners;
-    if !request.is_first_hop {
+    if !request.is_first_hop() {
         return Candidates::of([one, two, 0]);
     }
-    match (one, two, endpoint.backend()) {
+    match (one, two, named) {
         (0, ..) | (.., 0) => Candidates::EMPTY,
         (_, 0, home) => Candidates::of([one, home, 0]),
         (.., home) => Candidates::of([one, two, home]),
@@ -399,14 +347,13 @@ fn track<T: Tables>(
         Some(known) => {
             let (client_end, marks) = flow::client_end(known);
             let moved = known.node != flow.node;
-            let again = begins(flags) && (client_end | known.task_end) != OPEN;
+            let again = begins(flags) && (client_end | flow::task_end(known)) != OPEN;
             let ends = !again && flow.client_end.max(client_end) == FINISHED;
             if ends && is_acknowledged_by(known, acknowledged) {
                 flow.client_end = CLOSED;
             }
-            // Not by a reset: who never asked refuses with one what he is answered.
             let is_confirmed =
-                marks & UNCONFIRMED != 0 && !begins(flags) && flow.client_end != CLOSED;
+                marks & UNCONFIRMED != 0 && flow::confirms(key, known, flags, acknowledged);
             if !moved && !again && !is_confirmed {
                 let marked = if begins(flags) { marks | VIA_INGRESS } else { marks };
                 if flow.client_end > client_end || marked != marks {
@@ -424,7 +371,7 @@ fn track<T: Tables>(
             } else {
                 let kept = if is_confirmed { marks & INGRESS_MARKS } else { marks };
                 flow.client_end = flow.client_end.max(client_end) | kept;
-                if !is_udp(key) {
+                if !is_udp(key) && !is_confirmed {
                     flow.task_end = known.task_end;
                 }
             }
@@ -487,12 +434,14 @@ impl<'t> Entry<'t> {
 }
 
 /// The entry of a flow under its client's own port; `None` where it may be under another.
+///
+/// * `is_new` - whether a flow that is not there is a new one of this task.
 #[inline(always)] // as a call, key and flow would have to be copied
 fn own_entry<'t, T: Tables>(
     key: &FlowKey,
     flow: &Flow,
-    protocol: Protocol,
     flags: u8,
+    is_new: impl FnOnce() -> bool,
     tables: &'t T,
 ) -> Option<Entry<'t>> {
     if begins(flags) {
@@ -500,7 +449,7 @@ fn own_entry<'t, T: Tables>(
     }
     match tables.flow(key) {
         Some(known) if is_same(known, flow) => Some(Entry::known(known)),
-        None if protocol == Protocol::Udp => Some(Entry::free(Reason::FlowNew)),
+        None if is_new() => Some(Entry::free(Reason::FlowNew)),
         _ => None,
     }
 }

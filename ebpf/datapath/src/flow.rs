@@ -94,6 +94,23 @@ pub(crate) fn is_acknowledged_by(flow: &Flow, number: u8) -> bool {
     flow.task_end == with_number(FINISHED, number)
 }
 
+/// What is remembered of the task's open end until the client confirms the flow. Never [`OPEN`]
+/// alone, which says that the task has not responded.
+///
+/// * `number` - the lowest byte of the number by which the client will acknowledge a segment.
+#[inline(always)]
+#[must_use]
+pub const fn expecting(number: u8) -> u8 {
+    with_number(OPEN, number % 63 + 1)
+}
+
+/// Whether a client's packet shows that it gets the task's: a segment must acknowledge the last
+/// one. Of datagrams, nothing tells.
+#[inline(always)]
+pub(crate) fn confirms(key: &FlowKey, known: &Flow, flags: u8, acknowledged: u8) -> bool {
+    is_udp(key) || flags & (SYN | ACK | RST) == ACK && known.task_end == expecting(acknowledged)
+}
+
 /// Seconds are counted in steps of eight for [`stamp`].
 const STAMP_SHIFT: u32 = 3;
 /// Steps after which a UDP flow is idle: 24 to 32 seconds.

@@ -1,13 +1,15 @@
 //! The choice that XDP and TC at the uplink share: from a client's packet to its backend.
 //!
 //! Every node holds the same ring and the hash leaves the node out, so the answer does not depend
-//! on where the client's packet came in, and no state is kept here.
+//! on where the client's packet came in, and no state is kept here. Only a service that prefers
+//! nearby tasks has another ring, for the addresses that no other node serves.
 
 pub use crate::screening::{Miss, Origin};
 use crate::{
     Tables,
     abi::{
-        Address, BY_CLIENT_ADDRESS, Backend, Frontend, LEFT_TO_HOST, PREVIOUS_OWNERS, SERVES, Slot,
+        ANYCAST, Address, BY_CLIENT_ADDRESS, Backend, Frontend, HAS_LOCAL_RING, LEFT_TO_HOST,
+        PREVIOUS_OWNERS, SERVES, Slot, ring_key,
     },
     flow::begins,
     hash,
@@ -27,6 +29,8 @@ pub struct Choice<'t> {
     pub target_port: u16,
     /// Hash of the client and the service.
     pub hash: u32,
+    /// The [`ring_key`] of the ring that counts at the packet's address.
+    pub ring: u32,
     /// The slot of the service's ring, or one that is as good: it names the frontend's own backend.
     pub slot: Slot,
     /// The slot's backend.
@@ -50,9 +54,7 @@ pub fn choose<'t, F: Family, T: Tables>(
 ) -> Result<Choice<'t>, Miss> {
     let index = frontend_index(ip.protocol, ip.destination_port);
     let mut frontend = *tables.frontend(index).ok_or(Miss::Foreign)?;
-    if !is_here(&frontend, &F::wide(ip.destination), tables) {
-        return Err(Miss::Foreign);
-    }
+    let own = served_at(&frontend, &F::wide(ip.destination), tables).ok_or(Miss::Foreign)?;
     // A task that sent first from its published port gets the response, whatever the ring says.
     if ip.protocol == Protocol::Udp && origin != Origin::Host && is_response(ip, tables) {
         return Err(Miss::Foreign);
@@ -72,8 +74,9 @@ pub fn choose<'t, F: Family, T: Tables>(
     let Frontend { service, target_port, backend: sole, flags } = frontend;
     let port = if flags & BY_CLIENT_ADDRESS == 0 { ip.source_port } else { 0 };
     let hash = hash::hash(&F::wide(ip.source), port, service);
+    let ring = ring_key(service, flags & HAS_LOCAL_RING != 0 && own & ANYCAST == 0);
     let slot = if sole == 0 {
-        tables.slot(service, hash).ok_or(Miss::NoBackend)?
+        tables.slot(ring, hash).ok_or(Miss::NoBackend)?
     } else {
         Slot::new(sole, [0; PREVIOUS_OWNERS])
     };
@@ -86,7 +89,7 @@ pub fn choose<'t, F: Family, T: Tables>(
     if !F::reaches(backend) {
         return Err(Miss::Foreign);
     }
-    Ok(Choice { service, target_port, hash, slot, backend })
+    Ok(Choice { service, target_port, hash, ring, slot, backend })
 }
 
 /// Whether a packet may open a flow: a SYN, or any part of a datagram.
@@ -98,14 +101,14 @@ pub fn opens<F: Family, P: Packet>(packet: &P, ip: &Ip<F>) -> bool {
     }
 }
 
-/// Whether what clients send to an address is a frontend's.
+/// The flags of an address, if what clients send there is a frontend's.
 #[inline(always)]
-fn is_here<T: Tables>(frontend: &Frontend, address: &Address, tables: &T) -> bool {
+fn served_at<T: Tables>(frontend: &Frontend, address: &Address, tables: &T) -> Option<u32> {
     if frontend.service == 0 {
-        return false;
+        return None;
     }
     let own = tables.own_address(address).unwrap_or(0);
-    own & SERVES != 0 && own & frontend.flags & LEFT_TO_HOST == 0
+    (own & SERVES != 0 && own & frontend.flags & LEFT_TO_HOST == 0).then_some(own)
 }
 
 /// Whether what cannot be carried was meant for a frontend of this node.
@@ -116,8 +119,8 @@ pub(crate) fn is_for_frontend<F: Family, P: Packet, T: Tables>(packet: &P, table
     };
     let index = frontend_index(protocol, port);
     tables.frontend(index).is_some_and(|frontend| {
-        is_here(frontend, &address, tables)
-            && tables.on_address(*frontend, index, &address).service != 0
+        served_at(frontend, &address, tables).is_some()
+            && tables.frontend_on(*frontend, index, &address).service != 0
     })
 }
 
@@ -125,5 +128,5 @@ pub(crate) fn is_for_frontend<F: Family, P: Packet, T: Tables>(packet: &P, table
 #[inline(always)]
 pub(crate) fn asks_frontend<F: Family, T: Tables>(ip: &Ip<F>, tables: &T) -> bool {
     let frontend = tables.frontend(frontend_index(ip.protocol, ip.destination_port));
-    frontend.is_some_and(|frontend| is_here(frontend, &F::wide(ip.destination), tables))
+    frontend.is_some_and(|frontend| served_at(frontend, &F::wide(ip.destination), tables).is_some())
 }

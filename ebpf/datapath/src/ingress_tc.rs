@@ -6,7 +6,7 @@
 
 use crate::{
     Action, Reason, Skb, Tables, Verdict,
-    abi::{Caller, Config, Counter, INGRESS_MARKS, Request, Stage, VNI_INGRESS},
+    abi::{Caller, Config, Counter, INGRESS_MARKS, NamedBy, Request, Stage, VNI_INGRESS},
     bytes::mac_words,
     delivery::deliver,
     echo, floating,
@@ -117,7 +117,7 @@ pub(crate) fn serve<F: Family, P: Skb, T: Tables>(
     if config.node == 0 {
         return (Verdict::PASS, Reason::NoConfig);
     }
-    let Choice { service, target_port, hash, slot, backend } = *choice;
+    let Choice { service, target_port, hash, slot, backend, .. } = *choice;
     let marks = if caller == Caller::Uplink { ingress_marks(packet, config, tables) } else { 0 };
 
     if backend.node == config.node {
@@ -131,7 +131,7 @@ pub(crate) fn serve<F: Family, P: Skb, T: Tables>(
             target_port,
             ingress: config.node,
             caller,
-            is_first_hop: true,
+            named_by: NamedBy::Ring,
             open_only: false,
             marks,
         };

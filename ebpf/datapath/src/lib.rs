@@ -17,8 +17,9 @@
 //!
 //! A hook hands rare packets over to a [stage](abi::Stage), which then decides and counts in its
 //! place: [`answer_tc`] has what the node answers itself, [`begin_tc`] requests that need a search,
-//! [`direct_tc`] new flows to tasks' own addresses, [`egress_tc`] tasks' new flows to outside
-//! networks, and [`reject_tc`] packets whose sender must hear of their loss.
+//! [`affinity_tc`] those that may be a previous owner's by session affinity, [`direct_tc`] new
+//! flows to tasks' own addresses, [`egress_tc`] tasks' new flows to outside networks, and
+//! [`reject_tc`] packets whose sender must hear of their loss.
 //!
 //! What they share: [`ingress`] chooses a backend, [`dnat`] takes a request to its task and
 //! [`reply`] its answer back, [`connection`] counts how connections begin and end, [`snat`] is the
@@ -34,6 +35,8 @@
 #![no_std]
 
 pub mod abi;
+pub mod affinity;
+mod affinity_tc;
 mod answer_tc;
 mod begin_tc;
 mod bytes;
@@ -76,6 +79,7 @@ mod refusal;
 mod reject_tc;
 mod reply;
 mod reply_xdp;
+mod request;
 pub mod screening;
 mod segment;
 mod sender;
@@ -91,13 +95,14 @@ pub mod tunnel;
 #[cfg(feature = "user")]
 mod user;
 
+pub use affinity_tc::affinity_tc;
 pub use answer_tc::answer_tc;
 pub use begin_tc::begin_tc;
 pub use bytes::MacWords;
 pub use client_port::ClientPort;
 pub use direct_tc::direct_tc;
 pub use egress_tc::egress_tc;
-pub use flow::Side;
+pub use flow::{Side, expecting};
 pub use host_tc::host_tc;
 pub use ingress_tc::ingress_tc;
 pub use ingress_xdp::ingress_xdp;

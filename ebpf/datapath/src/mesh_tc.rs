@@ -8,8 +8,8 @@
 use crate::{
     Reason, Skb, Tables, Verdict,
     abi::{
-        Caller, Config, Counter, Request, Stage, VNI_DAISY_CHAIN, VNI_INGRESS, VNI_OVERLAY_MAX,
-        VNI_OVERLAY_MIN, VNI_RETURN,
+        Caller, Config, Counter, NamedBy, Request, Stage, VNI_DAISY_CHAIN, VNI_INGRESS,
+        VNI_OVERLAY_MAX, VNI_OVERLAY_MIN, VNI_RETURN,
     },
     bytes::mac_words,
     delivery::deliver,
@@ -141,7 +141,7 @@ fn request_to_task<F: Family, P: Skb, T: Tables>(
         // frontend with a backend of its own answers at its own node alone.
         let index = frontend_index(ip.protocol, ip.destination_port);
         let port = *tables.frontend(index).ok_or(Reason::MeshNotPublished)?;
-        let frontend = tables.on_address(port, index, &F::wide(ip.destination));
+        let frontend = tables.frontend_on(port, index, &F::wide(ip.destination));
         if frontend.service == 0 || frontend.backend != 0 {
             return Err(Reason::MeshNotPublished);
         }
@@ -164,7 +164,7 @@ fn request_to_task<F: Family, P: Skb, T: Tables>(
         target_port,
         ingress,
         caller: Caller::Mesh,
-        is_first_hop: !is_daisy_chained,
+        named_by: if is_daisy_chained { NamedBy::DaisyChain } else { NamedBy::Ring },
         open_only: previous_owners.open_only,
         marks: previous_owners.ingress_marks,
     };

@@ -14,7 +14,8 @@
 use crate::{
     Reason, Skb, Tables, Verdict,
     abi::{
-        Caller, Config, Counter, Endpoint, Flow, NO_PREVIOUS_OWNERS, Request, Stage, UNCONFIRMED,
+        Caller, Config, Counter, Endpoint, Flow, NO_PREVIOUS_OWNERS, NamedBy, Request, Stage,
+        UNCONFIRMED,
     },
     bytes::{MacWords, mac_words},
     delivery::deliver,
@@ -164,7 +165,7 @@ fn ask<F: Family, P: Skb, T: Tables>(
     }
     let vni = task.endpoint.vni;
     let hash = hash::hash(&F::wide(ip.source), ip.source_port, ring);
-    let slot = tables.slot(ring, hash).ok_or(Reason::TaskNoBackend)?;
+    let slot = tables.slot(ring.into(), hash).ok_or(Reason::TaskNoBackend)?;
     // The slot may be the task's own only since a moment ago: what goes on may be another's, and is
     // looked for there.
     let goes_on = || ip.protocol == Protocol::Tcp && !begins(tcp_flags(packet, &ip));
@@ -198,7 +199,7 @@ fn ask<F: Family, P: Skb, T: Tables>(
         target_port: ip.destination_port,
         ingress: 0,
         caller: Caller::Overlay,
-        is_first_hop: true,
+        named_by: NamedBy::Ring,
         open_only: false,
         marks: 0,
     };

@@ -2,14 +2,14 @@
 
 use crate::{
     Skb, Tables, Verdict,
-    abi::{Config, Flow, FlowKey, HANDSHAKE, SEVERAL_UPLINKS},
+    abi::{Config, Flow, FlowKey, HANDSHAKE, OPEN, SEVERAL_UPLINKS, UNCONFIRMED},
     bytes::MacWords,
     connection::Transition,
-    flow::{Side, ending, flow_protocol, task_end, with_number},
+    flow::{ENDS, Side, ending, expecting, flow_protocol, task_end, with_number},
     ip::{Family, Ip, tcp_flags},
     nat::rewrite,
     packet::put_macs,
-    protocol::{FIN, RST, SYN, both_ports},
+    protocol::{ACK, FIN, RST, SYN, both_ports},
 };
 
 /// Key of the flow that a packet from a task would be a reply of. From the packet and not from the
@@ -26,7 +26,7 @@ pub(crate) fn key_of<F: Family>(ip: &Ip<F>, vni: u32) -> FlowKey {
 }
 
 /// Gives a reply the address and port that its client asked, and the client its own port; notes how
-/// the task ends the flow. False when the kernel refuses.
+/// the task ends the flow, or what would confirm it. False when the kernel refuses.
 ///
 /// * `flow` - what is remembered under `key`.
 #[inline(always)] // one caller per program
@@ -40,17 +40,22 @@ pub(crate) fn restore_frontend<F: Family, P: Skb, T: Tables>(
     let frontend = F::narrow(&flow.frontend);
     let ports = both_ports(u16::from_be(flow.frontend_port), u16::from_be(flow.client_port));
     let flags = tcp_flags(packet, ip);
-    if flags & (SYN | FIN | RST) != 0 {
-        if tables.observe(key, flow, Transition::of(flow, Side::Task, flags)) {
-            tables.end(key, Side::Client, flow.client_end & !HANDSHAKE);
-        }
+    let is_event = flags & (SYN | FIN | RST) != 0;
+    if is_event && tables.observe(key, flow, Transition::of(flow, Side::Task, flags)) {
+        tables.end(key, Side::Client, flow.client_end & !HANDSHAKE);
+    }
+    let is_unconfirmed = flow.client_end & (UNCONFIRMED | ENDS) == UNCONFIRMED;
+    if is_event || is_unconfirmed && flags & ACK != 0 {
+        let [sequence, _] = F::tcp_numbers(packet).unwrap_or_default();
+        let payload = ip.length.wrapping_sub(F::HEADER + F::tcp_header(packet));
+        // The beginning and the end count as one more byte.
+        let [next, ..] =
+            payload.wrapping_add(u32::from(sequence) + u32::from(is_event)).to_le_bytes();
         let end = ending(flags);
         if end > task_end(flow) {
-            let [sequence, _] = F::tcp_numbers(packet).unwrap_or_default();
-            let payload = ip.length.wrapping_sub(F::HEADER + F::tcp_header(packet));
-            // The end itself counts as one more byte.
-            let [next, ..] = payload.wrapping_add(u32::from(sequence) + 1).to_le_bytes();
             tables.end(key, Side::Task, with_number(end, next));
+        } else if is_unconfirmed && task_end(flow) == OPEN {
+            tables.end(key, Side::Task, expecting(next));
         }
     }
     rewrite(packet, ip, Side::Task, frontend, ports)

@@ -92,6 +92,11 @@ pub trait Tables: ScreeningTables {
         screen(self, *self.frontend(arrival.index).ok_or(Miss::Foreign)?, arrival)
     }
 
+    /// The same for [`on_address`](ScreeningTables::on_address).
+    fn frontend_on(&self, port: Frontend, index: u32, address: &Address) -> Frontend {
+        self.on_address(port, index, address)
+    }
+
     /// Whether the address is this host's.
     #[inline(always)]
     fn is_own(&self, address: &Address) -> bool {
@@ -101,8 +106,8 @@ pub trait Tables: ScreeningTables {
     /// Source addresses of tasks' flows that leave by this interface.
     fn uplink(&self, interface: u32) -> Option<&Uplink>;
 
-    /// The slot of the service's ring that a hash stands for; `None` when the service has no ring.
-    fn slot(&self, service: u16, hash: u32) -> Option<Slot>;
+    /// The slot that a hash stands for in the ring of this [key](crate::abi::ring_key), if any.
+    fn slot(&self, ring: u32, hash: u32) -> Option<Slot>;
 
     /// The backend of this number.
     fn backend(&self, number: u32) -> Option<&Backend>;
@@ -169,6 +174,10 @@ pub trait Tables: ScreeningTables {
     /// [`observe`](crate::connection::observe) in these tables: the kernel has it as a function of
     /// its own.
     fn observe(&self, key: &FlowKey, flow: &Flow, transition: Transition) -> bool;
+
+    /// [`visit`](crate::affinity::visit) in these tables: the kernel has it as a function of its
+    /// own.
+    fn visit(&self, key: &FlowKey, minutes: u16, admits: bool) -> bool;
 
     /// Both ports of a packet of which a later part came.
     fn ports(&self, key: &FragmentKey) -> Option<u32>;

@@ -141,6 +141,19 @@ pub fn answer_tc(ctx: TcContext) -> i32 {
 pub fn begin_tc(ctx: TcContext) -> i32 {
     let mut skb = skb::Skb { ctx };
     let verdict = shoal_datapath::begin_tc(&mut skb, &Maps);
+    stages::offer(&skb, verdict, Stage::Affinity);
+    let answer = skb.act(verdict);
+    trace::end(&skb);
+    answer
+}
+
+/// The stage for new flows of services with session affinity.
+#[classifier]
+#[inline(always)] // a function's frame more would take from the stack
+pub fn affinity_tc(ctx: TcContext) -> i32 {
+    let mut skb = skb::Skb { ctx };
+    let verdict = shoal_datapath::affinity_tc(&mut skb, &Maps);
+    stages::offer(&skb, verdict, Stage::Begin);
     let answer = skb.act(verdict);
     trace::end(&skb);
     answer

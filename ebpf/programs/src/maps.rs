@@ -5,6 +5,7 @@
 //! are lost with the entry that went, and nothing else. The end of a flow may be noted in such an
 //! entry of a hash map: a newcomer then finds a port free that is not, and costs one connection.
 
+mod clients;
 mod connections;
 mod flows;
 mod global_functions;
@@ -25,9 +26,9 @@ use shoal_datapath::{
         ADDRESSES_MAX, Address, BACKENDS_MAX, BIG_RING_SIZE, Backend, COUNTERS_MAX, Config,
         Counter, ELSEWHERE, ENDPOINTS_MAX, Endpoint, EndpointKey, FRAGMENTS_MAX, FRONTENDS_MAX,
         Flow, FlowKey, FragmentKey, Frontend, Mark, NODES_MAX, Node, PEERS_MAX, PUBLISHED_MAX,
-        Peer, PeerKey, RING_SIZE, Rejection, Request, Ring, SERVICES_MAX, SLOW_PATHS_MAX, SNAT_MAX,
-        SNAT_PORTS_MAX, SNAT_UNANSWERED_MAX, Slot, SnatEntry, SnatFlow, SnatKey, UPLINKS_MAX,
-        Uplink, node_hint,
+        Peer, PeerKey, RING_SIZE, RINGS_MAX, Rejection, Request, Ring, SERVICES_MAX,
+        SLOW_PATHS_MAX, SNAT_MAX, SNAT_PORTS_MAX, SNAT_UNANSWERED_MAX, Slot, SnatEntry, SnatFlow,
+        SnatKey, UPLINKS_MAX, Uplink, node_hint,
     },
     connection::Transition,
     hash::{big_slot, slot},
@@ -43,12 +44,12 @@ static ADDRESSES: HashMap<Address, u32, { ADDRESSES_MAX as usize }> = HashMap::n
 #[btf_map]
 static UPLINKS: HashMap<u32, Uplink, { UPLINKS_MAX as usize }> = HashMap::new();
 #[btf_map]
-static RINGS: ArrayOfMaps<RingMap<{ size_of::<Ring<RING_SIZE>>() }>, { SERVICES_MAX as usize }> =
+static RINGS: ArrayOfMaps<RingMap<{ size_of::<Ring<RING_SIZE>>() }>, { RINGS_MAX as usize }> =
     ArrayOfMaps::new();
 #[btf_map]
 static BIG_RINGS: ArrayOfMaps<
     RingMap<{ size_of::<Ring<BIG_RING_SIZE>>() }>,
-    { SERVICES_MAX as usize },
+    { RINGS_MAX as usize },
 > = ArrayOfMaps::new();
 #[btf_map]
 static BACKENDS: Array<Backend, { BACKENDS_MAX as usize }> = Array::new();
@@ -179,18 +180,22 @@ impl Tables for Maps {
     }
 
     #[inline(always)]
+    fn frontend_on(&self, _: Frontend, index: u32, address: &Address) -> Frontend {
+        screening::on_address(index, address)
+    }
+
+    #[inline(always)]
     fn uplink(&self, interface: u32) -> Option<&Uplink> {
         // SAFETY: the memory stays; see the header for what it may say.
         unsafe { UPLINKS.get(&interface) }
     }
 
     #[inline(always)]
-    fn slot(&self, service: u16, hash: u32) -> Option<Slot> {
-        let service = u32::from(service);
-        if let Some(ring) = RINGS.get(service).and_then(RingMap::ring::<RING_SIZE>) {
+    fn slot(&self, key: u32, hash: u32) -> Option<Slot> {
+        if let Some(ring) = RINGS.get(key).and_then(RingMap::ring::<RING_SIZE>) {
             return ring.slots.get(slot(hash, RING_SIZE)).copied();
         }
-        let ring = BIG_RINGS.get(service)?.ring::<BIG_RING_SIZE>()?;
+        let ring = BIG_RINGS.get(key)?.ring::<BIG_RING_SIZE>()?;
         ring.slots.get(big_slot(hash)).copied()
     }
 
@@ -313,6 +318,12 @@ impl Tables for Maps {
     fn observe(&self, key: &FlowKey, flow: &Flow, transition: Transition) -> bool {
         // SAFETY: they are references.
         unsafe { global_functions::observe(key, flow, transition.0) }
+    }
+
+    #[inline(always)]
+    fn visit(&self, key: &FlowKey, minutes: u16, admits: bool) -> bool {
+        // SAFETY: it is a reference.
+        unsafe { clients::visit_client(key, minutes, admits) }
     }
 
     #[inline(always)]

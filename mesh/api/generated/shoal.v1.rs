@@ -28,6 +28,25 @@ pub struct IpAddress {
     #[prost(fixed64, tag = "2")]
     pub low: u64,
 }
+/// How new connections are shared among a service's tasks. Shares are in hundredths of a percent.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Balancing {
+    /// `node` or `node.labels.KEY`: each node prefers the tasks that are alike in this.
+    #[prost(string, tag = "1")]
+    pub prefer: ::prost::alloc::string::String,
+    /// Time in which a new task's share grows to its full size.
+    #[prost(uint64, tag = "2")]
+    pub slow_start_ns: u64,
+    /// How long a client keeps its task after its last new connection. 0 means 3 h.
+    #[prost(uint64, tag = "3")]
+    pub affinity_timeout_ns: u64,
+    /// If it is not 0, an update gives its tasks this share and waits to be promoted.
+    #[prost(uint32, tag = "4")]
+    pub canary: u32,
+    /// Above this share of refused and reset connections, a canary is rolled back.
+    #[prost(uint32, optional, tag = "5")]
+    pub canary_max_failures: ::core::option::Option<u32>,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EndpointSpec {
     #[prost(message, repeated, tag = "1")]
@@ -558,6 +577,8 @@ pub struct ServiceSpec {
     /// Replicated services only. If it is set, the leader decides `replicas`.
     #[prost(message, optional, tag = "11")]
     pub autoscale: ::core::option::Option<Autoscale>,
+    #[prost(message, optional, tag = "12")]
+    pub balancing: ::core::option::Option<Balancing>,
 }
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
 pub struct ScaleTarget {
@@ -815,8 +836,10 @@ impl EndpointMode {
 pub enum Affinity {
     /// None: each connection may go to another task.
     None = 0,
-    /// All connections from one address, as long as the task exists.
+    /// All connections from one address, until the task drains or the client's timeout has passed.
     ClientIp = 1,
+    /// The datagrams of one UDP flow, also when the ring changes.
+    UdpFlow = 2,
 }
 impl Affinity {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -827,6 +850,7 @@ impl Affinity {
         match self {
             Self::None => "AFFINITY_NONE",
             Self::ClientIp => "AFFINITY_CLIENT_IP",
+            Self::UdpFlow => "AFFINITY_UDP_FLOW",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -834,6 +858,7 @@ impl Affinity {
         match value {
             "AFFINITY_NONE" => Some(Self::None),
             "AFFINITY_CLIENT_IP" => Some(Self::ClientIp),
+            "AFFINITY_UDP_FLOW" => Some(Self::UdpFlow),
             _ => None,
         }
     }
@@ -1420,6 +1445,10 @@ pub struct UpdateStatus {
     /// The spec has not changed: tasks only move to other nodes, so there is nothing to roll back.
     #[prost(bool, tag = "7")]
     pub rebalances: bool,
+    /// While the update waits as a canary, the version of `Service.previous_spec`; else 0. Tasks of
+    /// later versions are canaries.
+    #[prost(uint64, tag = "8")]
+    pub stable_version: u64,
 }
 /// A service's address on one of its networks. Connections to it, on any port, reach one of the
 /// service's tasks.
@@ -2197,11 +2226,18 @@ pub struct HostSample {
     #[prost(double, tag = "3")]
     pub flow_table_fill: f64,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReportUsageResponse {
     /// Time until the leader wants the next sample.
     #[prost(uint64, tag = "1")]
     pub period_ns: u64,
+    /// By the id of each service that prefers nearby tasks: the share of its traffic that the node may
+    /// keep there, in thousandths of those tasks' share of the service's capacity.
+    #[prost(btree_map = "string, uint32", tag = "2")]
+    pub local_budgets: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        u32,
+    >,
 }
 /// A part of a sorted list.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2344,6 +2380,12 @@ pub struct ServiceOverview {
     >,
     #[prost(string, tag = "16")]
     pub previous_image: ::prost::alloc::string::String,
+    /// The load-balancing options that are set, by the names of their flags.
+    #[prost(btree_map = "string, string", tag = "17")]
+    pub options: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeOverview {
@@ -2725,6 +2767,9 @@ pub struct UpdateServiceRequest {
     /// Keeps the spec, and moves as few tasks as it takes to spread them evenly. `spec` is ignored.
     #[prost(bool, tag = "5")]
     pub rebalance: bool,
+    /// Lets an update that waits as a canary replace all tasks. `spec` is ignored.
+    #[prost(bool, tag = "6")]
+    pub promote: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpdateServiceResponse {
@@ -5918,7 +5963,7 @@ pub mod assignment_change {
     }
 }
 /// A node as the data plane sees it. Key: number.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RouteNode {
     #[prost(uint32, tag = "1")]
     pub number: u32,
@@ -5938,6 +5983,16 @@ pub struct RouteNode {
     pub health_port: u32,
     #[prost(bool, tag = "7")]
     pub drained: bool,
+    /// Only its weight's, and those that a service prefers by.
+    #[prost(btree_map = "string, string", tag = "8")]
+    pub labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// The node's kernel sends back a first packet whose client its task does not have. An older one
+    /// would take it.
+    #[prost(bool, tag = "9")]
+    pub keeps_clients: bool,
 }
 /// A service's frontends. Key: number.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5971,6 +6026,8 @@ pub struct RouteService {
     /// them on all addresses.
     #[prost(message, repeated, tag = "11")]
     pub bound_ports: ::prost::alloc::vec::Vec<PortConfig>,
+    #[prost(message, optional, tag = "12")]
+    pub balancing: ::core::option::Option<Balancing>,
 }
 /// All floating IPs. It has no key.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6024,6 +6081,8 @@ pub struct RouteVirtualIp {
     /// As in `RouteService`.
     #[prost(uint64, tag = "6")]
     pub places: u64,
+    #[prost(message, optional, tag = "7")]
+    pub balancing: ::core::option::Option<Balancing>,
 }
 /// An endpoint of a task, as every node's data plane sees it. Key: number.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6066,6 +6125,12 @@ pub struct RouteBackend {
     /// the task before it may be gone.
     #[prost(bool, tag = "13")]
     pub keeps_place: bool,
+    /// It runs beside the task of its place, and gets only the canaries' share.
+    #[prost(bool, tag = "14")]
+    pub canary: bool,
+    /// Steps of its slow start that are still to come.
+    #[prost(uint32, tag = "15")]
+    pub cold: u32,
 }
 /// Names by which tasks on the same network find a task.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -8862,6 +8927,15 @@ pub struct ExplainResponse {
     /// The slot's owner, then its previous owners.
     #[prost(message, repeated, tag = "6")]
     pub candidates: ::prost::alloc::vec::Vec<Candidate>,
+    /// The service's load-balancing options that are set, by the names of their flags.
+    #[prost(btree_map = "string, string", tag = "7")]
+    pub options: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// The slot is in the node's local ring, which prefers nearby tasks.
+    #[prost(bool, tag = "8")]
+    pub local_ring: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Candidate {
@@ -8883,6 +8957,9 @@ pub struct Candidate {
     pub interface: ::prost::alloc::string::String,
     #[prost(string, tag = "7")]
     pub next_hop: ::prost::alloc::string::String,
+    /// What sets its share apart, such as `canary`.
+    #[prost(string, repeated, tag = "8")]
+    pub traits: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TrafficRequest {}

@@ -5,13 +5,16 @@
 
 use std::cmp::Reverse;
 
-use crate::{ClusterSpec, NetworkAttachmentConfig, Node, ServiceSpec, constraint};
+use crate::{Affinity, ClusterSpec, NetworkAttachmentConfig, Node, ServiceSpec, constraint};
 
 /// The level of this release.
-pub const LEVEL: u32 = 2;
+pub const LEVEL: u32 = 3;
 
 /// The level from which a node's kernel answers reachability probes.
 const PROBES: u32 = 1;
+
+/// The level from which it takes part in the search for a client's task.
+const CLIENT_SEARCH: u32 = 3;
 
 /// An option that not every release knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +45,13 @@ impl Feature {
     const RATE_LIMIT: Self = Self { name: "a rate limit", level: 2 };
     /// Floating IPs.
     pub const ADDRESS: Self = Self { name: "a floating IP", level: 2 };
+    const PREFER: Self = Self { name: "--prefer", level: 3 };
+    const SLOW_START: Self = Self { name: "--slow-start", level: 3 };
+    const CANARY: Self = Self { name: "--canary", level: 3 };
+    const AFFINITY_TIMEOUT: Self = Self { name: "--affinity-timeout", level: 3 };
+    const UDP_FLOW: Self = Self { name: "--affinity udp-flow", level: 3 };
+    /// A node's weight.
+    pub const WEIGHT: Self = Self { name: "a node's weight", level: 3 };
 
     /// The newest feature that a service's spec begins to use, or uses differently.
     #[must_use]
@@ -69,7 +79,13 @@ impl Feature {
         let endpoint = spec.endpoint.as_ref();
         let container = spec.task.as_ref().and_then(|task| task.container.as_ref());
         let privileges = container.and_then(|container| container.privileges.as_ref());
+        let policy = spec.balancing();
         let features = [
+            (Self::PREFER, !policy.prefer.is_empty()),
+            (Self::SLOW_START, policy.slow_start_ns != 0),
+            (Self::CANARY, policy.canary != 0 || policy.canary_max_failures.is_some()),
+            (Self::AFFINITY_TIMEOUT, policy.affinity_timeout_ns != 0),
+            (Self::UDP_FLOW, endpoint.is_some_and(|it| it.affinity() == Affinity::UdpFlow)),
             (Self::DEVICES, container.is_some_and(|it| !it.devices.is_empty())),
             (Self::PRIVILEGES, privileges.is_some_and(|it| !it.is_default())),
             (Self::API_READ_ONLY, container.is_some_and(|it| it.api_read_only)),
@@ -107,6 +123,12 @@ impl Node {
     #[must_use]
     pub fn feature_level(&self) -> u32 {
         self.description.as_ref().map_or(0, |description| description.feature_level)
+    }
+
+    /// Whether the node's tasks can be asked if they have a client.
+    #[must_use]
+    pub fn keeps_clients(&self) -> bool {
+        self.feature_level() >= CLIENT_SEARCH
     }
 
     /// Whether other nodes can find out by probes if the node's host is up.

@@ -12,7 +12,7 @@ use crate::duration::{nanos, nanos_or_never};
 use crate::validate::client_network;
 use crate::{
     Affinity, Autoscale, ScaleTarget, Schedule, ScheduleOverlap, ServiceSpec, Words as _,
-    autoscale, deny_list, escape, rate, schedule,
+    autoscale, balancing, deny_list, escape, rate, schedule,
 };
 
 /// Names the stack of a service, container, network, secret, config or volume.
@@ -79,6 +79,41 @@ const LIMIT_CLIENT_RATE: Setting<u32> = Setting {
     set: |spec, rate| spec.endpoint.get_or_insert_default().client_rate_limit = rate,
 };
 
+const AFFINITY_TIMEOUT: Setting<u64> = Setting {
+    name: "affinity-timeout",
+    parse: balancing::affinity_timeout,
+    get: |spec| spec.balancing().affinity_timeout_ns,
+    set: |spec, value| spec.edit_balancing(|it| it.affinity_timeout_ns = value),
+};
+
+const PREFER: Setting<String> = Setting {
+    name: "prefer",
+    parse: balancing::prefer,
+    get: |spec| spec.balancing().prefer.clone(),
+    set: |spec, value| spec.edit_balancing(|it| it.prefer = value),
+};
+
+const SLOW_START: Setting<u64> = Setting {
+    name: "slow-start",
+    parse: balancing::slow_start,
+    get: |spec| spec.balancing().slow_start_ns,
+    set: |spec, value| spec.edit_balancing(|it| it.slow_start_ns = value),
+};
+
+const CANARY: Setting<u32> = Setting {
+    name: "canary",
+    parse: balancing::canary,
+    get: |spec| spec.balancing().canary,
+    set: |spec, value| spec.edit_balancing(|it| it.canary = value),
+};
+
+const CANARY_MAX_FAILURES: Setting<Option<u32>> = Setting {
+    name: "canary-max-failures",
+    parse: balancing::max_failures,
+    get: |spec| spec.balancing().canary_max_failures,
+    set: |spec, value| spec.edit_balancing(|it| it.canary_max_failures = value),
+};
+
 const RESCHEDULE_AFTER: Setting<Option<u64>> = Setting {
     name: "reschedule-after",
     parse: |text| nanos_or_never(text).map(Some),
@@ -136,12 +171,16 @@ const SCALE_DOWN_DELAY: Setting<Option<u64>> = Setting {
 };
 
 /// The names that follow `shoal.`.
-pub const NAMES: [&str; 13] = [
+pub const NAMES: [&str; 18] = [
     AFFINITY.name,
+    AFFINITY_TIMEOUT.name,
     ALLOW_FROM.name,
+    CANARY.name,
+    CANARY_MAX_FAILURES.name,
     DENY_FROM.name,
     LIMIT_CLIENT_RATE.name,
     LIMIT_RATE.name,
+    PREFER.name,
     REPLICAS_MAX.name,
     REPLICAS_MIN.name,
     RESCHEDULE_AFTER.name,
@@ -150,6 +189,7 @@ pub const NAMES: [&str; 13] = [
     SCHEDULE.name,
     SCHEDULE_TIMEZONE.name,
     SCHEDULE_OVERLAP.name,
+    SLOW_START.name,
 ];
 
 /// Sets the options of a new or changed spec from its labels.
@@ -164,6 +204,11 @@ pub fn apply(spec: &mut ServiceSpec, stored: Option<&ServiceSpec>) -> Result<(),
     DENY_FROM.apply(spec, stored)?;
     LIMIT_RATE.apply(spec, stored)?;
     LIMIT_CLIENT_RATE.apply(spec, stored)?;
+    AFFINITY_TIMEOUT.apply(spec, stored)?;
+    PREFER.apply(spec, stored)?;
+    SLOW_START.apply(spec, stored)?;
+    CANARY.apply(spec, stored)?;
+    CANARY_MAX_FAILURES.apply(spec, stored)?;
     bind_ports(spec, stored)?;
     RESCHEDULE_AFTER.apply(spec, stored)?;
     apply_schedule(spec, stored)?;
@@ -225,12 +270,12 @@ fn apply_schedule(
     Ok(())
 }
 
-/// Reads `client-ip` or `none`.
+/// Reads `client-ip`, `udp-flow` or `none`.
 ///
 /// # Errors
 /// Another word.
 pub fn affinity(word: &str) -> Result<Affinity, String> {
-    Affinity::from_word(word).ok_or_else(|| "use client-ip or none".to_owned())
+    Affinity::from_word(word).ok_or_else(|| "use client-ip, udp-flow or none".to_owned())
 }
 
 /// An empty list is refused: a variable that is not set must not open a port to everybody.

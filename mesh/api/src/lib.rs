@@ -6,6 +6,7 @@
 
 pub mod address;
 pub mod autoscale;
+pub mod balancing;
 mod cluster;
 pub mod constraint;
 pub mod defaults;

@@ -88,6 +88,9 @@ pub enum Invalid {
     /// The autoscaling policy is refused.
     #[error(transparent)]
     Autoscale(#[from] crate::autoscale::InvalidAutoscale),
+    /// The load-balancing policy is refused.
+    #[error(transparent)]
+    Balancing(#[from] crate::balancing::InvalidBalancing),
     /// A floating IP is refused.
     #[error(transparent)]
     Address(#[from] crate::address::InvalidAddress),
@@ -225,6 +228,7 @@ pub fn service_spec(spec: &ServiceSpec) -> Result<(), Invalid> {
     mode(spec)?;
     crate::schedule::check(spec)?;
     crate::autoscale::check(spec)?;
+    crate::balancing::check(spec)?;
     spec.update.as_ref().map_or(Ok(()), task::update)?;
     spec.rollback.as_ref().map_or(Ok(()), task::update)?;
     Ok(spec.endpoint.as_ref().map_or(Ok(()), endpoint::check)?)

@@ -41,7 +41,7 @@ macro_rules! words {
 }
 
 words! {
-    Affinity "affinity" { None = "none", ClientIp = "client-ip" }
+    Affinity "affinity" { None = "none", ClientIp = "client-ip", UdpFlow = "udp-flow" }
     Announce "announce mode" { Arp = "arp", Route = "route", None = "none" }
     AppArmorMode "AppArmor mode" { Default = "default", Disabled = "disabled" }
     BindPropagation "bind propagation" {

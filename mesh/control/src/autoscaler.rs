@@ -7,7 +7,7 @@
 //!   node.
 //! * Down to the highest need within the scale-down delay. A missing report counts as a need for
 //!   all present tasks, and a new leader first watches for the whole delay.
-//! * Not at all during an update.
+//! * Not at all during an update, unless that waits as a canary.
 //!
 //! Reports stay in this role's memory. Only a decision is written, with its figures.
 //!
@@ -169,8 +169,10 @@ impl Scaled {
         let needs: Vec<Need> = policy.targets.iter().map(need_of).collect();
         self.loads.values_mut().for_each(|load| load.is_used = true);
 
-        let is_updating =
-            service.update_status.as_ref().is_some_and(|it| it.state().is_unfinished());
+        let is_updating = service
+            .update_status
+            .as_ref()
+            .is_some_and(|it| it.state().is_unfinished() && it.stable_version == 0);
         let highest = needs.iter().max_by_key(|need| need.replicas)?;
         let needed = policy.bound(match needs.iter().any(|need| need.is_partial) {
             _ if is_updating => replicas,

@@ -338,6 +338,7 @@ impl Control {
                 return step.log.extend(dispatcher.restarts(draft, &session_id, &caller));
             }
             Input::Usage { caller, samples } => {
+                step.log.extend(self.roles.canaries.heard(draft, &caller, &samples));
                 return self.roles.autoscaler_mut().heard(draft, &caller, samples);
             }
             Input::Reachable { node_ids } => {

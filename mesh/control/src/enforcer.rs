@@ -250,6 +250,8 @@ impl DesiredPlacement {
         let any = placement.constraints.is_empty() && placement.platforms.is_empty();
         let update = service.update_status.as_ref().map(shoal_api::UpdateStatus::state);
         let update = match update {
+            // It replaces no task, and has the stable version's constraints.
+            _ if service.stable_version().is_some() => UpdatePhase::NoUpdate,
             Some(UpdateState::Updating | UpdateState::RollbackStarted) => UpdatePhase::Updating,
             Some(UpdateState::Paused | UpdateState::RollbackPaused) => UpdatePhase::Paused,
             _ => UpdatePhase::NoUpdate,

@@ -1,5 +1,6 @@
 //! Feature gates: refuses options that some node's release does not know.
 
+use shoal_api::balancing::{DEFAULT_WEIGHT, weight_of};
 use shoal_api::features::{self, Feature};
 use shoal_api::write::Write;
 use shoal_api::{JoinRequest, Node, ServiceSpec, labels};
@@ -31,6 +32,11 @@ pub fn check_features(
             let new = write.request.as_ref().and_then(|request| request.spec.as_ref());
             old.zip(new).and_then(|(old, new)| Feature::of_cluster(old, new))
         }
+        Write::UpdateNode(request) => {
+            let old = store.node(&request.node_id).map(|node| node.weight());
+            let new = request.spec.as_ref().map(|spec| weight_of(&spec.labels));
+            (new != old && new != Some(DEFAULT_WEIGHT)).then_some(Feature::WEIGHT)
+        }
         Write::CreateAddress(_) => Some(Feature::ADDRESS),
         Write::UpdateDenyList(request) if !request.add.is_empty() => Some(Feature::DENY_FROM),
         _ => None,
@@ -52,6 +58,7 @@ pub(crate) fn check_joining(store: &Store, request: &JoinRequest) -> Result<(), 
     let mut used = specs
         .flat_map(Feature::used_by)
         .chain(store.addresses().next().map(|_| Feature::ADDRESS))
+        .chain(store.nodes().find(|it| it.weight() != DEFAULT_WEIGHT).map(|_| Feature::WEIGHT))
         .chain(store.deny_lists().next().map(|_| Feature::DENY_FROM));
     match used.find(|feature| feature.level > known.max(1)) {
         Some(feature) => Err(Refusal::OldJoiningNode { feature: feature.name }),

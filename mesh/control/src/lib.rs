@@ -31,6 +31,7 @@ mod assignments;
 mod attached;
 mod autoscaler;
 mod bootstrap;
+mod canary;
 mod certificate_policy;
 mod clock;
 mod cluster;

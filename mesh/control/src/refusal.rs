@@ -399,6 +399,15 @@ pub enum Refusal {
     /// The service's tasks cannot be moved now, or at all.
     #[error("cannot rebalance service {service}: {why}")]
     NoRebalance { service: String, why: &'static str },
+    /// The update cannot wait beside the stable version.
+    #[error("cannot update service {service} as a canary: {why}, or use --canary none")]
+    CanaryImpossible { service: String, why: &'static str },
+    /// There is nothing to promote.
+    #[error(
+        "service {service} has no canary: `shoal service update --canary 5%` starts one if \
+         it changes the tasks"
+    )]
+    NoCanary { service: String },
     /// The node sent no heartbeat for too long.
     #[error("session {session_id} expired: no heartbeat for {silent_ms} ms")]
     Expired {
@@ -458,6 +467,8 @@ impl Refusal {
             | Self::TooMany { .. }
             | Self::HealthPortTaken { .. }
             | Self::NoRebalance { .. }
+            | Self::NoCanary { .. }
+            | Self::CanaryImpossible { .. }
             | Self::Left { .. }
             | Self::LastManager
             | Self::LastManagerLeaves

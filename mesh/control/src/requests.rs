@@ -12,7 +12,9 @@ use crate::draft::Draft;
 use crate::features::check_features;
 use crate::membership::{self, Reachable};
 use crate::refusal::Refusal;
-use crate::{addresses, attached, cluster, deny_list, networks, rebalance, secrets, services};
+use crate::{
+    addresses, attached, canary, cluster, deny_list, networks, rebalance, secrets, services,
+};
 
 /// Stages one write. Whether the caller may ask for it was checked before.
 ///
@@ -27,6 +29,7 @@ pub(crate) fn write(
     check_features(draft, &write, |_| true)?;
     match write {
         write::Write::UpdateService(it) if it.rebalance => rebalance::begin(draft, &it),
+        write::Write::UpdateService(it) if it.promote => canary::promote(draft, &it),
         write::Write::CreateService(request) => services::create(draft, ids, request),
         write::Write::UpdateService(request) => services::update(draft, request),
         write::Write::RemoveService(request) => services::remove(draft, &request),

@@ -9,6 +9,7 @@ use shoal_api::time::Timestamp;
 
 use crate::allocator::Allocator;
 use crate::autoscaler::Autoscaler;
+use crate::canary::CanaryWatch;
 use crate::dispatcher::Dispatcher;
 use crate::draft::Draft;
 use crate::enforcer::Enforcer;
@@ -30,6 +31,8 @@ pub(crate) struct Roles {
     dispatcher: Seat<Dispatcher>,
     /// Sets replicas before the orchestrators read them.
     autoscaler: Seat<Autoscaler>,
+    /// Acts only on the nodes' samples, so it has no turns.
+    pub(crate) canaries: CanaryWatch,
     /// The others, in the order of their turns.
     others: Vec<Box<Seat<dyn Role>>>,
 }
@@ -39,6 +42,7 @@ impl Roles {
         Self {
             dispatcher: Seat::new(dispatcher),
             autoscaler: Seat::new(Autoscaler::default()),
+            canaries: CanaryWatch::default(),
             others: vec![
                 // Marks tasks whose node no longer fits, and the orchestrators replace them.
                 seat(Enforcer::default()),

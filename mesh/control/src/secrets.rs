@@ -66,9 +66,11 @@ pub(crate) fn remove(
     // Users do not see services that are being removed.
     let services = draft.services().filter(|service| !service.pending_delete);
     let users = services.filter(|service| {
-        service.spec.as_ref().is_some_and(|spec| {
-            files(spec).any(|(of, reference)| (of, &reference.id) == (kind, &id))
-        })
+        service
+            .spec
+            .iter()
+            .chain(service.stable_spec())
+            .any(|spec| files(spec).any(|(of, reference)| (of, &reference.id) == (kind, &id)))
     });
     let services: Vec<String> = users.map(|service| service.name().to_owned()).collect();
     if !services.is_empty() {

@@ -6,6 +6,8 @@
 //!
 //! Source: `SwarmKit`, manager/controlapi/service.go.
 
+use std::collections::BTreeSet;
+
 use shoal_api::id::IdSource;
 use shoal_api::validate::Invalid;
 use shoal_api::{
@@ -97,11 +99,6 @@ pub(crate) fn update(
     if service.version() != request.version || written {
         return Err(Refusal::OutOfSequence);
     }
-    networks::needs_ingress_network(draft, &spec)?;
-    secrets::are_there(draft, &spec)?;
-    let ports = ports::choose(draft, &service.id, spec.ports(), &service.ports)?;
-    let virtual_ips = networks::renew(draft, &spec, &service.virtual_ips)?;
-    let ports = ports.take_over(draft, &service.id);
     let old = service.spec.clone().unwrap_or_default();
     let stands = stands_for(&old, &spec);
     let id = service.id.clone();
@@ -109,10 +106,17 @@ pub(crate) fn update(
     let is_aside = !request.rollback
         && service.update_status.as_ref().is_some_and(|it| it.state().is_unfinished())
         && changes_only_autoscaling(&old, &spec);
-    let (update_status, previous_spec) = match is_aside {
-        true => (service.update_status.clone(), service.previous_spec.clone()),
-        false => (update_status(draft, &service, &spec, request.rollback), Some(old)),
+    let status = update_status(draft, &service, &spec, request.rollback);
+    let (update_status, previous_spec) = match (is_aside, request.rollback) {
+        (true, _) => (service.update_status.clone(), service.previous_spec.clone()),
+        (_, true) => (status, Some(old)),
+        _ => beside_canary(&service, &spec, status)?,
     };
+    networks::needs_ingress_network(draft, &spec)?;
+    secrets::are_there(draft, &spec)?;
+    let ports = ports::choose(draft, &service.id, spec.ports(), &service.ports)?;
+    let virtual_ips = networks::renew(draft, &spec, &service.virtual_ips)?;
+    let ports = ports.take_over(draft, &service.id);
     draft.put(Service {
         spec_version: if stands { service.spec_version } else { service.spec_version + 1 },
         update_status,
@@ -124,6 +128,63 @@ pub(crate) fn update(
         ..service
     });
     Ok(WriteAnswer::Service(id))
+}
+
+/// A service's update status and previous spec once it has a new spec, other than by a rollback.
+///
+/// * `status` - as it would be without canaries.
+fn beside_canary(
+    service: &Service,
+    spec: &ServiceSpec,
+    status: Option<UpdateStatus>,
+) -> Result<(Option<UpdateStatus>, Option<ServiceSpec>), Refusal> {
+    let old = service.spec.clone().unwrap_or_default();
+    let stable = service.stable_spec().unwrap_or(&old);
+    if stands_for(stable, spec) {
+        return Ok((status, Some(old)));
+    }
+    let waits = spec.balancing().canary != 0;
+    if let Some(why) = canary_obstacle(service, stable, spec).filter(|_| waits) {
+        return Err(Refusal::CanaryImpossible { service: spec.name.clone(), why });
+    }
+    let status = match service.stable_version() {
+        Some(_) if waits && stands_for(&old, spec) => service.update_status.clone(),
+        version if waits => status.map(|status| UpdateStatus {
+            stable_version: version.unwrap_or(service.spec_version),
+            message: "canary update: promote it or roll it back".into(),
+            ..status
+        }),
+        _ => status,
+    };
+    // Whatever is changed beside a canary, a rollback leads to the stable spec, at today's scale.
+    let replicas = if service.stable_version().is_some() { spec.replicas } else { old.replicas };
+    Ok((status, Some(ServiceSpec { replicas, ..stable.clone() })))
+}
+
+/// Why a spec cannot be tried beside the stable one.
+fn canary_obstacle(
+    service: &Service,
+    stable: &ServiceSpec,
+    new: &ServiceSpec,
+) -> Option<&'static str> {
+    let is_mixed = service.update_status.as_ref().is_some_and(|status| {
+        matches!(status.state(), UpdateState::Updating | UpdateState::Paused)
+            && status.stable_version == 0
+            && !status.rebalances
+    });
+    let networks = |spec: &ServiceSpec| -> BTreeSet<String> {
+        spec.networks().iter().map(|network| network.target.clone()).collect()
+    };
+    if is_mixed {
+        Some("its last update is not complete, so no version is stable: roll that back first")
+    } else if stable.ports() != new.ports()
+        || networks(stable) != networks(new)
+        || stable.constraints() != new.constraints()
+    {
+        Some("ports, networks and constraints apply to all tasks: change them in another update")
+    } else {
+        None
+    }
 }
 
 fn changes_only_autoscaling(old: &ServiceSpec, new: &ServiceSpec) -> bool {

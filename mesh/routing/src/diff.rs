@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 use shoal_datapath::abi::{
     Address, Backend, BoundKey, Client, Frontend, HAS_BOUND, LEFT_TO_HOST, Limit, Peer, PeerKey,
-    Slot,
+    Slot, ring_key,
 };
 
 use crate::plan::{Plan, is_same};
@@ -41,10 +41,10 @@ pub enum Step {
     PutBackend(u32, Backend),
     /// Removes a backend.
     DropBackend(u32),
-    /// Adds or replaces a service's ring.
-    PutRing(u16, Arc<Vec<Slot>>),
-    /// Removes a service's ring.
-    DropRing(u16),
+    /// Adds or replaces a ring, by its [`ring_key`].
+    PutRing(u32, Arc<Vec<Slot>>),
+    /// Removes a ring.
+    DropRing(u32),
     /// Allows clients to use a restricted service, by a prefix of so many bits.
     Allow(u32, Client),
     /// Removes such a prefix.
@@ -89,9 +89,12 @@ enum Passage {
 pub fn diff(held: &Plan, want: &Plan) -> Vec<Step> {
     let mut steps = Vec::new();
     let unready = Unready::of(held, want);
-    let passages: BTreeMap<u16, Passage> =
+    let passages: BTreeMap<u32, Passage> =
         want.rings.iter().map(|(service, ring)| (*service, unready.passage(ring))).collect();
-    let dark = |service: u16| matches!(passages.get(&service), Some(Passage::Dark));
+    let dark = |service: u16| {
+        let passage = |is_local| passages.get(&ring_key(service, is_local));
+        matches!([false, true].map(passage), [Some(Passage::Dark), _] | [_, Some(Passage::Dark)])
+    };
     // The node's own number distinguishes local backends from remote ones, so it changes only while
     // there are no frontends.
     let all_dark = held.node != want.node;

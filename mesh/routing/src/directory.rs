@@ -7,7 +7,10 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-use shoal_api::{Affinity, Protocol, RouteBackend, RouteNode, RouteService, single_ports};
+use shoal_api::balancing::{DEFAULT_WEIGHT, SLOW_START_STEPS, weight_of};
+use shoal_api::{
+    Affinity, EndpointSpec, Protocol, RouteBackend, RouteNode, RouteService, single_ports,
+};
 use shoal_datapath::abi::Mac;
 use shoal_datapath::hash;
 
@@ -26,6 +29,8 @@ pub struct Task {
     pub service: String,
     /// The service's number on the ingress network. 0 on other networks.
     pub service_number: u16,
+    /// What sets its share of the ring apart, such as `canary`.
+    pub traits: Vec<String>,
 }
 
 #[derive(Clone, Debug)]
@@ -34,6 +39,7 @@ struct Service {
     by_client_address: bool,
     /// Keys of the frontends that use its ring.
     frontends: Vec<u32>,
+    options: BTreeMap<String, String>,
 }
 
 /// Names by number, MAC address and address.
@@ -45,7 +51,7 @@ pub struct Directory {
     nodes: BTreeMap<u16, String>,
     addresses: BTreeMap<IpAddr, u16>,
     /// Number of slots in each service's ring.
-    rings: BTreeMap<u16, usize>,
+    rings: BTreeMap<u32, usize>,
 }
 
 impl Directory {
@@ -53,7 +59,7 @@ impl Directory {
         nodes: &BTreeMap<u32, RouteNode>,
         services: &BTreeMap<u32, RouteService>,
         backends: &BTreeMap<u32, RouteBackend>,
-        rings: BTreeMap<u16, usize>,
+        rings: BTreeMap<u32, usize>,
     ) -> Self {
         let mut directory = Self { rings, ..Self::default() };
         for (number, node) in numbered(nodes) {
@@ -73,6 +79,7 @@ impl Directory {
                 name: service.name.clone(),
                 by_client_address: service.affinity() == Affinity::ClientIp,
                 frontends: frontends.collect(),
+                options: options(service),
             };
             directory.services.insert(number, service);
         }
@@ -80,7 +87,8 @@ impl Directory {
             let node_id = u16::try_from(backend.node).ok().and_then(|node| directory.node(node));
             let node_id = node_id.unwrap_or_default().to_owned();
             let task = task(backend, services.get(&backend.service), node_id);
-            directory.tasks.insert(number, task);
+            let traits = traits(backend, nodes.get(&backend.node));
+            directory.tasks.insert(number, Task { traits, ..task });
             if let Some(mac) = parse_mac(&backend.mac) {
                 directory.numbers.insert(mac, number);
             }
@@ -132,6 +140,12 @@ impl Directory {
         self.services.get(&number).map(|service| service.name.as_str())
     }
 
+    /// The load-balancing options of the service with this number, by the names of their flags.
+    #[must_use]
+    pub fn options(&self, number: u16) -> BTreeMap<String, String> {
+        self.services.get(&number).map(|service| service.options.clone()).unwrap_or_default()
+    }
+
     /// Numbers and names of the services that publish ports. Managers do not send others.
     pub fn services(&self) -> impl Iterator<Item = (u16, &str)> {
         self.services.iter().map(|(number, service)| (*number, service.name.as_str()))
@@ -153,13 +167,36 @@ impl Directory {
         }
         let port = if known.by_client_address { 0 } else { client.port() };
         let hash = hash::hash(&address_bytes(client.ip()), port, service);
-        Some(hash::slot(hash, *self.rings.get(&service)?))
+        Some(hash::slot(hash, *self.rings.get(&service.into())?))
     }
 }
 
 /// The items whose number fits in a table.
 fn numbered<T>(items: &BTreeMap<u32, T>) -> impl Iterator<Item = (u16, &T)> {
     items.iter().filter_map(|(number, item)| Some((u16::try_from(*number).ok()?, item)))
+}
+
+fn options(service: &RouteService) -> BTreeMap<String, String> {
+    let endpoint = EndpointSpec {
+        affinity: service.affinity,
+        allow_from: service.allow_from.clone(),
+        deny_from: service.deny_from.clone(),
+        rate_limit: service.rate_limit,
+        client_rate_limit: service.client_rate_limit,
+        ..EndpointSpec::default()
+    };
+    service.balancing.clone().unwrap_or_default().options(&endpoint)
+}
+
+fn traits(backend: &RouteBackend, node: Option<&RouteNode>) -> Vec<String> {
+    let weight = node.map(|node| weight_of(&node.labels)).filter(|it| *it != DEFAULT_WEIGHT);
+    let warmth = (backend.cold != 0).then(|| SLOW_START_STEPS.saturating_sub(backend.cold));
+    let traits = [
+        backend.canary.then(|| "canary".to_owned()),
+        warmth.map(|steps| format!("slow start {steps}/{SLOW_START_STEPS}")),
+        weight.map(|weight| format!("weight {weight}")),
+    ];
+    traits.into_iter().flatten().collect()
 }
 
 fn task(backend: &RouteBackend, service: Option<&RouteService>, node_id: String) -> Task {
@@ -169,7 +206,7 @@ fn task(backend: &RouteBackend, service: Option<&RouteService>, node_id: String)
         let name = backend.names.as_ref().map_or("", |names| names.task.as_str());
         let name = name.strip_suffix(&format!(".{id}")).unwrap_or(name).to_owned();
         let service = name.rsplit_once('.').map_or("", |(service, _)| service).to_owned();
-        return Task { name, id, node_id, service, service_number: 0 };
+        return Task { name, id, node_id, service, ..Task::default() };
     }
     let Some(service) = service else { return Task { id, node_id, ..Task::default() } };
     let place = (1..=service.places).contains(&backend.place);
@@ -180,6 +217,7 @@ fn task(backend: &RouteBackend, service: Option<&RouteService>, node_id: String)
         node_id,
         service: service.name.clone(),
         service_number: u16::try_from(service.number).unwrap_or_default(),
+        traits: Vec::new(),
     }
 }
 

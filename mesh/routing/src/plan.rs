@@ -41,18 +41,20 @@ use crate::floating::Floating;
 use crate::keys::{address_bytes, parse_mac};
 use crate::local_view::{LocalView, Reach, Unhealthy};
 use crate::names::Names;
-use crate::ring::{self, Member};
+use crate::ring::Member;
 
 mod floating;
 mod former;
 mod frontends;
 mod health;
 mod problem;
+mod rings;
 mod saved;
 mod screening;
 
 use former::Former;
 pub use problem::Problem;
+use rings::{Assigned, Ring};
 pub use screening::{Denied, Prefix};
 
 const _: () = assert!(
@@ -82,8 +84,9 @@ pub struct Plan {
     pub denied: Denied,
     /// Rate limits by service number.
     pub limits: BTreeMap<u16, Limit>,
-    /// By service number. Shared, because most rings stay the same from plan to plan.
-    pub rings: BTreeMap<u16, Arc<Vec<Slot>>>,
+    /// By [`ring_key`](shoal_datapath::abi::ring_key). Shared, because most rings stay the same
+    /// from plan to plan.
+    pub rings: BTreeMap<u32, Arc<Vec<Slot>>>,
     /// By backend number.
     pub backends: BTreeMap<u32, Backend>,
     /// Data-path address by node number.
@@ -122,21 +125,15 @@ pub struct State {
     names: Names,
     former: Former,
     /// The last plan's rings.
-    rings: BTreeMap<u16, Ring>,
+    rings: BTreeMap<u32, Ring>,
     /// The last plan's backends, which the numbers in its rings refer to.
     named: BTreeMap<u32, Backend>,
     problems: Vec<Problem>,
     local_view: LocalView,
+    /// By service id.
+    local_budgets: BTreeMap<String, u32>,
     /// Why the last plan has no health endpoint.
     unhealthy: Option<Unhealthy>,
-}
-
-/// A ring, and what it was computed from.
-#[derive(Debug)]
-struct Ring {
-    places: u64,
-    members: Vec<Member>,
-    slots: Arc<Vec<Slot>>,
 }
 
 fn parse_address(text: &str) -> Option<Address> {
@@ -165,7 +162,7 @@ fn peer_key(backend: &RouteBackend) -> Option<PeerKey> {
 /// Whether both are the same task. Managers of an older release leave out the IPv6 address, so
 /// during an upgrade the address may come and go without any other change.
 pub(crate) fn is_same(one: &Backend, other: &Backend) -> bool {
-    let own = |backend: &Backend| Backend { address: Address::default(), ..*backend };
+    let own = |backend: &Backend| Backend { address: Address::default(), affinity: 0, ..*backend };
     own(one) == own(other) && one.address[12..] == other.address[12..]
 }
 
@@ -221,7 +218,7 @@ impl State {
     /// nothing.
     pub fn recall(&mut self, held: &Plan) {
         if self.rings.is_empty() && self.named.is_empty() {
-            let unknown = |slots| Ring { places: 0, members: Vec::new(), slots: Arc::clone(slots) };
+            let unknown = |slots| Ring::found(Arc::clone(slots));
             self.rings =
                 held.rings.iter().map(|(number, slots)| (*number, unknown(slots))).collect();
             self.named = held.backends.clone();
@@ -306,6 +303,7 @@ impl State {
         }
         let mut plan = Plan { index: self.index, node, nodes, backends, ..Plan::default() };
         plan.denied = self.denied.clone();
+        self.plan_affinity(&mut plan, &members);
         if node != 0 {
             self.plan_frontends(&mut plan, &members);
             let mut serves_all = true;
@@ -408,7 +406,7 @@ impl State {
             };
             // A service with an invalid number gets no frontends, and `plan_frontends` reports it.
             let service = u16::try_from(backend.service).unwrap_or_default();
-            backends.insert(*number, Backend { address, mac, node, service });
+            backends.insert(*number, Backend { address, mac, node, service, affinity: 0 });
             let state = backend.state();
             if state != BackendState::Starting || backend.keeps_place {
                 let member =
@@ -431,7 +429,7 @@ impl State {
             };
             let ring = planned.service;
             let drains =
-                backend.state() == BackendState::Draining && plan.rings.contains_key(&ring);
+                backend.state() == BackendState::Draining && plan.rings.contains_key(&ring.into());
             let state = if drains { Peer::DRAINING } else { 0 };
             plan.peers.entry(key).or_insert(Peer { backend: *number, ring, state });
         }
@@ -454,51 +452,14 @@ impl State {
                 continue;
             };
             let Some(members) = members.get(number) else { continue };
-            let slots = self.ring(ring, members, virtual_ip.places, &plan.backends);
-            plan.rings.insert(ring, slots);
+            let RouteVirtualIp { service_id, places, balancing, .. } = virtual_ip;
+            let (places, balancing) = (*places, balancing.as_ref());
+            let assigned = Assigned { number: ring, service_id, places, balancing, members };
+            self.plan_overlay_ring(plan, assigned);
             let key = PeerKey { address, vni: virtual_ip.vni, pad: 0 };
             plan.peers.insert(key, Peer { ring, ..Peer::default() });
         }
         self.virtual_ips = virtual_ips;
-    }
-
-    /// Returns the service's ring. Computes it only if its members have changed since the last
-    /// plan.
-    fn ring(
-        &mut self,
-        service: u16,
-        members: &[Member],
-        places: u64,
-        backends: &BTreeMap<u32, Backend>,
-    ) -> Arc<Vec<Slot>> {
-        // Limits the work if an assignment contains a wrong number.
-        let places = places.min(BACKENDS_MAX.into());
-        let mut members = members.to_vec();
-        ring::activate_last_resort(&mut members);
-        // Backend numbers are reused. A number that belongs to another task now did not own any
-        // slots before.
-        let numbers = members.iter().map(|member| member.number);
-        let others: BTreeSet<u32> = numbers
-            .filter(|number| {
-                let before = self.named.get(number);
-                before.is_some_and(|before| {
-                    !backends.get(number).is_some_and(|now| is_same(before, now))
-                })
-            })
-            .collect();
-        let mut before = None;
-        if let Some(held) = self.rings.get(&service) {
-            if held.places == places && held.members == members && others.is_empty() {
-                return Arc::clone(&held.slots);
-            }
-            before = Some(without(&held.slots, &others));
-        }
-        // The only seed is the service's number, so that all nodes compute the same ring, but two
-        // services with the same backends have different ones.
-        let before = before.as_ref().map(|ring| ring.as_slice());
-        let slots = Arc::new(ring::next(before, &members, places, ring::mix(u64::from(service))));
-        self.rings.insert(service, Ring { places, members, slots: Arc::clone(&slots) });
-        slots
     }
 }
 
@@ -506,17 +467,6 @@ impl State {
 /// nothing, the backend gets a value of its own, which differs from all slot numbers.
 fn place(given: u64, number: u32) -> u64 {
     if given == 0 { u64::MAX - u64::from(number) } else { given }
-}
-
-/// The ring without these backend numbers.
-fn without(ring: &Arc<Vec<Slot>>, others: &BTreeSet<u32>) -> Arc<Vec<Slot>> {
-    if others.is_empty() {
-        return Arc::clone(ring);
-    }
-    let known = |number: u32| if others.contains(&number) { 0 } else { number };
-    let slots =
-        ring.iter().map(|slot| Slot::new(known(slot.backend()), slot.previous_owners().map(known)));
-    Arc::new(slots.collect())
 }
 
 fn put<T: Clone>(table: &mut BTreeMap<u32, T>, number: u32, item: &T, remove: bool) {

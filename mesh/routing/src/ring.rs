@@ -11,6 +11,8 @@
 //! history, and it outlives the daemon. A node that has just joined knows only the draining
 //! backends as previous owners.
 //!
+//! A service's [`Policy`] moves slots on from there.
+//!
 //! A ring has one of two sizes, which depends on the number of places only. In the larger one, each
 //! slot of the smaller one is divided into parts, and the places get them in the same order. So
 //! most owners stay when a service crosses the limit.
@@ -25,11 +27,14 @@ mod age;
 mod fallbacks;
 mod hash;
 mod maglev;
+mod policy;
 mod shares;
 
 pub use age::is_later;
 use fallbacks::Fallbacks;
 pub use hash::mix;
+pub use policy::Policy;
+use policy::Rules;
 
 /// Maximum number of places in a small ring. Up to here, the shares of the places differ by less
 /// than 0.5 %. Most services never have more replicas, so few cross the limit.
@@ -57,16 +62,27 @@ pub struct Member {
 /// * `members` - the service's backends, in any order. Each number occurs once.
 /// * `seed` - differs between services, but not between nodes.
 ///
-/// If all places have an active backend, the owners depend only on members, places and seed: each
-/// owns `floor(M/N)` or `ceil(M/N)` slots. A place without one, for example while its task is
-/// replaced, keeps its slots: [fallbacks](Fallbacks) serve them, and no other slot moves. If there
-/// is no active backend, all slots are zero.
+/// If all places have an active backend, the owners depend only on members, places, policy and
+/// seed. By default each owns `floor(M/N)` or `ceil(M/N)` slots. A place without one, for example
+/// while its task is replaced, keeps its slots: [fallbacks](Fallbacks) serve them, and no other
+/// slot moves. If there is no active backend, all slots are zero.
 ///
 /// The previous owners of a slot are named newest first, followed by the draining backend of its
 /// place.
 #[must_use]
-pub fn next(before: Option<&[Slot]>, members: &[Member], places: u64, seed: u64) -> Vec<Slot> {
-    let active = holders(members, Active);
+pub fn next(
+    before: Option<&[Slot]>,
+    members: &[Member],
+    places: u64,
+    policy: &Policy,
+    seed: u64,
+) -> Vec<Slot> {
+    let (mut canaries, mut stable): (Vec<Member>, Vec<Member>) =
+        members.iter().partition(|member| policy.canaries.contains(&member.number));
+    if stable.iter().all(|member| member.state != Active) {
+        stable.append(&mut canaries);
+    }
+    let (active, canaries) = (holders(&stable, Active), holders(&canaries, Active));
     if active.is_empty() {
         return vec![Slot::default(); RING_SIZE];
     }
@@ -88,19 +104,30 @@ pub fn next(before: Option<&[Slot]>, members: &[Member], places: u64, seed: u64)
         }
     };
     let fallbacks = Fallbacks::of(&places, &active, seed);
+    let of_place = |place| [active.get(place).copied(), draining.get(place).copied()];
+    let held: Vec<_> = places.iter().map(of_place).collect();
+    let serving = stable.iter().filter(|member| member.state == Active);
+    let serving: BTreeSet<u32> = serving.map(|member| member.number).collect();
+    let rules = Rules::of(policy, &ring, &held, &serving, seed);
+    let canary_slots = rules.canary_slots(|place| canaries.get(&places[place]).copied());
     let before = before.unwrap_or_default();
     let slot = |index: usize| {
-        let place = places[ring[index]];
-        let predecessor = draining.get(&place).copied();
+        let (place, stand_in) = rules.places(index);
+        let [holder, predecessor] = held[place];
         let before = &before[same_hashes(index, ring.len(), before.len())];
         let owners = before.iter().map(|slot| slot.backend());
         let former = owners.chain(before.iter().flat_map(|slot| slot.previous_owners()));
         let former = former.filter(|number| known.contains(number));
-        let backend = active.get(&place).copied().unwrap_or_else(|| {
+        let common = holder.or_else(|| held[stand_in?][0]).unwrap_or_else(|| {
             // The predecessor will have gone when its replacement needs the room.
             let others = former.clone().filter(|number| Some(*number) != predecessor);
             fallbacks.serving(index, ring[index], others)
         });
+        let canary = canary_slots.get(&index).copied().filter(|it| rules.is_warm_for(index, *it));
+        let due = canary.unwrap_or_else(|| rules.nearer(index, common));
+        // During a slow start, a slot stays with the task that has it.
+        let stays = |present: &u32| !rules.is_warm_for(index, due) && serving.contains(present);
+        let backend = before.first().map(|slot| slot.backend()).filter(stays).unwrap_or(due);
         let former = former.filter(|number| *number != backend);
         Slot::new(backend, previous_owners(former, predecessor))
     };

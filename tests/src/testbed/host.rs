@@ -1,6 +1,6 @@
 //! Runs a case on the library: a packet in a vector, tables in collections.
 
-use std::cell::{OnceCell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -9,6 +9,7 @@ use shoal_datapath::abi::{
     Mark, Node, OVERHEAD, Peer, PeerKey, Rejection, Request, Slot, SnatEntry, SnatFlow, SnatKey,
     Stage, Uplink,
 };
+use shoal_datapath::affinity::visit;
 use shoal_datapath::connection::{Transition, observe};
 use shoal_datapath::ip::{Family, mapped, unmapped};
 use shoal_datapath::protocol::Protocol;
@@ -21,7 +22,7 @@ use shoal_datapath::{
 };
 
 use super::world::{INTERFACE, NOW, World};
-use super::{Case, Context, Hook, Outcome, connections, rates};
+use super::{Case, Context, Hook, Outcome, clients, connections, rates};
 
 /// Runs a case.
 pub fn run(case: &Case) -> Outcome {
@@ -32,6 +33,7 @@ pub fn run(case: &Case) -> Outcome {
         verdict = match stage {
             Stage::Answer => shoal_datapath::answer_tc(&mut packet, &tables),
             Stage::Begin => shoal_datapath::begin_tc(&mut packet, &tables),
+            Stage::Affinity => shoal_datapath::affinity_tc(&mut packet, &tables),
             Stage::Egress => shoal_datapath::egress_tc(&mut packet, &tables),
             Stage::Reject => shoal_datapath::reject_tc(&mut packet, &tables),
             Stage::Direct => shoal_datapath::direct_tc(&mut packet, &tables),
@@ -70,6 +72,7 @@ pub fn run(case: &Case) -> Outcome {
         probes: tables.probes.into_inner(),
         observed: tables.connections.observed(),
         charged: tables.rates.charged(&case.world),
+        kept: tables.clients.kept(&case.world),
     }
 }
 
@@ -299,7 +302,8 @@ impl Skb for Buffer {
 
 /// What an array holds where nothing was written.
 const NO_FRONTEND: Frontend = Frontend { service: 0, target_port: 0, backend: 0, flags: 0 };
-const NO_BACKEND: Backend = Backend { address: [0; 16], mac: [0; 6], node: 0, service: 0 };
+const NO_BACKEND: Backend =
+    Backend { address: [0; 16], mac: [0; 6], node: 0, service: 0, affinity: 0 };
 const NO_NODE: Node = Node {
     address: [0; 16],
     next_hop: [0; 6],
@@ -322,11 +326,12 @@ struct Memory<'w> {
     snat: RefCell<BTreeMap<SnatKey, &'static SnatEntry>>,
     snat_ports: RefCell<BTreeMap<SnatFlow, u16>>,
     marks: RefCell<BTreeSet<(Mark, u16)>>,
-    handover: OnceCell<Request>,
+    handover: Cell<Option<&'static Request>>,
     rejection: OnceCell<Rejection>,
     probes: RefCell<BTreeMap<u16, u64>>,
     connections: connections::Memory,
     rates: rates::Memory,
+    clients: clients::Memory,
     reasons: RefCell<BTreeMap<Reason, Counter>>,
     services: RefCell<BTreeMap<u16, Counter>>,
 }
@@ -343,11 +348,12 @@ impl<'w> Memory<'w> {
             snat: RefCell::new(snat.collect()),
             snat_ports: RefCell::new(world.snat_ports.clone()),
             marks: RefCell::new(world.marks.clone()),
-            handover: OnceCell::new(),
+            handover: Cell::new(None),
             rejection: OnceCell::new(),
             probes: RefCell::default(),
             connections: connections::Memory::new(world.watched),
             rates: rates::Memory::new(world),
+            clients: clients::Memory::new(world),
             reasons: RefCell::default(),
             services: RefCell::default(),
         }
@@ -407,8 +413,8 @@ impl Tables for Memory<'_> {
         self.world.uplinks.get(&interface)
     }
 
-    fn slot(&self, service: u16, hash: u32) -> Option<Slot> {
-        self.world.rings.get(&service).map(|ring| ring[hash::slot(hash, ring.len())])
+    fn slot(&self, key: u32, hash: u32) -> Option<Slot> {
+        self.world.all_rings().get(&key).map(|ring| ring[hash::slot(hash, ring.len())])
     }
 
     fn backend(&self, number: u32) -> Option<&Backend> {
@@ -549,6 +555,10 @@ impl Tables for Memory<'_> {
         }
     }
 
+    fn visit(&self, key: &FlowKey, minutes: u16, admits: bool) -> bool {
+        visit(&self.clients, key, (NOW, minutes), admits)
+    }
+
     fn ports(&self, key: &FragmentKey) -> Option<u32> {
         self.fragments.borrow().get(key).copied()
     }
@@ -559,7 +569,7 @@ impl Tables for Memory<'_> {
     }
 
     fn hand_over(&self, request: &Request) {
-        self.handover.set(*request).expect("a packet is handed over once");
+        self.handover.set(Some(leak(*request)));
     }
 
     fn handover(&self) -> Option<&Request> {

@@ -276,6 +276,7 @@ impl Loaded {
         self.fill_hash(maps::BOUND, world.bound.iter().map(|(at, it)| (key(*at), *it)))?;
         self.fill_hash(maps::LIMITS, wide(&world.limits).into_iter())?;
         super::rates::fill_cells(&mut self.ebpf, world)?;
+        super::clients::fill(&mut self.ebpf, world)?;
         self.fill_rings::<RING_SIZE>(maps::RINGS, &old, world)?;
         self.fill_rings::<BIG_RING_SIZE>(maps::BIG_RINGS, &old, world)?;
         let reasons = Reason::ALL.iter().map(|reason| reason.index());
@@ -308,12 +309,13 @@ impl Loaded {
     ) -> Result<()> {
         let map = self.ebpf.map_mut(name).context("no rings")?;
         let mut rings: ArrayOfMaps<_, Array<MapData, Ring<SIZE>>> = ArrayOfMaps::try_from(map)?;
-        for (service, slots) in &world.rings {
-            if slots.len() == SIZE && old.rings.get(service) != Some(slots) {
+        let held = old.all_rings();
+        for (key, slots) in world.all_rings() {
+            if slots.len() == SIZE && held.get(&key) != Some(&slots) {
                 let ring = Ring::of(slots).context("a ring has a fixed size")?;
                 let mut inner = Array::<MapData, Ring<SIZE>>::create(1, 0)?;
                 inner.set(0, ring, 0)?;
-                rings.set(u32::from(*service), &inner, 0)?;
+                rings.set(key, &inner, 0)?;
             }
         }
         let stays = |(service, slots): &(&u16, &Vec<Slot>)| {
@@ -436,6 +438,7 @@ impl Loaded {
             marks: self.take_marks(case)?,
             probes: self.take_probes(case)?,
             charged: super::rates::read(&self.ebpf, &case.world)?,
+            kept: super::clients::read(&self.ebpf, &case.world)?,
             observed: case
                 .world
                 .watched
@@ -495,8 +498,12 @@ impl Loaded {
 /// The stages that a hook calls in tests. Only those are loaded: an emulated verifier is slow.
 pub const fn stages_of(hook: Hook) -> &'static [Stage] {
     match hook {
-        Hook::IngressTc | Hook::HostTc => &[Stage::Answer, Stage::Begin, Stage::Reject],
-        Hook::MeshTc | Hook::OverlayTc => &[Stage::Begin, Stage::Direct, Stage::Reject],
+        Hook::IngressTc | Hook::HostTc => {
+            &[Stage::Answer, Stage::Begin, Stage::Affinity, Stage::Reject]
+        }
+        Hook::MeshTc | Hook::OverlayTc => {
+            &[Stage::Begin, Stage::Affinity, Stage::Direct, Stage::Reject]
+        }
         Hook::TaskTc => &[Stage::Egress, Stage::Reject],
         Hook::L3Tc => &[Stage::Uplink, Stage::Begin],
         Hook::IngressXdp | Hook::NamesTc => &[],

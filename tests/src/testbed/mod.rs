@@ -13,6 +13,7 @@
 //! hosts, and so are GSO and partial checksums.
 
 pub mod cases;
+pub mod clients;
 pub mod connections;
 pub mod flow_maps;
 pub mod host;
@@ -114,6 +115,8 @@ pub struct Outcome {
     pub observed: Option<connections::Observed>,
     /// What rate limits have counted.
     pub charged: rates::Charged,
+    /// Which tasks keep the client.
+    pub kept: clients::Kept,
 }
 
 impl Case {
@@ -142,6 +145,7 @@ impl Case {
             probes: BTreeMap::new(),
             observed: None,
             charged: BTreeMap::new(),
+            kept: BTreeMap::new(),
         };
         Self { name, hook, packet, context: Context::default(), world, expected }
     }

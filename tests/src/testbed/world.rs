@@ -16,7 +16,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use shoal_datapath::abi::{
     ABI_VERSION, ANY_IPV4, ANY_IPV6, ANY_WAY, Address, BIG_RING_SIZE, Backend, Client, Config,
     EGRESS, Endpoint, Flow, FlowKey, FragmentKey, Frontend, Limit, Mac, Mark, Node, Peer, PeerKey,
-    RESTRICTED, RING_SIZE, SERVES, Slot, SnatEntry, SnatFlow, SnatKey, Uplink,
+    RESTRICTED, RING_SIZE, SERVES, Slot, SnatEntry, SnatFlow, SnatKey, Uplink, ring_key,
 };
 use shoal_datapath::ip::mapped;
 use shoal_datapath::protocol::Protocol;
@@ -165,6 +165,10 @@ pub struct World {
     pub floating: BTreeMap<IpAddr, u32>,
     /// Rings by service.
     pub rings: BTreeMap<u16, Vec<Slot>>,
+    /// Local rings by service. The kernel keeps those of earlier cases.
+    pub local_rings: BTreeMap<u16, Vec<Slot>>,
+    /// Which local tasks keep the client.
+    pub kept: super::clients::Kept,
     /// Backends by number.
     pub backends: BTreeMap<u32, Backend>,
     /// Nodes by number.
@@ -227,6 +231,7 @@ impl World {
             mac,
             node,
             service,
+            affinity: 0,
         };
         let endpoint = |address: Ipv4Addr| Endpoint {
             address: mapped(address.octets()),
@@ -289,6 +294,8 @@ impl World {
             limits: BTreeMap::new(),
             cells: BTreeMap::new(),
             floating: BTreeMap::new(),
+            local_rings: BTreeMap::new(),
+            kept: BTreeMap::new(),
             rings: BTreeMap::from([
                 (REMOTE_SERVICE, vec![slot(REMOTE_BACKEND); RING_SIZE]),
                 (LOCAL_SERVICE, vec![slot(LOCAL_BACKEND); RING_SIZE]),
@@ -350,6 +357,8 @@ impl World {
             limits: BTreeMap::new(),
             cells: BTreeMap::new(),
             floating: BTreeMap::new(),
+            local_rings: BTreeMap::new(),
+            kept: BTreeMap::new(),
             rings: BTreeMap::new(),
             backends: BTreeMap::new(),
             nodes: BTreeMap::new(),
@@ -395,6 +404,13 @@ impl World {
         };
         let family = if address.is_ipv4() { ANY_IPV4 } else { ANY_IPV6 };
         Some(SERVES | family | ANY_IPV6 << (1 + place))
+    }
+
+    /// The rings by their keys.
+    pub fn all_rings(&self) -> BTreeMap<u32, &Vec<Slot>> {
+        let common = self.rings.iter().map(|(service, ring)| (ring_key(*service, false), ring));
+        let local = self.local_rings.iter().map(|(service, ring)| (ring_key(*service, true), ring));
+        common.chain(local).collect()
     }
 
     /// Gives a service's slots a backend and previous owners.

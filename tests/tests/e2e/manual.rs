@@ -170,6 +170,11 @@ fn floating_ips_are_as_their_page_says() {
 }
 
 #[test]
+fn load_is_balanced_as_its_page_says() {
+    follow_and_expect("mlb", &["(canary)"], "load-balancing.md");
+}
+
+#[test]
 fn clients_are_filtered_as_their_page_says() {
     follow_and_expect("mfi", &["no answer", "2001:db8:bad::/48"], "filtering.md");
 }

@@ -114,6 +114,7 @@ enum Command {
     Attach(TaskLink, OwnedFd, Answer<()>),
     Detach(String, Vec<u8>, Answer<()>),
     Probed(bool, Answer<()>),
+    LocalBudgets(BTreeMap<String, u32>),
     Counters(Answer<Counters>),
     Choices(Answer<Vec<(String, String)>>),
     Directory(Answer<Directory>),
@@ -188,6 +189,12 @@ impl Kernel {
     /// See [`Lower::probed`].
     pub(crate) async fn probed(&self, carries_foreign: bool) -> Result<(), KernelError> {
         self.ask(|done| Command::Probed(carries_foreign, done)).await
+    }
+
+    /// See [`State::set_local_budgets`](shoal_routing::State::set_local_budgets).
+    pub(crate) async fn set_local_budgets(&self, budgets: BTreeMap<String, u32>) {
+        // Without an owner there is no plan.
+        let _ = self.commands.send(Command::LocalBudgets(budgets)).await;
     }
 
     /// What the data plane counted.

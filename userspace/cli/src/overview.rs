@@ -58,6 +58,7 @@ pub fn service(service: &ServiceOverview) -> Value {
         Some(json!({
             "State": status.state().word()?,
             "Unfinished": status.state().is_unfinished(),
+            "Canary": status.stable_version != 0,
             "Message": status.message,
             "OutdatedTasks": service.outdated_tasks,
         }))
@@ -83,6 +84,7 @@ pub fn service(service: &ServiceOverview) -> Value {
         "IngressBytes": service.ingress.as_ref().map(|it| it.bytes),
         "Update": update,
         "Autoscale": autoscale,
+        "Options": service.options,
     })
 }
 

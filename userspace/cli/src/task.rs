@@ -229,13 +229,16 @@ fn render(mut tasks: Vec<Task>, names: &Names<'_>, list: &List, now_ns: u64) -> 
         let id = if list.no_trunc { task.id.clone() } else { short(&task.id) };
         let container = task.spec.as_ref().and_then(|spec| spec.container.as_ref());
         let state = capitalized(task.state().word());
+        let service = names.services.get(task.service_id.as_str());
+        let is_canary = service.is_some_and(|service| service.is_canary(task));
+        let mark = if is_canary { " (canary)" } else { "" };
         let cells = vec![
             id,
             format!("{indent}{name}"),
             container.map(|spec| without_digest(&spec.image)).unwrap_or_default(),
             names.node(task).to_owned(),
             capitalized(task.desired_state().word()),
-            format!("{state} {}", ago(status.timestamp_ns, now_ns)),
+            format!("{state} {}{mark}", ago(status.timestamp_ns, now_ns)),
             error(&status.err, list.no_trunc),
             publish::show_host(&task.ports),
         ];
@@ -245,6 +248,7 @@ fn render(mut tasks: Vec<Task>, names: &Names<'_>, list: &List, now_ns: u64) -> 
             ("NodeID", task.node_id.clone().into()),
             ("FullID", task.id.clone().into()),
             ("Slot", task.slot.into()),
+            ("Canary", is_canary.into()),
             ("PID", status.pid.into()),
         ];
         listing.push(&task.id, cells, extra);

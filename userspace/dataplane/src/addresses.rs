@@ -16,8 +16,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use aya::maps::{HashMap, MapData};
 use ipnetwork::IpNetwork;
 use shoal_datapath::abi::{
-    ADDRESSES_MAX, ANY_IPV4, ANY_IPV6, Address, ELSEWHERE, FLOATING, LEFT_TO_HOST, SERVES, Uplink,
-    maps,
+    ADDRESSES_MAX, ANY_IPV4, ANY_IPV6, ANYCAST, Address, ELSEWHERE, FLOATING, LEFT_TO_HOST, SERVES,
+    Uplink, maps,
 };
 use shoal_routing::keys::address_bytes;
 use tracing::{info, warn};
@@ -78,14 +78,15 @@ impl Addresses {
             if serves { SERVES } else { 0 }
         };
         let served = seen.addresses.iter().filter(|(index, _)| uplinks.contains_key(index));
-        let served = served.map(|(_, address)| *address).chain(seen.parked());
-        let served = std::iter::once(self.data_path).chain(served);
+        let served = std::iter::once(self.data_path).chain(served.map(|(_, address)| *address));
+        let served = served.map(|address| (address, flags(address)));
+        let parked = seen.parked().map(|address| (address, flags(address) | ANYCAST));
         let floating = self.floating.iter().filter(|ip| !seen.own().any(|own| own == **ip));
         let floating = floating.map(|ip| {
             let is_here = seen.floating.iter().any(|(_, held)| held == ip);
-            (*ip, SERVES | FLOATING | if is_here { 0 } else { ELSEWHERE })
+            (*ip, SERVES | FLOATING | ANYCAST | if is_here { 0 } else { ELSEWHERE })
         });
-        let all = floating.chain(served.map(|address| (address, flags(address))));
+        let all = floating.chain(served).chain(parked);
         let all = all.chain(seen.addresses.iter().map(|(_, address)| (*address, 0)));
         let mut wanted = LOOPBACK.map(|address| (address_bytes(address), SERVES)).to_vec();
         for (address, flags) in all {

@@ -103,6 +103,8 @@ pub struct Explanation {
     pub hash: u32,
     /// The slot of the service's ring; `None` where the port is one task's own.
     pub slot: Option<usize>,
+    /// Whether that is the node's local ring.
+    pub is_local_ring: bool,
     /// The slot's task, then its earlier owners, which may know connections from before.
     pub candidates: Vec<Candidate>,
 }
@@ -210,7 +212,7 @@ impl MapReader {
         if let Some(error) = live.failed.take() {
             return Err(error);
         }
-        let Choice { service, target_port, hash, slot: chosen, .. } = match choice {
+        let Choice { service, target_port, hash, ring, slot: chosen, .. } = match choice {
             Ok(choice) => choice,
             Err(Miss::NoBackend) => return Ok(Err(Refusal::NoBackend)),
             Err(Miss::Unreachable) => return Ok(Err(Refusal::Unreachable)),
@@ -235,7 +237,8 @@ impl MapReader {
             service,
             target_port,
             hash,
-            slot: has_ring.then(|| slot(hash, live.ring_size(service))),
+            slot: has_ring.then(|| slot(hash, live.ring_size(ring))),
+            is_local_ring: ring != u32::from(service),
             candidates: candidates.collect(),
         }))
     }
@@ -292,10 +295,10 @@ impl Live {
     fn slot_of<const SIZE: usize>(
         &self,
         rings: &ArrayOfMaps<MapData, Array<MapData, Ring<SIZE>>>,
-        service: u16,
+        key: u32,
         hash: u32,
     ) -> Option<Slot> {
-        let error = match rings.get(&service.into(), 0) {
+        let error = match rings.get(&key, 0) {
             Ok(ring) => match slots(&ring) {
                 Ok(slots) => return slots.get(slot(hash, SIZE)).copied(),
                 Err(error) => io_failed(maps::RINGS)(error),
@@ -307,9 +310,9 @@ impl Live {
         None
     }
 
-    /// How many slots a service's ring has.
-    fn ring_size(&self, service: u16) -> usize {
-        if self.rings.get(&service.into(), 0).is_ok() { RING_SIZE } else { BIG_RING_SIZE }
+    /// How many slots a ring has.
+    fn ring_size(&self, key: u32) -> usize {
+        if self.rings.get(&key, 0).is_ok() { RING_SIZE } else { BIG_RING_SIZE }
     }
 
     fn frontend_of<F: Family>(&self, ip: &Ip<F>) -> Frontend {
@@ -394,9 +397,9 @@ impl Tables for Live {
         None
     }
 
-    fn slot(&self, service: u16, hash: u32) -> Option<Slot> {
-        let small = self.slot_of(&self.rings, service, hash);
-        small.or_else(|| self.slot_of(&self.big_rings, service, hash))
+    fn slot(&self, key: u32, hash: u32) -> Option<Slot> {
+        let small = self.slot_of(&self.rings, key, hash);
+        small.or_else(|| self.slot_of(&self.big_rings, key, hash))
     }
 
     fn backend(&self, number: u32) -> Option<&Backend> {
@@ -450,6 +453,10 @@ impl Tables for Live {
     fn end(&self, _: &FlowKey, _: Side, _: u8) {}
 
     fn observe(&self, _: &FlowKey, _: &Flow, _: Transition) -> bool {
+        false
+    }
+
+    fn visit(&self, _: &FlowKey, _: u16, _: bool) -> bool {
         false
     }
 

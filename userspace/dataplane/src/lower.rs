@@ -161,7 +161,7 @@ impl Dataplane {
 
     /// Does one step, or several rings' at once.
     fn run(&mut self, steps: &[Step]) -> Result<(), Error> {
-        let rings: Vec<(u16, &[Slot])> = steps
+        let rings: Vec<(u32, &[Slot])> = steps
             .iter()
             .filter_map(|step| match step {
                 Step::PutRing(service, ring) => Some((*service, ring.as_slice())),

@@ -38,29 +38,29 @@ impl<const SIZE: usize> Rings<SIZE> {
         Ok(Self { name, inner, data })
     }
 
-    /// Those that there are of these services.
-    pub(crate) fn read(&self, services: &[u16]) -> Result<BTreeMap<u16, Arc<Vec<Slot>>>, Error> {
+    /// Those that there are under these keys.
+    pub(crate) fn read(&self, keys: &[u32]) -> Result<BTreeMap<u32, Arc<Vec<Slot>>>, Error> {
         let mut rings = BTreeMap::new();
-        for (service, ring) in self.find(services)? {
-            rings.insert(service, Arc::new(slots(&ring).map_err(io_failed(self.name))?));
+        for (key, ring) in self.find(keys)? {
+            rings.insert(key, Arc::new(slots(&ring).map_err(io_failed(self.name))?));
         }
         Ok(rings)
     }
 
-    /// The inner maps that there are of these services.
-    fn find(&self, services: &[u16]) -> Result<Vec<(u16, Inner<SIZE>)>, Error> {
-        let find = |services: &[u16]| -> Result<Vec<_>, Error> {
+    /// The inner maps that there are under these keys.
+    fn find(&self, keys: &[u32]) -> Result<Vec<(u32, Inner<SIZE>)>, Error> {
+        let find = |keys: &[u32]| -> Result<Vec<_>, Error> {
             let mut found = Vec::new();
-            for service in services {
-                match self.inner.get(&u32::from(*service), 0) {
-                    Ok(ring) => found.push((*service, ring)),
+            for key in keys {
+                match self.inner.get(key, 0) {
+                    Ok(ring) => found.push((*key, ring)),
                     Err(MapError::KeyNotFound) => {}
                     Err(error) => return Err(failed(self.name)(error)),
                 }
             }
             Ok(found)
         };
-        let mut parts = services.chunks(services.len().div_ceil(AT_A_TIME).max(1));
+        let mut parts = keys.chunks(keys.len().div_ceil(AT_A_TIME).max(1));
         let first = parts.next().unwrap_or_default();
         std::thread::scope(|scope| {
             let others: Vec<_> = parts.map(|part| scope.spawn(move || find(part))).collect();
@@ -74,25 +74,24 @@ impl<const SIZE: usize> Rings<SIZE> {
     }
 
     /// Fills a new inner map for each ring, then puts them in place.
-    pub(crate) fn put(&mut self, rings: &[(u16, &[Slot])]) -> Result<(), Error> {
+    pub(crate) fn put(&mut self, rings: &[(u32, &[Slot])]) -> Result<(), Error> {
         for rings in rings.chunks(AT_ONCE) {
             let mut filled = Vec::with_capacity(rings.len());
-            for (service, slots) in rings {
-                filled.push((u32::from(*service), self.filled(slots)?));
+            for (key, slots) in rings {
+                filled.push((*key, self.filled(slots)?));
             }
             let inner: Vec<(u32, BorrowedFd<'_>)> =
-                filled.iter().map(|(service, inner)| (*service, fd(inner))).collect();
+                filled.iter().map(|(key, inner)| (*key, fd(inner))).collect();
             sys::put_inner_maps(self.data.fd().as_fd(), &inner).map_err(io_failed(self.name))?;
         }
         Ok(())
     }
 
-    /// Frees the rings that these services have here.
-    pub(crate) fn drop(&mut self, services: &[u16]) -> Result<(), Error> {
+    /// Frees the rings that are here under these keys.
+    pub(crate) fn drop(&mut self, keys: &[u32]) -> Result<(), Error> {
         // Linux before 6.8 takes a grace period also to free what is not there.
-        for (service, _) in self.find(services)? {
-            sys::delete_inner_map(self.data.fd().as_fd(), service.into())
-                .map_err(io_failed(self.name))?;
+        for (key, _) in self.find(keys)? {
+            sys::delete_inner_map(self.data.fd().as_fd(), key).map_err(io_failed(self.name))?;
         }
         Ok(())
     }

@@ -18,8 +18,8 @@ use parking_lot::Mutex;
 use shoal_datapath::Reason;
 use shoal_datapath::abi::{
     Address, BACKENDS_MAX, BIG_RING_SIZE, Backend, Config, Connections, Counter, Endpoint,
-    EndpointKey, FLOATING, FRONTENDS_MAX, Frontend, LEFT_TO_HOST, Mac, Peer, PeerKey, RING_SIZE,
-    SERVES, Slot, SnatEntry, SnatKey, TaskKey, maps,
+    EndpointKey, FLOATING, FRONTENDS_MAX, Frontend, HAS_LOCAL_RING, LEFT_TO_HOST, Mac, Peer,
+    PeerKey, RING_SIZE, SERVES, Slot, SnatEntry, SnatKey, TaskKey, maps, ring_key,
 };
 use shoal_datapath::ip::{mapped, unmapped};
 use shoal_routing::Plan;
@@ -125,7 +125,7 @@ impl Tables {
         let backends = sys::read_used(fd(&self.backends), count);
         plan.backends = backends.map_err(io_failed(maps::BACKENDS))?.into_iter().collect();
         plan.peers = self.read_peers(known)?;
-        let services: Vec<u16> = match known {
+        let keys: Vec<u32> = match known {
             Some(known) => known.rings.keys().copied().collect(),
             // A ring is written after its tasks, and goes before them.
             None => {
@@ -134,16 +134,19 @@ impl Tables {
                     .values()
                     .chain(plan.bound.values())
                     .filter(|it| !it.is_health() && !it.is_only_bound());
+                let local = frontends.clone().filter(|it| it.flags & HAS_LOCAL_RING != 0);
+                let local = local.map(|frontend| ring_key(frontend.service, true));
                 let frontends = frontends.map(|frontend| frontend.service);
                 let backends = plan.backends.values().map(|backend| backend.service);
                 let addresses = plan.peers.values().map(|peer| peer.ring);
-                let services: BTreeSet<u16> = frontends.chain(backends).chain(addresses).collect();
-                services.into_iter().filter(|service| *service != 0).collect()
+                let common = frontends.chain(backends).chain(addresses).map(u32::from);
+                let keys: BTreeSet<u32> = common.chain(local).collect();
+                keys.into_iter().filter(|key| *key != 0).collect()
             }
         };
-        plan.rings = self.big_rings.read(&services)?;
+        plan.rings = self.big_rings.read(&keys)?;
         // A service may be in both where a daemon was killed between two steps: this one counts.
-        plan.rings.append(&mut self.rings.read(&services)?);
+        plan.rings.append(&mut self.rings.read(&keys)?);
         Ok(plan)
     }
 
@@ -194,21 +197,21 @@ impl Tables {
     /// Puts rings in place: a packet sees a service's old ring or its new one. Where that is of
     /// another size, programs go to the map that they look in first, or on from it, with one update
     /// of that map.
-    pub(crate) fn put_rings(&mut self, rings: &[(u16, &[Slot])]) -> Result<(), Error> {
+    pub(crate) fn put_rings(&mut self, rings: &[(u32, &[Slot])]) -> Result<(), Error> {
         let (small, big): (Vec<_>, Vec<_>) =
             rings.iter().copied().partition(|(_, slots)| slots.len() == RING_SIZE);
         self.rings.put(&small)?;
         self.big_rings.put(&big)?;
-        let services = |rings: &[(u16, &[Slot])]| -> Vec<u16> {
+        let services = |rings: &[(u32, &[Slot])]| -> Vec<u32> {
             rings.iter().map(|(service, _)| *service).collect()
         };
         self.big_rings.drop(&services(&small))?;
         self.rings.drop(&services(&big))
     }
 
-    pub(crate) fn drop_ring(&mut self, service: u16) -> Result<(), Error> {
-        self.big_rings.drop(&[service])?;
-        self.rings.drop(&[service])
+    pub(crate) fn drop_ring(&mut self, key: u32) -> Result<(), Error> {
+        self.big_rings.drop(&[key])?;
+        self.rings.drop(&[key])
     }
 
     pub(crate) fn put_endpoint(&mut self, mac: Mac, endpoint: Endpoint) -> Result<(), Error> {

@@ -27,7 +27,8 @@ use crate::xdp_root::NATIVE;
 /// them again, and a flow that has not the first port that it would get does not come back with its
 /// next packet. So they pass from release to release, and one whose entries change their meaning
 /// needs a new name.
-const FLOW_MAPS: [(&str, [usize; 2]); 9] = [
+const FLOW_MAPS: [(&str, [usize; 2]); 10] = [
+    (maps::CLIENTS, [size_of::<u32>(), size_of::<u64>()]),
     (maps::CONNECTIONS, [size_of::<TaskKey>(), size_of::<Connections>()]),
     (maps::FLOW_SETS, [size_of::<u32>(), size_of::<FlowSet>()]),
     (maps::FLOW_SHAPE, [size_of::<u32>(), size_of::<FlowShape>()]),

@@ -98,6 +98,7 @@ impl From<cluster::ServiceSpec> for ServiceSpec {
             schedule: _,
             // Docker's clients set it by labels.
             autoscale: _,
+            balancing: _,
         } = spec;
         Self {
             name,
@@ -151,6 +152,7 @@ impl ServiceSpec {
             rollback,
             schedule: stored.and_then(|stored| stored.schedule.clone()),
             autoscale: stored.and_then(|stored| stored.autoscale.clone()),
+            balancing: stored.and_then(|stored| stored.balancing.clone()),
         };
         spec.set_reschedule_after_ns(stored.and_then(cluster::ServiceSpec::reschedule_after_ns));
         Ok(spec)

@@ -18,6 +18,7 @@ mod exchange;
 mod failover;
 mod flows;
 mod lab;
+mod locality;
 mod measure;
 mod mesh;
 mod names;

@@ -10,6 +10,7 @@ use xtask::build;
 
 use super::exchange::{self, Exchange, Round};
 use super::lab::with_lab;
+use super::locality::{self, Gain};
 use super::measure::{self, Metric};
 use super::programs;
 use super::report::{Format, Report};
@@ -60,12 +61,21 @@ pub fn run(args: &Args) -> Result<ExitCode> {
         if measured.is_err() {
             eprintln!("{}\n{}", lab.log_tail("n1"), lab.log_tail("n2"));
         }
-        let (exchanges, report) = measured?;
+        let (exchanges, report, gains) = measured?;
         match args.format {
-            Format::Table => print!("{}{}", exchange::table(&exchanges), report.table()),
+            Format::Table => print!(
+                "{}{}{}",
+                exchange::table(&exchanges),
+                report.table(),
+                locality::lines(&gains)
+            ),
             Format::Json => println!(
                 "{}",
-                json!({ "exchanges": exchange::json(&exchanges), "mesh": report.json() })
+                json!({
+                    "exchanges": exchange::json(&exchanges),
+                    "mesh": report.json(),
+                    "locality": locality::json(&gains),
+                })
             ),
         }
         drop(lab);
@@ -76,7 +86,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
     })
 }
 
-fn measure_all(lab: &mut Lab, args: &Args) -> Result<(Vec<Round>, Report)> {
+fn measure_all(lab: &mut Lab, args: &Args) -> Result<(Vec<Round>, Report, Vec<Gain>)> {
     let wanted = if args.ways.is_empty() { Way::ALL.to_vec() } else { args.ways.clone() };
     let metrics = if args.metrics.is_empty() { Metric::ALL.to_vec() } else { args.metrics.clone() };
     for host in lab.nodes() {
@@ -115,8 +125,13 @@ fn measure_all(lab: &mut Lab, args: &Args) -> Result<(Vec<Round>, Report)> {
             }
         }
     }
+    // Last, so that its services cost the others nothing, and on the first cluster of two.
+    let gains = match wanted.contains(&Way::Shoal) {
+        true => locality::measure(lab, &load, args.rounds, &metrics)?,
+        false => Vec::new(),
+    };
     lab.check_checksums()?;
-    Ok((exchanges, report))
+    Ok((exchanges, report, gains))
 }
 
 /// Every kind of exchange by every wanted way.

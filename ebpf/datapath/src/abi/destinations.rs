@@ -16,6 +16,14 @@ pub struct Backend {
     /// Number of the ring that the task may be in: its service's, or on an overlay network that of
     /// its service's address there; 0 where it has none.
     pub service: u16,
+    /// For how many minutes after its last new flow a client stays with the task, or
+    /// [`Backend::KEEPS_FLOWS`]. 0 without session affinity, and while the task gets no new flows.
+    pub affinity: u16,
+}
+
+impl Backend {
+    /// As [`Backend::affinity`]: UDP flows stay with the task, and clients do not.
+    pub const KEEPS_FLOWS: u16 = u16::MAX;
 }
 
 /// `NODES[number]`: how to reach a node of the cluster.

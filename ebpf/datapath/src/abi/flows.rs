@@ -10,8 +10,8 @@ pub const FINISHED: u8 = 1;
 /// and has acknowledged the task's.
 pub const CLOSED: u8 = 2;
 
-/// Mark beside one of these, at the client's end: its first packet is all that came. Such a flow is
-/// evicted before any that is confirmed.
+/// Mark beside one of these, at the client's end: the client's address may be forged. Such a flow
+/// is evicted before any that is confirmed.
 pub const UNCONFIRMED: u8 = 0x80;
 /// Mark there, too: the flow began with a SYN, and its handshake is not complete.
 pub const HANDSHAKE: u8 = 0x10;
@@ -60,7 +60,8 @@ pub struct Flow {
     /// [`INGRESS_MARKS`]. A byte of its own, because both ends may be written at once.
     pub client_end: u8,
     /// The same by the task, and above that the lowest six bits of the number by which the client
-    /// acknowledges the end. With UDP, those bits tell when the client's last datagram came.
+    /// acknowledges the end, or the task's last segment while the flow is unconfirmed. With UDP,
+    /// those bits tell when the client's last datagram came.
     pub task_end: u8,
 }
 

@@ -14,7 +14,7 @@ pub struct Frontend {
     /// port for itself. 0 means that the service's ring says which.
     pub backend: u32,
     /// [`BY_CLIENT_ADDRESS`], [`HAS_BOUND`], [`RESTRICTED`], [`REFUSES_NEW`], [`HEALTH_ENDPOINT`],
-    /// [`DENIES`] and [`LIMITED`], or zero, and bits of [`LEFT_TO_HOST`].
+    /// [`DENIES`], [`LIMITED`] and [`HAS_LOCAL_RING`], or zero, and bits of [`LEFT_TO_HOST`].
     pub flags: u32,
 }
 
@@ -92,6 +92,10 @@ pub const DENIES: u32 = 32;
 
 /// Flag of a frontend: `LIMITS` has its service. Clients of this host pass.
 pub const LIMITED: u32 = 64;
+
+/// Flag of a frontend: at addresses that only this node serves, the service's
+/// [local ring](super::ring_key) counts.
+pub const HAS_LOCAL_RING: u32 = 128;
 
 /// A client of a service, as `ALLOWED` and `DENIED` are asked for it: tries, whose keys are these
 /// and how many of their bits count. The service and the family always do.

@@ -92,8 +92,10 @@ pub mod maps {
     pub const FLOW_LOG: &str = "FLOW_LOG";
     /// Whether it is in use.
     pub const FLOW_LOG_STATE: &str = "FLOW_LOG_STATE";
+    /// The clients of local tasks with session affinity; see [`affinity`](crate::affinity).
+    pub const CLIENTS: &str = "CLIENTS";
     /// All of them.
-    pub const ALL: [&str; 42] = [
+    pub const ALL: [&str; 43] = [
         FRONTENDS,
         ADDRESSES,
         UPLINKS,
@@ -136,6 +138,7 @@ pub mod maps {
         LOGGED,
         FLOW_LOG,
         FLOW_LOG_STATE,
+        CLIENTS,
     ];
 }
 
@@ -165,6 +168,8 @@ pub mod programs {
     pub const REJECT_TC: &str = "reject_tc";
     /// The stage for new flows to tasks' own addresses.
     pub const DIRECT_TC: &str = "direct_tc";
+    /// The stage for new flows of services with session affinity.
+    pub const AFFINITY_TC: &str = "affinity_tc";
     /// TC ingress at an uplink without Ethernet headers.
     pub const L3_TC: &str = "l3_tc";
 }

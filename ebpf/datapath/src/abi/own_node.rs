@@ -109,6 +109,8 @@ pub const SERVES: u32 = 1;
 pub const FLOATING: u32 = 2;
 /// Flag of a floating IP: the host's stack does not have it.
 pub const ELSEWHERE: u32 = 4;
+/// Flag of an address: other nodes may have it too, so a connection may move between them.
+pub const ANYCAST: u32 = 8;
 
 /// `UPLINKS[interface index]`: the source addresses of tasks' flows that leave by that interface.
 /// All zero stands for none of that family. A flow goes on from the new address when one changes,

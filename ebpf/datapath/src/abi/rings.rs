@@ -2,6 +2,14 @@
 
 use super::sizes::{BACKEND_BITS, PREVIOUS_OWNERS};
 
+/// Key of `RINGS` and `BIG_RINGS`. A service that prefers nearby tasks has two rings: the one that
+/// all nodes share, and a *local* one.
+#[inline(always)]
+#[must_use]
+pub const fn ring_key(service: u16, is_local: bool) -> u32 {
+    (is_local as u32) << 16 | service as u32
+}
+
 /// One slot of a ring, in one word, so that programs read it at once.
 ///
 /// From the lowest bit on: the backend's number, 0 where the ring is empty; then the numbers of its
@@ -46,7 +54,7 @@ impl core::fmt::Debug for Slot {
     }
 }
 
-/// `RINGS[service][0]` and, for a service of many places, `BIG_RINGS[service][0]`: its slots in one
+/// `RINGS[key][0]` and, for a service of many places, `BIG_RINGS[key][0]`: its slots in one
 /// value, so that one update replaces it. While it moves from one map to the other it may be in
 /// both, and then `RINGS` counts.
 #[repr(C)]

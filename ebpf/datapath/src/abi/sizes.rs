@@ -18,6 +18,12 @@ pub const PREVIOUS_OWNERS: usize = 2;
 pub const FRONTENDS_MAX: u32 = 2 << 16;
 /// Services by number; number 0 means "none".
 pub const SERVICES_MAX: u32 = 1 << 16;
+/// Rings by [`ring_key`](super::ring_key).
+pub const RINGS_MAX: u32 = 2 * SERVICES_MAX;
+/// Entries of `CLIENTS`, in sets of [`CLIENT_WAYS`].
+pub const CLIENTS_MAX: u32 = 1 << 18;
+/// Entries among which a client may have its own.
+pub const CLIENT_WAYS: u32 = 4;
 /// Bits of a backend's number: three of them fit in a slot's word, two in an inner source MAC.
 pub const BACKEND_BITS: u32 = 19;
 /// Backends by number; number 0 means "none".

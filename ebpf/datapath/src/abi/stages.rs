@@ -26,11 +26,14 @@ pub enum Stage {
     Direct,
     /// Gets what `l3_tc` has given an Ethernet header.
     Uplink,
+    /// Gets from [`Stage::Begin`] what may open a flow of a service with session affinity, and
+    /// gives it back with its task chosen.
+    Affinity,
 }
 
 impl Stage {
     /// All of them, by number.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Mesh,
         Self::Answer,
         Self::Begin,
@@ -38,6 +41,7 @@ impl Stage {
         Self::Reject,
         Self::Direct,
         Self::Uplink,
+        Self::Affinity,
     ];
 
     /// Name of its program.
@@ -51,6 +55,7 @@ impl Stage {
             Self::Reject => programs::REJECT_TC,
             Self::Direct => programs::DIRECT_TC,
             Self::Uplink => programs::INGRESS_TC,
+            Self::Affinity => programs::AFFINITY_TC,
         }
     }
 }
@@ -78,12 +83,24 @@ pub struct Request {
     pub ingress: u16,
     /// The hook that it came by.
     pub caller: Caller,
-    /// Whether it has been at no task's node before, so that its task is the ring's choice.
-    pub is_first_hop: bool,
+    /// Who has named its task.
+    pub named_by: NamedBy,
     /// Whether only a flow that has not ended may take it.
     pub open_only: bool,
     /// Its [`INGRESS_MARKS`](super::INGRESS_MARKS).
     pub marks: u8,
+}
+
+/// How a request came by its task.
+#[repr(u8)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NamedBy {
+    /// The task is the ring's choice: the request has been at no task's node before.
+    Ring,
+    /// Another task's node has sent it on, to a previous owner or back from one.
+    DaisyChain,
+    /// [`Stage::Affinity`] has chosen the task, which takes it.
+    Affinity,
 }
 
 /// `REJECTION[0]`, per CPU, for [`Stage::Reject`]. Only programs write it, and all zero is a value.

@@ -108,7 +108,13 @@ pub extern "C" fn screen_arrival(facts: u32, a: u64, b: u64, c: u64, d: u64) -> 
         destination: address(c, d),
     };
     let Some(port) = Maps.frontend(arrival.index) else { return Miss::Foreign as u64 };
-    screening::screen(&Inline, *port, &arrival).map_or_else(|miss| miss as u64, pack)
+    screening::screen(&Maps, *port, &arrival).map_or_else(|miss| miss as u64, pack)
+}
+
+#[inline(always)]
+pub fn on_address(index: u32, address: &Address) -> Frontend {
+    let [first, second] = words(address);
+    unpack(frontend_on(index, first, second) | FOUND).unwrap_or_default()
 }
 
 /// Gives the word of a port's frontend on an address. Called also where no port has one address:
@@ -117,7 +123,7 @@ pub extern "C" fn screen_arrival(facts: u32, a: u64, b: u64, c: u64, d: u64) -> 
 #[inline(never)]
 pub extern "C" fn frontend_on(index: u32, first: u64, second: u64) -> u64 {
     let Some(port) = Maps.frontend(index) else { return 0 };
-    pack(Inline.on_address(*port, index, &address(first, second)))
+    pack(Maps.on_address(*port, index, &address(first, second)))
 }
 
 /// Whether a trie has a client of this service. Its key begins with the number of bits.
@@ -130,10 +136,7 @@ fn has<const N: usize>(trie: &LpmTrie<Client, u32, N>, service: u16, client: &Cl
     trie.get(unsafe { &*(&raw const key).cast() }).is_some()
 }
 
-/// The maps as the global functions ask them.
-struct Inline;
-
-impl ScreeningTables for Inline {
+impl ScreeningTables for Maps {
     #[inline(always)]
     fn bound_frontend(&self, index: u32, address: &Address) -> Option<Frontend> {
         let [first, second] = words(address);
@@ -154,31 +157,7 @@ impl ScreeningTables for Inline {
 
     #[inline(always)]
     fn meter(&self, client: &Client, charges: bool) -> Admission {
-        rate_limit::meter(&Maps, client, charges)
-    }
-}
-
-impl ScreeningTables for Maps {
-    #[inline(always)]
-    fn on_address(&self, _: Frontend, index: u32, address: &Address) -> Frontend {
-        let [first, second] = words(address);
-        unpack(frontend_on(index, first, second) | FOUND).unwrap_or_default()
-    }
-
-    fn bound_frontend(&self, index: u32, address: &Address) -> Option<Frontend> {
-        Inline.bound_frontend(index, address)
-    }
-
-    fn allows(&self, client: &Client) -> bool {
-        Inline.allows(client)
-    }
-
-    fn denies(&self, client: &Client) -> bool {
-        Inline.denies(client)
-    }
-
-    fn meter(&self, client: &Client, charges: bool) -> Admission {
-        Inline.meter(client, charges)
+        rate_limit::meter(self, client, charges)
     }
 }
 

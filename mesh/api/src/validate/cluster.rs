@@ -8,6 +8,7 @@ use ipnetwork::Ipv4Network;
 use prost::Message;
 
 use super::{Invalid, size};
+use crate::balancing::{self, InvalidBalancing};
 use crate::duration::NODE_CERT_EXPIRY_MIN;
 use crate::{
     CaSpec, ClusterSpec, ExternalCa, NodeAvailability, NodeDescription, NodeRole, NodeSpec,
@@ -102,6 +103,10 @@ pub fn node_spec(spec: &NodeSpec) -> Result<(), Invalid> {
     }
     if NodeRole::try_from(spec.role).is_err() {
         return Err(Invalid::Role { role: spec.role.to_string() });
+    }
+    if let Some(text) = spec.labels.get(balancing::WEIGHT_LABEL) {
+        balancing::weight(text)
+            .map_err(|why| InvalidBalancing::Value("label shoal.weight", why))?;
     }
     if spec.labels.keys().any(String::is_empty) { Err(Invalid::Label) } else { Ok(()) }
 }

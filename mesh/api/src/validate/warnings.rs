@@ -35,6 +35,15 @@ pub fn service_warnings(spec: &ServiceSpec) -> Vec<Warning> {
     if spec.mode().is_job() && spec.rollback.is_some() {
         warn(&["deploy", "rollback_config"], "a job's rollback config has no effect".to_owned());
     }
+    let is_on = |end: &str| {
+        let mut labels = spec.labels.iter().filter(|(key, _)| key.starts_with("traefik."));
+        labels.any(|(key, value)| key.to_ascii_lowercase().ends_with(end) && value != "false")
+    };
+    if spec.balancing().canary != 0 && is_on(".server.port") && !is_on(".lbswarm") {
+        let text = "Traefik gives a canary as much as any task: let it use the virtual IP, with \
+                    the label traefik.swarm.lbswarm=true";
+        warn(&["deploy", "labels"], text.to_owned());
+    }
     let Some(task) = &spec.task else { return warnings };
     for name in task.networks.iter().flat_map(|network| network.driver_options.keys()) {
         warn(&["networks"], format!("the network's driver option {name:?} has no effect"));

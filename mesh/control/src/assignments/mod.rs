@@ -13,6 +13,7 @@ mod drains;
 mod files;
 mod messages;
 mod routes;
+mod slow_start;
 mod table;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -130,7 +131,7 @@ impl AssignmentSets {
     }
 
     pub(crate) fn deadline(&self) -> Option<Timestamp> {
-        self.drains.deadline()
+        self.drains.deadline().into_iter().chain(self.routes.slow_starts.deadline()).min()
     }
 
     /// What to send on each session now.
@@ -153,6 +154,7 @@ impl AssignmentSets {
         while let Some(task) = self.drains.pop_over(held_by_all, now) {
             news.tasks.insert(task);
         }
+        news.tasks.extend(std::iter::from_fn(|| self.routes.slow_starts.pop_due(now)));
         self.update_routes(store, &mut news);
         let pass = StorePass { store, held_by_all, now };
         let mut by_node: BTreeMap<Id, NodeChanges> = BTreeMap::new();
@@ -214,7 +216,10 @@ impl AssignmentSets {
             self.routes.network(id, store.network(id).map(|network| &**network));
         }
         let health_port = health_port(store);
-        if std::mem::replace(&mut self.routes.health_port, health_port) != health_port {
+        let has_other_labels = self.routes.follow_preferences(store, &news.services);
+        if std::mem::replace(&mut self.routes.health_port, health_port) != health_port
+            || has_other_labels
+        {
             news.nodes.extend(store.nodes().map(|node| Id::of(&node.id)));
         }
         for id in &news.nodes {
@@ -247,7 +252,7 @@ impl AssignmentSets {
         self.files.task(id, task);
         let Some(task) = task.filter(|task| is_assigned(task)) else {
             let Some(assigned) = self.tasks.remove(id) else { return };
-            self.routes.task(pass.store, id, &assigned.routes, None);
+            self.routes.task((pass.store, pass.now), id, &assigned.routes, None);
             self.drains.remove(id);
             if assigned.told.is_some() && sessions.is_served(&assigned.node) {
                 let task = Task { id: id.to_string(), ..Task::default() };
@@ -260,7 +265,8 @@ impl AssignmentSets {
             let node = Id::of(&task.node_id);
             AssignedTask { node, routes: Vec::new(), told: None }
         });
-        assigned.routes = self.routes.task(pass.store, id, &assigned.routes, Some(task));
+        assigned.routes =
+            self.routes.task((pass.store, pass.now), id, &assigned.routes, Some(task));
         if !sessions.is_served(&assigned.node) {
             return;
         }

@@ -5,8 +5,10 @@
 //! object to another in one batch, so an object removes an entry only if the entry is still its
 //! own.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use shoal_api::balancing::WEIGHT_LABEL;
+use shoal_api::time::Timestamp;
 use shoal_api::{
     Address, Attachment, BackendNames, BackendState, DenyList, Network, Node, NodeAvailability,
     NodeState, RouteAddress, RouteAddresses, RouteBackend, RouteNetwork, RouteNode, RouteService,
@@ -18,6 +20,7 @@ use crate::id::{Id, digest64};
 use crate::store::Store;
 
 use super::messages::Changes;
+use super::slow_start::SlowStarts;
 use super::table::RouteTable;
 
 /// The routes, by number.
@@ -40,15 +43,19 @@ pub(super) struct Routes {
     reached: BTreeMap<Id, u64>,
     /// As in the cluster's spec.
     pub(super) health_port: u32,
+    /// The node labels that services prefer by, by service.
+    preferences: BTreeMap<Id, String>,
+    pub(super) slow_starts: SlowStarts,
 }
 
 /// Number of the node, whether it is up, and whether its tasks have IPv6.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct NodeView(u32, bool, bool);
 
-/// Number of the service, whether it publishes ports, and its virtual IPs.
+/// Number of the service, whether it publishes ports, its slow start and stable version, and its
+/// virtual IPs.
 #[derive(Clone, Debug, PartialEq)]
-struct ServiceView(u32, bool, Vec<VirtualIp>);
+struct ServiceView(u32, bool, (u64, Option<u64>), Vec<VirtualIp>);
 
 impl Routes {
     /// Ids of all nodes, services and networks with routes.
@@ -82,6 +89,28 @@ impl Routes {
         self.networks.set(id, before.unwrap_or_default(), route);
     }
 
+    /// These services have changed. Returns whether the routes of nodes need other labels.
+    pub(super) fn follow_preferences(&mut self, store: &Store, services: &BTreeSet<Id>) -> bool {
+        let mut has_changed = false;
+        for id in services {
+            let label = store.service(id).and_then(|it| it.balancing().preferred_label());
+            let before = match label {
+                Some(label) => self.preferences.insert(*id, label.to_owned()),
+                None => self.preferences.remove(id),
+            };
+            has_changed |= before.as_deref() != label;
+        }
+        has_changed
+    }
+
+    /// The labels of a node that others balance by. Workers are told no more.
+    fn labels_of(&self, node: &Node) -> BTreeMap<String, String> {
+        let mut labels = node.spec.as_ref().map(|spec| spec.labels.clone()).unwrap_or_default();
+        labels
+            .retain(|key, _| key == WEIGHT_LABEL || self.preferences.values().any(|it| it == key));
+        labels
+    }
+
     /// A node was created, changed or removed. Returns whether the routes of its tasks may change,
     /// too.
     pub(super) fn node(&mut self, id: &Id, node: Option<&Node>) -> bool {
@@ -101,6 +130,8 @@ impl Routes {
                 answers_probes: node.answers_probes(),
                 health_port: self.health_port,
                 drained: node.availability() == NodeAvailability::Drain,
+                labels: self.labels_of(node),
+                keeps_clients: node.keeps_clients(),
             };
             (node.number, route)
         });
@@ -112,7 +143,13 @@ impl Routes {
     /// change, too.
     pub(super) fn service(&mut self, id: &Id, service: Option<&Service>) -> bool {
         let view = service.map(|service| {
-            ServiceView(service.number, !service.ports.is_empty(), service.virtual_ips.clone())
+            let shares = (service.balancing().slow_start_ns, service.stable_version());
+            ServiceView(
+                service.number,
+                !service.ports.is_empty(),
+                shares,
+                service.virtual_ips.clone(),
+            )
         });
         let before = match view.clone() {
             Some(view) => self.known_services.insert(*id, view),
@@ -145,6 +182,7 @@ impl Routes {
                 deny_from: endpoint.map_or_else(Vec::new, |endpoint| endpoint.deny_from.clone()),
                 rate_limit: endpoint.map_or(0, |endpoint| endpoint.rate_limit),
                 client_rate_limit: endpoint.map_or(0, |endpoint| endpoint.client_rate_limit),
+                balancing: service.spec.as_ref().and_then(|spec| spec.balancing.clone()),
             };
             (service.number, route)
         });
@@ -166,6 +204,7 @@ impl Routes {
                 address: bare(&virtual_ip.address),
                 name: service.name().to_owned(),
                 places,
+                balancing: service.spec.as_ref().and_then(|spec| spec.balancing.clone()),
             };
             Some((virtual_ip.number, route))
         };
@@ -178,7 +217,7 @@ impl Routes {
     /// * `old` - the numbers that this returned for the task last time.
     pub(super) fn task(
         &mut self,
-        store: &Store,
+        (store, now): (&Store, Timestamp),
         id: &Id,
         old: &[u32],
         task: Option<&Task>,
@@ -186,7 +225,11 @@ impl Routes {
         if let Some(task) = task.filter(|task| !task.attachments.is_empty()) {
             self.reach(store, task);
         }
-        let routes = task.map(|task| backends(store, task)).unwrap_or_default();
+        let mut routes = task.map(|task| backends(store, task)).unwrap_or_default();
+        for (_, route) in routes.iter_mut().filter(|(_, it)| it.state() == BackendState::Active) {
+            let of = task.and_then(|task| Some((store.service(&task.service_id)?, task)));
+            route.cold = of.map_or(0, |(service, task)| self.slow_starts.cold(service, task, now));
+        }
         if old.is_empty() && routes.is_empty() {
             return Vec::new();
         }
@@ -312,6 +355,8 @@ fn backends(store: &Store, task: &Task) -> Vec<(u32, RouteBackend)> {
             host_ports: host_ports.copied().collect(),
             vni: attachment.vni,
             names: overlay.then(|| names(store, service, task, node, attachment)),
+            canary: service.is_some_and(|service| service.is_canary(task)),
+            cold: 0,
         };
         Some((attachment.backend, route))
     };

@@ -193,6 +193,8 @@ fn check<K: NodeSlotKey>(pass: &mut ServicePass<'_, '_, K>, service: &Service, s
                 pass.fill(slot);
             }
         }
+        // A canary may hold the slot alone.
+        Fit::Takes if service.stable_version().is_some() => pass.look(slot),
         // The node may have been paused or be active again: the update passes it over, or updates
         // it.
         Fit::Takes | Fit::Keeps => pass.settle(slot),

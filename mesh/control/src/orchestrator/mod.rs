@@ -17,6 +17,7 @@
 //!
 //! Source: `SwarmKit`, manager/orchestrator.
 
+pub(crate) mod canaries;
 mod cron;
 pub(crate) mod dirty;
 mod global;

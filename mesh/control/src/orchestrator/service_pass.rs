@@ -28,6 +28,7 @@ use shoal_api::id::IdSource;
 use shoal_api::time::Timestamp;
 use shoal_api::{Service, ServiceSpec, Task, TaskSpec, TaskState, UpdateOrder};
 
+use super::canaries::Track;
 use super::restart::{self, OLD_TASK_TIMEOUT};
 use super::service_slots::{Holder, Progress, ServiceSlots};
 use super::slot_key::{SlotKey, SlotState};
@@ -124,13 +125,15 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
             for task in tasks.iter().filter(|task| task.state() != TaskState::Complete) {
                 self.want(slot, task, TaskState::Shutdown);
             }
+        } else if self.service.stable_version().is_some() {
+            self.keep_apart(slot, tasks);
         } else {
             self.keep(slot, &tasks);
         }
         self.settle(slot);
     }
 
-    fn keep(&mut self, slot: K, tasks: &[Arc<Task>]) {
+    pub(super) fn keep(&mut self, slot: K, tasks: &[Arc<Task>]) {
         let wanted: Vec<_> = tasks.iter().filter(|task| is_wanted(task)).collect();
         let Some(head) = self.head(&wanted) else { return };
         let mut fresh = Vec::new();
@@ -139,6 +142,7 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
                 self.retire(slot, other, head);
             }
             fresh = self.tasks_of(slot);
+            fresh.retain(|task| self.track_of(task) == self.track_of(head));
             if !fresh.iter().any(|task| task.id == head.id && is_wanted(task)) {
                 // Another task takes its place, in the room of an older one.
                 return;
@@ -154,7 +158,12 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
             // It was to take over the room of an older task, but another one was faster.
             if self.has_room_at(slot) {
                 self.want(slot, head, TaskState::Remove);
-                self.create(slot, Entry::After(Duration::ZERO), head.by_update);
+                self.create(
+                    slot,
+                    Entry::After(Duration::ZERO),
+                    head.by_update,
+                    self.track_of(head),
+                );
             }
         } else if head.desired_state() == TaskState::Ready
             && !tasks.iter().any(|other| self.makes_way(other, head))
@@ -166,7 +175,8 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
     /// Ends another task of the slot, unless it must serve until the head is known to work.
     fn retire(&mut self, slot: K, old: &Task, head: &Task) {
         if head.state() == TaskState::Running {
-            let is_replaced = age_key(old) < age_key(head);
+            // A canary that was rolled back may be older than the stable task.
+            let is_replaced = age_key(old) < age_key(head) && old.spec_version <= head.spec_version;
             if is_replaced
                 && self.serves(old)
                 && let Some(until) = self.on_trial_until(head)
@@ -242,7 +252,12 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
                 self.want(slot, old, TaskState::Shutdown);
                 // It was to start at once, but now it must wait until the old one has stopped.
                 self.want(slot, head, TaskState::Remove);
-                let new = self.create(slot, Entry::After(Duration::ZERO), head.by_update);
+                let new = self.create(
+                    slot,
+                    Entry::After(Duration::ZERO),
+                    head.by_update,
+                    self.track_of(head),
+                );
                 self.draft.edit_task(&new, |task| task.node_id = node_id);
             }
             // Other services may make room without a word to this one.
@@ -302,7 +317,7 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
             // not in a later one, which has its own pace.
             let is_of_update = head.by_update && head.spec_version == spec_version;
             let by_update = is_of_update && (goes_on || restart::is_refused(head));
-            self.create(slot, Entry::After(delay), by_update);
+            self.create(slot, Entry::After(delay), by_update, self.track_of(head));
         } else {
             self.want(slot, head, TaskState::Shutdown);
         }
@@ -332,7 +347,7 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
         let is_covered =
             tasks.iter().any(|other| other.id != head.id && is_wanted(other) && self.serves(other));
         if !is_covered && self.may_return(head) {
-            self.create(slot, Entry::After(Duration::ZERO), by_update);
+            self.create(slot, Entry::After(Duration::ZERO), by_update, self.track_of(head));
             return;
         }
         let serves = runs && !is_covered;
@@ -341,7 +356,7 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
             let left = tasks.iter().filter(|task| !is_wanted(task));
             let stops = left.into_iter().any(|task| !is_stopped(self.draft, task));
             let entry = if stops { Entry::After(Duration::ZERO) } else { Entry::AtOnce };
-            self.create(slot, entry, by_update);
+            self.create(slot, entry, by_update, self.track_of(head));
             return;
         }
         if serves && let Some(until) = self.postponed_until() {
@@ -352,7 +367,7 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
         // to date.
         let by_update = by_update || runs && self.is_updating();
         self.want(slot, head, TaskState::Shutdown);
-        self.create(slot, Entry::After(Duration::ZERO), by_update);
+        self.create(slot, Entry::After(Duration::ZERO), by_update, self.track_of(head));
     }
 
     /// Starts a prepared task when its delay is over and the older tasks have stopped.
@@ -379,14 +394,14 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
     /// Puts a task into an empty slot. It waits for older tasks that are still stopping.
     pub(crate) fn fill(&mut self, slot: K) {
         let tasks = self.tasks_of(slot);
-        if !tasks.is_empty() {
+        if !tasks.is_empty() || self.service.stable_version().is_some() {
             let stopping = tasks.iter().any(|task| !is_stopped(self.draft, task));
             let entry = if stopping { Entry::After(Duration::ZERO) } else { Entry::AtOnce };
-            self.create(slot, entry, false);
+            self.create(slot, entry, false, Track::Stable);
             return self.settle(slot);
         }
         // The same as [`settle`](Self::settle) would store, without reading the tasks.
-        let task = self.create(slot, Entry::AtOnce, false);
+        let task = self.create(slot, Entry::AtOnce, false, Track::Present);
         let job = self.service.job_iteration();
         let holder = Holder {
             task,
@@ -419,11 +434,13 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
     }
 
     /// Creates a task in a slot. Returns its id.
-    pub(crate) fn create(&mut self, slot: K, entry: Entry, by_update: bool) -> Id {
+    pub(crate) fn create(&mut self, slot: K, entry: Entry, by_update: bool, track: Track) -> Id {
         let now = self.draft.now();
         let id = self.draft.fresh_id(self.ids);
-        let mut task = new_task(&self.service, id, slot.number(), slot.node_id(), now);
-        task.by_update = by_update;
+        let stable = self.service_of(track);
+        let service = stable.as_ref().unwrap_or(&self.service);
+        let mut task = new_task(service, id, slot.number(), slot.node_id(), now);
+        task.by_update = by_update && stable.is_none();
         if let Entry::After(delay) = entry {
             let at = now + delay;
             task.set_desired_state(TaskState::Ready);

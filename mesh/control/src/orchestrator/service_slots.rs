@@ -102,6 +102,8 @@ pub(crate) struct ServiceSlots<K> {
     /// For each version of tasks, whether they are up to date under the spec version `judged_for`.
     pub(crate) verdicts: BTreeMap<u64, bool>,
     judged_for: u64,
+    /// Whether the service had canaries at the last look.
+    had_canaries: bool,
     /// The restart policy at the last look.
     pub(crate) policy: Option<RestartPolicy>,
     /// Start time and placement of the update for which all nodes were checked.
@@ -136,6 +138,7 @@ impl<K: SlotKey> Default for ServiceSlots<K> {
             update_at: None,
             verdicts: BTreeMap::new(),
             judged_for: 0,
+            had_canaries: false,
             policy: None,
             checked_for: None,
             fits: Map::default(),
@@ -394,12 +397,16 @@ impl<K: SlotKey> ServiceSlots<K> {
 
     /// Forgets which versions are up to date when the service has a new spec version. Slots that
     /// updates pass over are looked at again. So are slots with two wanted tasks, since
-    /// the older one may be up to date now.
+    /// the older one may be up to date now, or a canary was promoted.
     pub(crate) fn judge_anew(&mut self, service: &Service) {
         if self.judged_for != service.spec_version {
             self.judged_for = service.spec_version;
             self.verdicts = BTreeMap::from([(service.spec_version, true)]);
             self.dirty.append(&mut self.passed_over);
+            self.dirty.extend(&self.doubled);
+        }
+        let has_canaries = service.stable_version().is_some();
+        if std::mem::replace(&mut self.had_canaries, has_canaries) != has_canaries {
             self.dirty.extend(&self.doubled);
         }
     }

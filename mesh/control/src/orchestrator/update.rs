@@ -10,6 +10,7 @@
 //!   complete.
 //! * A paused update replaces no more tasks. If tasks end meanwhile, their replacements are of the
 //!   present spec, as in `SwarmKit`.
+//! * An update that waits as a canary replaces none either: see [`super::canaries`].
 //! * An automatic rollback restores the previous spec. It is never rolled back itself. Tasks that
 //!   are still of that spec stay.
 //!
@@ -25,6 +26,7 @@ use shoal_api::{
     UpdateConfig, UpdateOrder, UpdateState, UpdateStatus, constraint,
 };
 
+use super::canaries::{ROLLED_BACK, Track};
 use super::dirty;
 use super::restart::ended_by_itself;
 use super::service_pass::{Entry, ServicePass};
@@ -65,7 +67,10 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
                 });
             }
         }
-        self.replace_at_pace();
+        match self.service.stable_version() {
+            Some(_) => self.start_canaries(),
+            None => self.replace_at_pace(),
+        }
     }
 
     /// Replaces the tasks of a slot by one of the present spec.
@@ -92,7 +97,7 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
         }
         let waits = stops || stays.is_some() && !starts_first;
         let entry = if waits { Entry::After(Duration::ZERO) } else { Entry::AtOnce };
-        self.create(slot, entry, true);
+        self.create(slot, entry, true, Track::Present);
         self.settle(slot);
     }
 
@@ -132,11 +137,12 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
         let rolls_back = status.state() == UpdateState::RollbackStarted;
         let config = self.config();
         let watched_until = Timestamp(task.running_at_ns) + config.monitor();
+        let is_watched = self.service.is_canary(task)
+            || task.by_update && (task.running_at_ns == 0 || self.draft.now() <= watched_until);
         let counts = (rolls_back || status.state() == UpdateState::Updating)
-            && task.by_update
+            && is_watched
             && task.spec_version == self.service.spec_version
-            && ended_by_itself(task)
-            && (task.running_at_ns == 0 || self.draft.now() <= watched_until);
+            && ended_by_itself(task);
         if !counts {
             return;
         }
@@ -196,6 +202,7 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
             message,
             slots: 0,
             failed: 0,
+            stable_version: 0,
             ..self.status()
         });
         self.put(service);
@@ -206,12 +213,16 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
     pub(super) fn complete(&mut self) {
         let status = self.status();
         let (state, message) = match status.state() {
+            _ if status.message.starts_with(ROLLED_BACK) => {
+                (UpdateState::RollbackCompleted, status.message.as_str())
+            }
             UpdateState::RollbackStarted => (UpdateState::RollbackCompleted, "rollback completed"),
             _ => (UpdateState::Completed, "update completed"),
         };
         let completed_at_ns = self.draft.now().nanos();
         let message = message.into();
-        self.set_status(UpdateStatus { state: state.into(), message, completed_at_ns, ..status });
+        let status = UpdateStatus { message, completed_at_ns, stable_version: 0, ..status };
+        self.set_status(UpdateStatus { state: state.into(), ..status });
     }
 
     pub(super) fn status(&self) -> UpdateStatus {
@@ -295,7 +306,7 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
     /// placement. At other times the enforcer does this.
     pub(crate) fn check_misfits(&mut self) {
         let placement = self.service.spec.as_ref().and_then(|spec| spec.placement().cloned());
-        let updating = self.is_updating();
+        let updating = self.is_updating() && self.service.stable_version().is_none();
         // If each node has a slot of its own, a slot on a node that does not fit is emptied, not
         // updated.
         let checked = placement

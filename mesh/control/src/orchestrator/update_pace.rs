@@ -6,6 +6,8 @@
 //! * With `start-first`, the first tasks of an update show whether the new version works. Until one
 //!   of them has run for `monitor`, no other slots are begun with, and the tasks that they replace
 //!   serve on. Afterwards these stop as soon as the update goes on to the next slots.
+//! * With a slow start, a slot is in the update until its new task has its whole share. With
+//!   `start-first`, the old task serves the rest meanwhile.
 //! * When no slot is in the update any more, it waits for failures for `monitor` before it is
 //!   complete. If `delay` is not shorter than `monitor`, it waits for `delay` and one second.
 //! * If a node is drained during an update, its tasks move at the same pace, and before others.
@@ -66,11 +68,16 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
 
     /// How long a new task must run before the update goes on to the next slot.
     fn time_to_next(&self, config: &UpdateConfig) -> Duration {
+        let pause = config.delay().max(self.slow_start());
         if self.order(config) == UpdateOrder::StartFirst && !self.is_proven(config) {
-            config.delay().max(config.monitor())
+            pause.max(config.monitor())
         } else {
-            config.delay()
+            pause
         }
+    }
+
+    fn slow_start(&self) -> Duration {
+        Duration::from_nanos(self.service.balancing().slow_start_ns)
     }
 
     /// Whether a task of the present update has been running for `monitor`.
@@ -99,7 +106,7 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
             let first = self.slots.ran_after(version, (now - config.monitor()).nanos());
             started.min(first.map_or(started, Timestamp)) + config.monitor()
         };
-        (until > now).then_some(until)
+        Some(until.max(started + self.slow_start())).filter(|until| *until > now)
     }
 
     /// When a slot on a drained node is looked at again, if the update has already taken as many

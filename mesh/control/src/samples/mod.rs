@@ -3,6 +3,7 @@
 //! Nothing here reaches Raft, and a new leader starts empty. A node's sample counts only for its
 //! own tasks, and only while the node is ready.
 
+mod locality;
 mod overview;
 mod page;
 mod summary;
@@ -11,19 +12,24 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Duration;
 
 use shoal_api::time::Timestamp;
-use shoal_api::{DropSample, HistoryPoint, HostSample, NodeSample, NodeState, TaskSample, Usage};
+use shoal_api::{
+    DropSample, HistoryPoint, HostSample, NodeSample, NodeState, Service, TaskSample, Usage,
+};
 
 pub use self::summary::{scrape_targets, summarize};
 use crate::autoscaler::{self, SAMPLE_LIFETIME};
+use crate::canary;
 use crate::id::{Hasher, Id};
 use crate::store::Store;
 
-/// Between a node's samples: while somebody watches, for an autoscaled task, and otherwise.
+/// Between a node's samples: while somebody watches, while decisions depend on them, and otherwise.
 const PERIOD_WATCHED: Duration = Duration::from_secs(2);
-const PERIOD_AUTOSCALED: Duration = Duration::from_secs(5);
+const PERIOD_DECIDING: Duration = Duration::from_secs(5);
 const PERIOD_IDLE: Duration = Duration::from_secs(10);
 /// The leader asks for no more than 400 samples a second, however many nodes there are.
 const PERIOD_PER_NODE: Duration = Duration::from_micros(2_500);
+/// For how long local budgets stand.
+const BUDGET_LIFETIME: Duration = Duration::from_secs(1);
 /// For how long after a request somebody counts as watching.
 const WATCH_TIME: Duration = Duration::from_secs(15);
 
@@ -43,6 +49,9 @@ pub struct Samples {
     cluster: VecDeque<HistoryPoint>,
     services: BTreeMap<Id, VecDeque<HistoryPoint>>,
     watched_at: Option<Timestamp>,
+    /// By service and node.
+    budgets: BTreeMap<String, BTreeMap<Id, u32>>,
+    budgeted_at: Option<Timestamp>,
 }
 
 /// What follows from a node's sample.
@@ -50,8 +59,11 @@ pub struct Samples {
 pub struct Heard {
     /// When the node should send the next one.
     pub period: Duration,
-    /// Its tasks of autoscaled services, for [`Input::Usage`](crate::Input::Usage).
-    pub autoscaled: Vec<TaskSample>,
+    /// Its tasks of services that are autoscaled or judge a canary, for
+    /// [`Input::Usage`](crate::Input::Usage).
+    pub deciding: Vec<TaskSample>,
+    /// See [`ReportUsageResponse`](shoal_api::ReportUsageResponse).
+    pub local_budgets: BTreeMap<String, u32>,
 }
 
 /// One node's latest sample, without what it may not state.
@@ -76,10 +88,13 @@ impl Samples {
         now: Timestamp,
     ) -> Heard {
         let report = Report::of(store, node_id, sample, now);
-        let is_autoscaled =
-            |id: &Id| store.service(id).is_some_and(|it| autoscaler::policy(it).is_some());
-        let autoscaled = report.tasks.iter().filter(|(_, (service, _))| is_autoscaled(service));
-        let autoscaled: Vec<TaskSample> = autoscaled
+        let decides = |id: &Id| {
+            store.service(id).is_some_and(|it| {
+                autoscaler::policy(it).is_some() || canary::failure_limit(it).is_some()
+            })
+        };
+        let deciding = report.tasks.iter().filter(|(_, (service, _))| decides(service));
+        let deciding: Vec<TaskSample> = deciding
             .map(|(id, (_, usage))| TaskSample {
                 task_id: id.as_str().to_owned(),
                 usage: Some(*usage),
@@ -90,13 +105,39 @@ impl Samples {
         if self.cluster.back().is_none_or(|last| distance(last, now) >= HISTORY_STEP) {
             self.extend_history(store, now);
         }
+        let local_budgets = self.local_budgets(store, node_id, now);
         let wanted = match self.watched_at {
             Some(at) if at <= now && now.since(at) < WATCH_TIME => PERIOD_WATCHED,
-            _ if !autoscaled.is_empty() => PERIOD_AUTOSCALED,
+            _ if !deciding.is_empty() || !self.budgets.is_empty() => PERIOD_DECIDING,
             _ => PERIOD_IDLE,
         };
         let nodes = u32::try_from(store.node_count()).unwrap_or(u32::MAX);
-        Heard { period: wanted.max(PERIOD_PER_NODE * nodes), autoscaled }
+        Heard { period: wanted.max(PERIOD_PER_NODE * nodes), deciding, local_budgets }
+    }
+
+    fn local_budgets(
+        &mut self,
+        store: &Store,
+        node_id: &str,
+        now: Timestamp,
+    ) -> BTreeMap<String, u32> {
+        if self.budgeted_at.is_none_or(|at| at > now || now.since(at) >= BUDGET_LIFETIME) {
+            let of_service = |service: &Service| {
+                let packets = |node: &str| {
+                    let report = self.nodes.get(&Id::of(node));
+                    let ingress = report.and_then(|it| it.ingress.get(&Id::of(&service.id)));
+                    ingress.map_or(0.0, |[packets, _]| *packets)
+                };
+                (service.id.clone(), locality::budgets(store, service, packets))
+            };
+            let services = store.services().filter(|it| !it.balancing().prefer.is_empty());
+            self.budgets = services.map(|service| of_service(service)).collect();
+            self.budgeted_at = Some(now);
+        }
+        let node = Id::of(node_id);
+        let own =
+            |(id, by_node): (&String, &BTreeMap<Id, u32>)| Some((id.clone(), *by_node.get(&node)?));
+        self.budgets.iter().filter_map(own).collect()
     }
 
     fn extend_history(&mut self, store: &Store, now: Timestamp) {

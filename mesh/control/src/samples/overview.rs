@@ -235,6 +235,10 @@ impl<'a> View<'a> {
             last_scaling: service.last_scaling.clone(),
             history: history.into_iter().flatten().skip(older).copied().collect(),
             labels: spec.filter(|_| is_requested).map(|it| it.labels.clone()).unwrap_or_default(),
+            options: spec.map_or_else(BTreeMap::new, |spec| {
+                let requested = spec.endpoint.clone().filter(|_| is_requested);
+                spec.balancing().options(&requested.unwrap_or_default())
+            }),
             previous_image: image(service.previous_spec.as_ref().filter(|_| is_requested)),
         }
     }

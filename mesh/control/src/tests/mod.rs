@@ -5,6 +5,7 @@
 mod allocator;
 mod autoscaler;
 mod bootstrap;
+mod canary;
 mod cluster;
 mod cost;
 mod cron;
@@ -35,6 +36,7 @@ mod secrets;
 mod service_status;
 mod sessions;
 mod silence;
+mod slow_start;
 mod start_first;
 mod start_first_capacity;
 mod store;
@@ -280,6 +282,7 @@ impl Bed {
             spec: Some(spec),
             rollback: false,
             rebalance: false,
+            promote: false,
         }))
     }
 

@@ -59,6 +59,7 @@ fn a_stale_version_is_out_of_sequence() {
         spec: old.spec.clone(),
         rollback: false,
         rebalance: false,
+        promote: false,
     };
     let write = write::Write::UpdateService(stale);
     bed.check_refused(write, RefusalKind::OutOfSequence, "update out of sequence");
@@ -76,6 +77,7 @@ fn of_two_updates_from_one_version_in_one_step_one_holds() {
             spec: Some(spec("web", replicas, &[])),
             rollback: false,
             rebalance: false,
+            promote: false,
         };
         let write = shoal_api::Write { write: Some(write::Write::UpdateService(request)) };
         crate::Input::Write { id, write }
@@ -177,6 +179,7 @@ fn rollback(bed: &Bed, name: &str) -> write::Write {
         spec: None,
         rollback: true,
         rebalance: false,
+        promote: false,
     })
 }
 

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use shoal_api::{NodeSample, OverviewRequest, OverviewResponse, Page, SortKey, TaskSample, Usage};
+use shoal_api::{
+    IngressSample, NodeSample, OverviewRequest, OverviewResponse, Page, SortKey, TaskSample, Usage,
+};
 
 use super::{Bed, spec};
 use crate::Samples;
@@ -71,4 +73,25 @@ fn nodes_report_more_often_only_while_somebody_watches() {
     assert_eq!(report(&bed, &mut samples, "n1", &[]).as_secs(), 2);
     bed.pass(Duration::from_secs(20));
     assert_eq!(report(&bed, &mut samples, "n1", &[]).as_secs(), 10);
+}
+
+#[test]
+fn a_node_keeps_all_of_an_even_or_light_load_and_spills_a_skewed_one() {
+    let (mut bed, mut web) = (Bed::upgraded(2), spec("web", 2, &[(8080, 80)]));
+    web.edit_balancing(|it| it.prefer = "node".into());
+    bed.create(web).unwrap();
+    bed.run_all("web");
+    let (service_id, mut samples) = (bed.service("web").id, Samples::default());
+    // In thousandths of half of the capacity.
+    for (rates, budget) in
+        [([0.0, 0.0], 2_000), ([9e3, 8e3], 2_000), ([20.0, 0.0], 2_000), ([1e6, 0.0], 375)]
+    {
+        let [_, heard] = [("n2", rates[1]), ("n1", rates[0])].map(|(node, packets)| {
+            bed.pass(Duration::from_secs(2));
+            let ingress =
+                vec![IngressSample { service_id: service_id.clone(), packets, bytes: 0.0 }];
+            samples.heard(&bed.store, node, NodeSample { ingress, ..<_>::default() }, bed.now)
+        });
+        assert_eq!(heard.local_budgets, [(service_id.clone(), budget)].into(), "{rates:?}");
+    }
 }

@@ -144,8 +144,14 @@ fn what_a_service_refers_to_must_be_there_and_stays() {
     bed.write(removal("key")).unwrap();
     let service = bed.service("web");
     let (service_id, version) = (service.id.clone(), service.version());
-    let back =
-        UpdateServiceRequest { service_id, version, rollback: true, spec: None, rebalance: false };
+    let back = UpdateServiceRequest {
+        service_id,
+        version,
+        rollback: true,
+        spec: None,
+        rebalance: false,
+        promote: false,
+    };
     bed.check_refused(write::Write::UpdateService(back), invalid, "secret not found: key");
 }
 

@@ -102,6 +102,7 @@ fn change(world: &mut World, service: &Service, edit: impl FnOnce(&mut Service))
         spec: edited.spec,
         rollback: false,
         rebalance: false,
+        promote: false,
     }));
 }
 

@@ -76,6 +76,7 @@ pub fn wish(store: &Store, dice: &mut Dice) -> Option<Write> {
                 spec: Some(spec).filter(|_| !rollback),
                 rollback,
                 rebalance: false,
+                promote: false,
             })
         }
     })

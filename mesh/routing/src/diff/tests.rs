@@ -17,7 +17,7 @@ fn address(number: u8) -> Address {
 /// A task is known by its MAC, which no other task ever has; its service and node go with it.
 fn task(id: u8) -> Backend {
     let node = 1 + u16::from(id) % 4;
-    Backend { address: address(id), mac: [2, 0, 0, 0, 0, id], node, service: 9 }
+    Backend { address: address(id), mac: [2, 0, 0, 0, 0, id], node, service: 9, affinity: 0 }
 }
 
 const FRONTEND: Frontend = Frontend { service: 9, target_port: 80, backend: 0, flags: 0 };
@@ -86,7 +86,7 @@ fn plans() -> impl Strategy<Value = Plan> {
                 }
                 Slot::new(active[pick[0].index(active.len())], previous_owners)
             });
-            plan.rings.insert(service, Arc::new(ring.collect()));
+            plan.rings.insert(service.into(), Arc::new(ring.collect()));
         }
         for (service, networks) in (1..).zip(&allowed) {
             let entry = |at: &usize| (BEFORE + NETWORKS[*at].1, client(service, NETWORKS[*at].0));
@@ -95,7 +95,7 @@ fn plans() -> impl Strategy<Value = Plan> {
         let is_open = |service: u16| allowed[usize::from(service) - 1].is_empty();
         let flags = |service| if is_open(service) { 0 } else { RESTRICTED };
         for (port, (service, target_port)) in ports {
-            if plan.rings.contains_key(&service) {
+            if plan.rings.contains_key(&service.into()) {
                 let flags = flags(service);
                 let frontend = Frontend { service, target_port, flags, ..Frontend::default() };
                 plan.frontends.insert(port, frontend);
@@ -112,9 +112,9 @@ fn plans() -> impl Strategy<Value = Plan> {
         for number in plan.backends.keys() {
             plan.peers.insert(peer_key(*number), Peer { backend: *number, ..Peer::default() });
         }
-        for ring in plan.rings.keys() {
-            plan.peers
-                .insert(peer_key(100 + u32::from(*ring)), Peer { ring: *ring, ..Peer::default() });
+        for key in plan.rings.keys() {
+            let ring = u16::try_from(*key).unwrap();
+            plan.peers.insert(peer_key(100 + *key), Peer { ring, ..Peer::default() });
         }
         plan
     })
@@ -124,7 +124,7 @@ fn plans() -> impl Strategy<Value = Plan> {
 fn meets(plan: &Plan, port: u32) -> Vec<(Backend, Address)> {
     let frontend = plan.frontends[&port];
     let named: Vec<u32> = if frontend.backend == 0 {
-        let ring = plan.rings.get(&frontend.service).expect("each frontend has a ring");
+        let ring = plan.rings.get(&frontend.service.into()).expect("each frontend has a ring");
         let numbers = ring.iter().flat_map(|slot| {
             assert_ne!(slot.backend(), 0, "no slot is empty");
             let [first, second] = slot.previous_owners();
@@ -173,7 +173,7 @@ fn check(now: &Plan, held: &Plan, want: &Plan) {
     check_clients(now, held, want);
     for peer in now.peers.values() {
         let leads = match peer.backend {
-            0 => now.rings.contains_key(&peer.ring),
+            0 => now.rings.contains_key(&peer.ring.into()),
             backend => now.backends.contains_key(&backend),
         };
         assert!(leads, "an address leads nowhere: {peer:?}");
@@ -312,7 +312,7 @@ proptest! {
         for number in lost {
             held.backends.remove(&number.into());
             held.nodes.remove(&number.wrapping_sub(2));
-            held.rings.remove(&number.wrapping_sub(4));
+            held.rings.remove(&number.wrapping_sub(4).into());
         }
         let steps = diff(&held, &want);
         apply(&mut held, &steps);

@@ -109,7 +109,7 @@ impl Former {
             let now = virtual_ips.get(&ended.ring.into()).filter(|it| it.vni == key.vni);
             let now = now.map(|virtual_ip| &virtual_ip.name);
             let service = ended.service.get_or_insert_with(|| now.cloned().unwrap_or_default());
-            let has_ring = now == Some(service) && plan.rings.contains_key(&ended.ring);
+            let has_ring = now == Some(service) && plan.rings.contains_key(&ended.ring.into());
             let ring = if has_ring { ended.ring } else { 0 };
             plan.peers.insert(*key, Peer { backend: 0, ring, state: ended.state });
         }

@@ -1,21 +1,21 @@
 //! Frontends: the published ports of services, on all addresses or on one, and of tasks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 
 use shoal_api::{Affinity, BackendState, PortConfig, Protocol, RouteService, single_ports};
 use shoal_datapath::abi::{
-    BOUND_MAX, BY_CLIENT_ADDRESS, BoundKey, Frontend, HAS_BOUND, REFUSES_NEW,
+    BOUND_MAX, BY_CLIENT_ADDRESS, BoundKey, Frontend, HAS_BOUND, HAS_LOCAL_RING, REFUSES_NEW,
 };
 
-use super::{Plan, Problem, State};
+use super::{Assigned, Plan, Problem, State};
 use crate::keys::{address_bytes, frontend_key};
 use crate::local_view::Condition;
 use crate::ring::{self, Member};
 
 impl State {
     pub(super) fn plan_frontends(&mut self, plan: &mut Plan, members: &BTreeMap<u32, Vec<Member>>) {
-        let services = take(&mut self.services);
+        let (services, mut local) = (take(&mut self.services), BTreeSet::new());
         for (number, service) in &services {
             let Some(number) = u16::try_from(*number).ok().filter(|number| *number != 0) else {
                 let name = service.name.clone();
@@ -25,10 +25,15 @@ impl State {
             self.plan_screening(plan, number, service);
             let members = members.get(&u32::from(number));
             let any = self.plan_ports(plan, number, service, members.is_some());
-            if let Some(members) = members.filter(|_| any) {
-                let ring = self.ring(number, members, service.places, &plan.backends);
-                plan.rings.insert(number, ring);
-            }
+            let Some(members) = members.filter(|_| any) else { continue };
+            let RouteService { service_id, places, balancing, .. } = service;
+            let (places, balancing) = (*places, balancing.as_ref());
+            let assigned = Assigned { number, service_id, places, balancing, members };
+            local.extend(self.plan_ingress_rings(plan, assigned).then_some(number));
+        }
+        let frontends = plan.frontends.values_mut().chain(plan.bound.values_mut());
+        for frontend in frontends.filter(|frontend| local.contains(&frontend.service)) {
+            frontend.flags |= HAS_LOCAL_RING;
         }
         self.services = services;
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use shoal_api::assignment_change::Item;
 use shoal_api::{AssignmentChange, Assignments, AssignmentsType, RouteAddresses};
-use shoal_datapath::abi::{Frontend, LEFT_TO_HOST, Peer, REFUSES_NEW};
+use shoal_datapath::abi::{Backend, Frontend, HAS_LOCAL_RING, LEFT_TO_HOST, Peer, REFUSES_NEW};
 
 use super::{Plan, State};
 
@@ -41,7 +41,8 @@ impl State {
         state.apply(saved).ok()?;
         let plan = state.plan(node_id);
         let is_held = plan.node != 0
-            && (plan.node, &plan.nodes, &plan.backends) == (held.node, &held.nodes, &held.backends)
+            && (plan.node, &plan.nodes) == (held.node, &held.nodes)
+            && placed(&plan).eq(placed(held))
             && (&plan.allowed, &plan.denied, &plan.limits)
                 == (&held.allowed, &held.denied, &held.limits)
             && plan.peers.iter().eq(held.peers.iter().filter(|(_, it)| it.state < Peer::ENDED))
@@ -64,9 +65,17 @@ impl State {
     }
 }
 
+/// The backends without what the node decides by itself.
+fn placed(plan: &Plan) -> impl Iterator<Item = (u32, Backend)> {
+    plan.backends.iter().map(|(number, backend)| (*number, Backend { affinity: 0, ..*backend }))
+}
+
 /// The frontends without what the node decides by itself.
 fn assigned<K: Copy>(frontends: &BTreeMap<K, Frontend>) -> Vec<(K, Frontend)> {
     let published = frontends.iter().filter(|(_, frontend)| !frontend.is_health());
-    let bare = |it: &Frontend| Frontend { flags: it.flags & !(REFUSES_NEW | LEFT_TO_HOST), ..*it };
+    let bare = |it: &Frontend| Frontend {
+        flags: it.flags & !(REFUSES_NEW | HAS_LOCAL_RING | LEFT_TO_HOST),
+        ..*it
+    };
     published.map(|(key, frontend)| (*key, bare(frontend))).collect()
 }

@@ -7,6 +7,7 @@ use super::*;
 use crate::diff::Step;
 use crate::keys::frontend_key;
 
+mod balancing;
 mod ingress;
 mod local_view;
 
@@ -86,7 +87,7 @@ fn then(state: &mut State, items: Vec<(bool, Item)>) {
     state.apply(&changes(AssignmentsType::Changes, held, held + 1, items)).unwrap();
 }
 
-fn owners(plan: &Plan, service: u16) -> Vec<u32> {
+fn owners(plan: &Plan, service: u32) -> Vec<u32> {
     let mut owners: Vec<u32> = plan.rings[&service].iter().map(|slot| slot.backend()).collect();
     owners.sort_unstable();
     owners.dedup();
@@ -103,7 +104,7 @@ fn a_published_service_gets_frontend_ring_backends_and_nodes() {
     assert_eq!(owners(&plan, 5), [7, 8]);
     let address = address_bytes("10.0.0.8".parse().unwrap());
     let mac = [2, 0x42, 10, 0, 0, 8];
-    assert_eq!(plan.backends[&8], Backend { address, mac, node: 2, service: 5 });
+    assert_eq!(plan.backends[&8], Backend { address, mac, node: 2, service: 5, affinity: 0 });
     assert_eq!(plan.nodes[&1], address_bytes("10.88.0.1".parse().unwrap()));
     assert_eq!(state.problems(), []);
 }
@@ -503,6 +504,7 @@ fn db() -> Vec<Item> {
         Item::Backend(RouteBackend { vni: 4096, address: format!("10.1.0.{number}"), ..backend })
     };
     let virtual_ip = RouteVirtualIp {
+        balancing: None,
         number: 9,
         service_id: "db-id".into(),
         vni: 4096,

@@ -8,6 +8,12 @@ use shoal_datapath::abi::{BACKENDS_MAX, BIG_RING_SIZE};
 use super::*;
 
 mod connections;
+mod policy;
+
+/// The next ring of a service without a policy.
+fn next(before: Option<&[Slot]>, members: &[Member], places: u64, seed: u64) -> Vec<Slot> {
+    super::next(before, members, places, &Policy::default(), seed)
+}
 
 fn member(number: u32, place: u64, active: bool) -> Member {
     Member { number, place, state: if active { Active } else { Draining } }

@@ -59,6 +59,7 @@ pub(super) async fn run(world: Arc<World>, number: u32) {
                     spec,
                     rollback: false,
                     rebalance: false,
+                    promote: false,
                 };
                 let write = write::Write::UpdateService(request);
                 ask(&world, number, host, &name, Op::Update(from, mark), write).await;

@@ -8,11 +8,11 @@ use shoal_datapath::abi::{
 };
 use shoal_datapath::connection::handshake_entry;
 use shoal_datapath::protocol::{ACK, FIN, RST, SYN};
-use shoal_datapath::{Reason, Verdict};
+use shoal_datapath::{Reason, Verdict, expecting};
 
 use super::super::connections::{MICROS, Observed, Watched};
 use super::super::{Case, Hook, packet::frame, world::*};
-use super::flows::{ACKNOWLEDGED, delivered, ours, replied};
+use super::flows::{ACKNOWLEDGED, EXPECTED, delivered, ours, replied};
 
 const BEGUN: u8 = UNCONFIRMED | HANDSHAKE;
 /// What is remembered of a task's FIN and of its reset, after the payload of these cases.
@@ -81,7 +81,7 @@ fn from_clients() -> Vec<Case> {
             .keeps(ours(BEGUN, OPEN))
             .has(&[Attempted])
     };
-    let ack = |name| segment(name, (BEGUN, OPEN), ACK, (OPEN, OPEN)).has(&[Accepted]);
+    let ack = |name| segment(name, (BEGUN, EXPECTED), ACK, (OPEN, OPEN)).has(&[Accepted]);
     vec![
         syn("a SYN is an attempt, and starts a timer").starts_timer(),
         syn("a running timer of another handshake stays").beside(7_000_000),
@@ -109,13 +109,14 @@ fn from_clients() -> Vec<Case> {
         ack("a slower handshake is in the next").took(251, 1),
         ack("the last bucket has all slow handshakes").took(5_000_000, 11),
         ack("a handshake without a timer is accepted untimed").beside(100),
-        segment("a FIN may complete a handshake", (BEGUN, OPEN), FIN | ACK, (FINISHED, OPEN))
+        segment("a FIN may complete a handshake", (BEGUN, EXPECTED), FIN | ACK, (FINISHED, OPEN))
             .has(&[Accepted, Closed]),
+        segment("a forged ACK does not", (BEGUN, OPEN), ACK, (BEGUN, OPEN)).has(&[]),
         segment("a reset abandons a handshake", (BEGUN, OPEN), RST, (BEGUN | CLOSED, OPEN))
             .has(&[]),
         segment(
             "a flow that was learned anew is not accepted twice",
-            (UNCONFIRMED, OPEN),
+            (UNCONFIRMED, EXPECTED),
             ACK,
             (OPEN, OPEN),
         )
@@ -133,7 +134,8 @@ fn from_tasks() -> Vec<Case> {
         replied(name, ours(client_end, OPEN), flags).keeps(ours(client_end, task_end))
     };
     vec![
-        segment("a SYN-ACK to a client accepts nothing yet", BEGUN, SYN | ACK, OPEN).has(&[]),
+        segment("a SYN-ACK to a client accepts nothing yet", BEGUN, SYN | ACK, expecting(11))
+            .has(&[]),
         segment("a reset in the handshake refuses", BEGUN, RST | ACK, RESET).has(&[Refused]),
         segment("a reset of an unknown connection is stale", UNCONFIRMED, RST, RESET).has(&[Stale]),
         segment("a task's reset is counted", OPEN, RST, RESET).has(&[TaskReset]),

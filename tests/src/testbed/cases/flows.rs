@@ -10,7 +10,7 @@ use shoal_datapath::abi::{
 };
 use shoal_datapath::hash::{ALTERNATE_PORTS, alternate_port};
 use shoal_datapath::protocol::{ACK, FIN, Protocol, RST, SYN};
-use shoal_datapath::{PreviousOwners, Reason, Verdict};
+use shoal_datapath::{PreviousOwners, Reason, Verdict, expecting};
 
 use super::super::{Case, Hook, packet::Packet, packet::frame, world::*};
 use super::from_client;
@@ -19,6 +19,8 @@ type Entry = (FlowKey, Flow);
 
 /// The task's end, which all packets here acknowledge.
 pub(super) const ACKNOWLEDGED: u8 = FINISHED | 8 << 2;
+/// The task's open end after a segment that all packets here acknowledge.
+pub(super) const EXPECTED: u8 = expecting(8);
 /// Node 3.
 const ELDER: Ipv4Addr = Ipv4Addr::new(10, 88, 0, 3);
 
@@ -115,8 +117,36 @@ pub(super) fn unconfirmed((key, flow): Entry) -> Entry {
     (key, Flow { client_end: flow.client_end | UNCONFIRMED, ..flow })
 }
 
+/// An unconfirmed flow whose task has responded.
+pub(super) fn answered(entry: Entry) -> Entry {
+    let (key, flow) = unconfirmed(entry);
+    (key, Flow { task_end: EXPECTED, ..flow })
+}
+
 pub fn cases() -> Vec<Case> {
-    [ports_and_ends(), later_alternates(), datagrams(), marks()].concat()
+    [ports_and_ends(), confirmations(), later_alternates(), datagrams(), marks()].concat()
+}
+
+/// Only who gets the task's segments can confirm a connection.
+fn confirmations() -> Vec<Case> {
+    let waiting = |task_end| ours(UNCONFIRMED, task_end);
+    let stays = |name, task_end, flags| delivered(name, &[waiting(task_end)], flags, 40_000);
+    vec![
+        stays("no segment confirms a flow before its task has responded", OPEN, ACK),
+        stays("nor one that acknowledges another number", expecting(9), ACK),
+        stays("nor one without the flag", EXPECTED, 0),
+        stays("nor a SYN-ACK", EXPECTED, SYN | ACK),
+        replied("the task's SYN-ACK says what confirms it", waiting(OPEN), SYN | ACK)
+            .keeps(waiting(expecting(11))),
+        replied("so does each later segment", waiting(expecting(11)), ACK)
+            .keeps(waiting(expecting(10))),
+        replied("but none after its end", waiting(ACKNOWLEDGED), ACK),
+        replied(
+            "nor one of a connection to its own address",
+            ours(UNCONFIRMED | FINISHED, OPEN),
+            ACK,
+        ),
+    ]
 }
 
 /// Flows that their ingress node has marked.
@@ -137,7 +167,7 @@ fn marks() -> Vec<Case> {
         marked("a new flow keeps its request's marks", &[], INGRESS_MARKS, SYN, 40_000)
             .remembers(own)
             .counts(Reason::FlowNew),
-        marked("also when it is confirmed", &[unconfirmed(own)], INGRESS_MARKS, ACK, 40_000)
+        marked("also when it is confirmed", &[answered(own)], INGRESS_MARKS, ACK, 40_000)
             .remembers(own),
         marked(
             "a twin behind another node's bridge is another flow",
@@ -246,15 +276,15 @@ fn ports_and_ends() -> Vec<Case> {
             other_port,
         ),
         delivered(
-            "a flow's second packet brings it among those that stay",
-            &[unconfirmed(own)],
+            "the acknowledgement of the task's segment brings a flow among those that stay",
+            &[answered(own)],
             ACK,
             40_000,
         )
         .remembers(own),
-        delivered("a repeated SYN does not confirm a flow", &[unconfirmed(own)], SYN, 40_000)
-            .keeps(again(unconfirmed(own))),
-        delivered("and is remembered in the connection", &[again(unconfirmed(own))], ACK, 40_000)
+        delivered("a repeated SYN does not confirm a flow", &[answered(own)], SYN, 40_000)
+            .keeps(again(answered(own))),
+        delivered("and is remembered in the connection", &[again(answered(own))], ACK, 40_000)
             .keeps(again(own)),
         delivered("and when that ends", &[again(own)], FIN | ACK, 40_000)
             .keeps(again(ours(FINISHED, OPEN))),

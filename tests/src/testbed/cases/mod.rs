@@ -1,5 +1,6 @@
 //! The cases, by hook.
 
+mod affinity;
 mod allowed;
 mod bound;
 mod connections;
@@ -14,6 +15,7 @@ mod ingress_xdp;
 mod ipv6_underlay;
 mod known;
 mod l3;
+mod locality;
 mod malformed;
 mod mesh_tc;
 mod names;
@@ -45,6 +47,8 @@ pub fn all() -> Vec<Case> {
         task_tc::cases(),
         flows::cases(),
         previous_owners::cases(),
+        affinity::cases(),
+        locality::cases(),
         overlay::cases(),
         malformed::cases(),
         errors::cases(),

@@ -1,7 +1,11 @@
-//! How clients come in: ports on one address, floating IPs, BGP, deny lists and rate limits.
+//! How clients come in: ports on one address, floating IPs, BGP, deny lists and rate limits;
+//! and how they are shared among tasks.
 
+mod affinity;
+mod balancing;
 mod bgp;
 mod bound;
+mod canary;
 mod floating;
 mod screening;
 
@@ -10,7 +14,7 @@ use std::net::{IpAddr, SocketAddr};
 use anyhow::{Context as _, Result, ensure};
 use shoal_tests::cluster::Cluster;
 use shoal_tests::lab::asker::TIMEOUT;
-use shoal_tests::lab::http;
+use shoal_tests::lab::http::{self, Answer};
 
 /// Runs `shoal` on `n1` with the words of a line.
 fn shoal(cluster: &Cluster, line: &str) -> String {
@@ -27,6 +31,21 @@ fn refused(cluster: &Cluster, line: &str) -> String {
 fn service_at(cluster: &Cluster, from: &str, ip: IpAddr, port: u16) -> Result<String> {
     let answer = cluster.lab.inside(from, || http::ask(SocketAddr::new(ip, port), TIMEOUT))??;
     Ok(answer.task.split('.').next().context("the task has no name")?.to_owned())
+}
+
+/// The percentage of so many new connections through these hosts whose response passes a test.
+/// None may fail.
+fn share(
+    cluster: &Cluster,
+    hosts: &[&str],
+    times: usize,
+    test: impl Fn(&str, &Answer) -> bool,
+) -> f64 {
+    let passed = hosts.iter().flat_map(|host| {
+        let answers = cluster.ask(host, 8080, times / hosts.len()).into_iter();
+        answers.map(|answer| test(host, &cluster.must(answer)))
+    });
+    100.0 * passed.filter(|passed| *passed).count() as f64 / times as f64
 }
 
 /// Waits until a host's requests get this service, or an error with this text.

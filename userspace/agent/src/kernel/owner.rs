@@ -172,6 +172,12 @@ impl<L: Lower> Owner<L> {
                 self.tell();
                 let _ = done.send(result.map_err(lower_error));
             }
+            Command::LocalBudgets(budgets) => {
+                let is_news = self.state.set_local_budgets(budgets);
+                if is_news && self.routes.is_some() && self.retry_at.is_none() {
+                    self.apply().await;
+                }
+            }
             Command::Counters(done) => {
                 let _ = done.send(self.lower.counters().map_err(lower_error));
             }

@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use shoal_api::ReportUsageResponse;
 use shoal_api::dispatcher_client::DispatcherClient;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Code;
@@ -25,7 +26,11 @@ pub(crate) async fn report(sampler: Sampler, mut client: DispatcherClient<Channe
         let cost = began.elapsed();
         if let Ok(Some(sample)) = sample {
             match timeout(PERIOD_MAX, client.report_usage(sample)).await {
-                Ok(Ok(response)) => wanted = Duration::from_nanos(response.into_inner().period_ns),
+                Ok(Ok(response)) => {
+                    let ReportUsageResponse { period_ns, local_budgets } = response.into_inner();
+                    wanted = Duration::from_nanos(period_ns);
+                    sampler.kernel.set_local_budgets(local_budgets).await;
+                }
                 // A manager of an older release.
                 Ok(Err(status)) if status.code() == Code::Unimplemented => {
                     std::future::pending::<()>().await;

@@ -33,7 +33,7 @@ const WALK_INTERVAL_MAX: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug)]
 pub struct Sampler {
     tasks: MeasuredTasks,
-    kernel: Kernel,
+    pub(super) kernel: Kernel,
     state: Arc<Mutex<State>>,
     flow_log: FlowLog,
 }

@@ -169,6 +169,9 @@ fn update_status(status: &UpdateStatus) -> Option<Value> {
     for (name, at) in times.into_iter().filter(|(_, at)| *at != 0) {
         document[name] = rfc3339(at).into();
     }
+    if status.stable_version != 0 {
+        document["Canary"] = true.into();
+    }
     Some(document)
 }
 

@@ -5,6 +5,7 @@
 //! empty objects are not.
 
 use serde_json::{Value, json};
+use shoal_api::balancing::WHOLE;
 use shoal_api::duration::NEVER_NS;
 use shoal_api::{GenericResource, PortConfig, ServiceSpec, TaskSpec};
 use shoal_docker_model as docker;
@@ -40,6 +41,16 @@ pub fn service(spec: &ServiceSpec) -> Value {
             "MaxReplicas": autoscale.max_replicas,
             "ScaleOn": Value::from_iter(autoscale.targets.iter().map(ToString::to_string)),
             "ScaleDownDelay": u64::try_from(autoscale.scale_down_delay().as_nanos()).unwrap_or(u64::MAX),
+        });
+    }
+    if let Some(policy) = &spec.balancing {
+        let ratio = |share: u32| f64::from(share) / f64::from(WHOLE);
+        document["Balancing"] = json!({
+            "Prefer": policy.prefer,
+            "SlowStart": policy.slow_start_ns,
+            "AffinityTimeout": policy.affinity_timeout_ns,
+            "Canary": ratio(policy.canary),
+            "CanaryMaxFailures": policy.canary_max_failures.map(ratio),
         });
     }
     for config in ["/UpdateConfig", "/RollbackConfig"] {

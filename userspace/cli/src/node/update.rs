@@ -1,6 +1,6 @@
 //! `shoal node update|promote|demote`: what the user wants of a node.
 
-use shoal_api::{NodeAvailability, NodeRole, NodeSpec, UpdateNodeRequest};
+use shoal_api::{NodeAvailability, NodeRole, NodeSpec, UpdateNodeRequest, balancing};
 
 use super::View;
 use crate::client::{Client, out_of_sequence};
@@ -17,6 +17,10 @@ pub struct Args {
     /// Role of the node.
     #[arg(long, value_name = "worker|manager", value_parser = role)]
     role: Option<NodeRole>,
+    /// Weight of the node's tasks in load balancing, from 50 to 200; a new node's is 100. It is
+    /// stored as the label shoal.weight.
+    #[arg(long, value_name = "N", value_parser = balancing::weight)]
+    weight: Option<u32>,
     /// Add or update a label.
     #[arg(long, value_name = "KEY[=VALUE]")]
     label_add: Vec<String>,
@@ -44,8 +48,9 @@ fn role(word: &str) -> Result<NodeRole, String> {
 /// # Errors
 /// No flag at all, a label to take away that is not there, or what the daemon answered.
 pub(super) async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
-    let Args { availability, role, label_add, label_rm, node } = &args;
-    if availability.is_none() && role.is_none() && label_add.is_empty() && label_rm.is_empty() {
+    let Args { availability, role, weight, label_add, label_rm, node } = &args;
+    let has_labels = weight.is_some() || !label_add.is_empty() || !label_rm.is_empty();
+    if availability.is_none() && role.is_none() && !has_labels {
         let text =
             "\"shoal node update\" requires at least 1 flag.\nSee 'shoal node update --help'.";
         return Err(Usage(text.to_owned()).into());
@@ -61,6 +66,9 @@ fn merge(args: &Args, spec: &mut NodeSpec) -> anyhow::Result<()> {
     }
     if let Some(role) = args.role {
         spec.role = role.into();
+    }
+    if let Some(weight) = args.weight {
+        spec.labels.insert(balancing::WEIGHT_LABEL.to_owned(), weight.to_string());
     }
     for label in &args.label_add {
         let (key, value) = label.split_once('=').unwrap_or((label, ""));

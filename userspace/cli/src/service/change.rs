@@ -16,6 +16,8 @@ pub enum Change {
     Rollback,
     /// The same, spread evenly.
     Rebalance,
+    /// The rest of an update that waits as a canary.
+    Promote,
 }
 
 /// Reads the service that a word means, lets `edit` say what it becomes and writes that; again
@@ -44,6 +46,7 @@ pub async fn change(
             }
             Change::Rollback => request.rollback = true,
             Change::Rebalance => request.rebalance = true,
+            Change::Promote => request.promote = true,
         }
         match control.update_service(request).await {
             Ok(answer) => return Ok(answer.into_inner().service.unwrap_or_default()),

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use shoal_api::balancing::percent;
 use shoal_api::{
     Node, NodeState, Obstacle, RestartCondition, Service, ServiceMode, StatusResponse, Task,
     TaskState, Unschedulable, UpdateState,
@@ -83,6 +84,8 @@ pub struct Convergence {
     pub spec_version: u64,
     /// How long tasks are to be watched for failure.
     pub monitor: Duration,
+    /// What the user must do next, if the update waits as a canary.
+    pub canary: Option<String>,
 }
 
 impl Convergence {
@@ -102,6 +105,7 @@ impl Convergence {
     /// Whether tasks are replaced at this time, or watched after that.
     pub fn updating(&self) -> bool {
         matches!(self.update.0, UpdateState::Updating | UpdateState::RollbackStarted)
+            && self.canary.is_none()
     }
 
     /// Whether an update has ended well: its tasks were watched.
@@ -120,7 +124,8 @@ impl Convergence {
     /// `converged`, with what a task lacks that runs and yet does not listen where it is asked.
     pub fn verdict(&self) -> String {
         let but = self.lack().map(|lack| format!(", but {}", lack.replace('\n', " ")));
-        format!("converged{}", but.unwrap_or_default())
+        let canary = self.canary.as_ref().map(|next| format!(" {next}"));
+        format!("converged{}{}", canary.unwrap_or_default(), but.unwrap_or_default())
     }
 
     /// The error of a task that runs.
@@ -169,7 +174,7 @@ pub fn evaluate(snapshot: &Snapshot<'_>) -> Convergence {
     for tasks in places.values_mut() {
         tasks.sort_by_key(|task| std::cmp::Reverse((created_at(task), task.version())));
     }
-    let counted = count(service, &places, &down);
+    let counted = with_canaries(service, &places, count(service, &places, &down));
     let spec = service.spec.clone().unwrap_or_default();
     let status = service.update_status.clone().unwrap_or_default();
     let stuck = places
@@ -206,6 +211,7 @@ fn place(mode: ServiceMode, task: &Task) -> Place {
 fn is_updating(service: &Service) -> bool {
     let update = service.update_status.clone().unwrap_or_default().state();
     matches!(update, UpdateState::Updating | UpdateState::RollbackStarted)
+        && service.stable_version().is_none()
 }
 
 /// Places that are going away, as after scaling down, are not shown and not waited for.
@@ -270,6 +276,24 @@ fn count(service: &Service, places: &ByPlace<'_>, down: &BTreeSet<&str>) -> Conv
     // More than wanted is not there yet either.
     let done = if live > wanted { running.min(wanted.saturating_sub(1)) } else { running };
     Convergence { done, wanted: Some(wanted), at_once: u64::MAX, ..Convergence::default() }
+}
+
+/// Canaries count on top of the other tasks.
+fn with_canaries(service: &Service, places: &ByPlace<'_>, counted: Convergence) -> Convergence {
+    let Some(tasks) = counted.wanted.filter(|_| service.stable_version().is_some()) else {
+        return counted;
+    };
+    let (policy, name) = (service.balancing(), service.name());
+    let wanted = policy.canaries(tasks);
+    let is_up = |task: &&&Task| runs(task) && task.spec_version == service.spec_version;
+    let running = places.values().flatten().filter(is_up).count() as u64;
+    let next = format!(
+        "with a canary on {} of new connections: go on with `shoal service promote {name}` or \
+         `shoal service rollback {name}`",
+        percent(policy.canary)
+    );
+    let done = counted.done + running.min(wanted);
+    Convergence { done, wanted: Some(tasks + wanted), canary: Some(next), ..counted }
 }
 
 fn shown(mode: ServiceMode, places: &ByPlace<'_>) -> Vec<PlaceState> {

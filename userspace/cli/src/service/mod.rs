@@ -51,7 +51,9 @@ pub enum Verb {
     #[command(override_usage = "shoal service update [OPTIONS] SERVICE")]
     Update(Box<update::Args>),
     /// Roll a service back to its previous spec.
-    Rollback(update::RollbackArgs),
+    Rollback(update::OneService),
+    /// Roll a canary update out to all of a service's tasks.
+    Promote(update::OneService),
     /// List services.
     #[command(visible_alias = "list")]
     Ls(ls::Args),
@@ -92,6 +94,7 @@ pub async fn run(client: &Client, verb: Verb) -> anyhow::Result<()> {
         Verb::Create(args) => create::run(client, *args).await,
         Verb::Update(args) => update::run(client, *args).await,
         Verb::Rollback(args) => update::rollback(client, args).await,
+        Verb::Promote(args) => update::promote(client, args).await,
         Verb::Ls(args) => ls::run(client, args).await,
         Verb::Logs(args) => logs::run(client, args).await,
         Verb::Scale(args) => scale::run(client, args).await,

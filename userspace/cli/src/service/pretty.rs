@@ -31,6 +31,9 @@ fn write(out: &mut String, service: &Value, now_ns: u64) -> Result {
     if let Some(given) = service["Spec"].get("Autoscale") {
         autoscale(out, given, &service["LastScaling"])?;
     }
+    if let Some(given) = service["Spec"].get("Balancing") {
+        balancing(out, given)?;
+    }
     if let Some(given) = service["Spec"].get("Schedule") {
         schedule(out, given, &service["JobStatus"], now_ns)?;
     }
@@ -115,6 +118,22 @@ fn autoscale(out: &mut String, policy: &Value, last: &Value) -> Result {
         writeln!(out, " Last Scaling:\t{} to {} at {time}: {reason}", last["From"], last["To"])?;
     }
     Ok(())
+}
+
+fn balancing(out: &mut String, policy: &Value) -> Result {
+    let text = |name: &str| Some(word(&policy[name]).to_owned()).filter(|it| !it.is_empty());
+    let time = |name: &str| policy[name].as_u64().filter(|it| *it != 0).map(go_duration);
+    let share =
+        |name: &str| policy[name].as_f64().map(|it| format!("{}%", (it * 1e4).round() / 1e2));
+    let lines = [
+        ("Prefer", text("Prefer")),
+        ("Slow Start", time("SlowStart")),
+        ("Affinity Timeout", time("AffinityTimeout")),
+        ("Canary", share("Canary").filter(|it| it != "0%")),
+        ("Canary Max Failures", share("CanaryMaxFailures")),
+    ];
+    let line = |(name, value): (&str, Option<String>)| Some(format!("{name}:\t{}", value?));
+    section(out, "Balancing", lines.into_iter().filter_map(line))
 }
 
 fn schedule(out: &mut String, schedule: &Value, job: &Value, now_ns: u64) -> Result {

@@ -50,9 +50,9 @@ struct Edit {
     removed: lists::Removed,
 }
 
-/// Arguments of `shoal service rollback`.
+/// Arguments of `shoal service rollback` and `promote`.
 #[derive(clap::Args)]
-pub struct RollbackArgs {
+pub struct OneService {
     #[command(flatten)]
     wait: Wait,
     /// ID or name.
@@ -67,7 +67,7 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     let Args { mut edit, rollback, wait, service } = args;
     if rollback {
         anyhow::ensure!(edit == Edit::default(), "other flags may not be combined with --rollback");
-        return self::rollback(client, RollbackArgs { wait, service }).await;
+        return self::rollback(client, OneService { wait, service }).await;
     }
     let named = edit.added.network_names().chain(edit.removed.network_names());
     networks::identify(client, named).await?;
@@ -94,10 +94,27 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// There is none, what the daemon answered, or why the rollback stopped.
-pub async fn rollback(client: &Client, args: RollbackArgs) -> anyhow::Result<()> {
-    let RollbackArgs { wait, service } = args;
+pub async fn rollback(client: &Client, args: OneService) -> anyhow::Result<()> {
+    let OneService { wait, service } = args;
     let changed = change::change(client, &service, |_| Ok(Change::Rollback)).await?;
     finish(client, changed, &service, Operation::Rollback, wait).await
+}
+
+/// Lets a canary update replace all tasks.
+///
+/// # Errors
+/// The service has no canary, or as [`run`].
+pub async fn promote(client: &Client, args: OneService) -> anyhow::Result<()> {
+    let OneService { wait, service } = args;
+    // The canary that the user has seen, and no later one.
+    let mut seen = None;
+    let promotion = |service: &Service| {
+        let is_same = *seen.get_or_insert(service.spec_version) == service.spec_version;
+        anyhow::ensure!(is_same, "service {} was updated meanwhile", service.name());
+        Ok(Change::Promote)
+    };
+    let changed = change::change(client, &service, promotion).await?;
+    finish(client, changed, &service, Operation::Change, wait).await
 }
 
 async fn finish(

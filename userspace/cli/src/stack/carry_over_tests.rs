@@ -47,3 +47,11 @@ fn the_replicas_of_a_file_do_not_undo_the_autoscaler() {
     assert_eq!(deployed(&labelled, &old), old);
     assert_eq!(deployed(&plain, &old).replicas, 2, "without the labels it is not autoscaled");
 }
+
+#[test]
+fn a_load_balancing_policy_stays() {
+    let file = "services:\n  web: {image: a}\n";
+    let mut old = stack(file).services.remove(0).spec;
+    old.edit_balancing(|policy| policy.canary = 500);
+    assert_eq!(deployed(file, &old), old);
+}

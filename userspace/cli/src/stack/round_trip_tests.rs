@@ -308,8 +308,9 @@ pub fn stored() -> ServiceSpec {
         mode: ServiceMode::Replicated.into(),
         max_concurrent: None,
         schedule: None,
-        // Docker's JSON has it only as labels; `carry_over_tests` has it.
+        // Docker's JSON has these only as labels; `carry_over_tests` has them.
         autoscale: None,
+        balancing: None,
         update: Some(update),
         rollback: Some(update),
     }
@@ -341,6 +342,7 @@ fn every_field_is_set() {
     // The comments at these fields give the reasons.
     let unset = [
         "autoscale",
+        "balancing",
         "endpoint.ports.count",
         "endpoint.ports.host_ip",
         "max_concurrent",

@@ -171,7 +171,14 @@ fn service(service: &ServiceOverview) -> Row {
         .filter(|it| *it != UpdateState::Completed);
     let bounds =
         service.autoscale.as_ref().map(|it| format!("autoscaled {}-{}", it.min(), it.max_replicas));
+    let canary = service
+        .update
+        .as_ref()
+        .and_then(|it| service.options.get("canary").filter(|_| it.stable_version != 0));
     let note = match (update, bounds) {
+        (Some(UpdateState::Updating), _) if canary.is_some() => {
+            canary.map(|it| format!("canary {it}"))
+        }
         (Some(state), Some(_)) if state.is_unfinished() => {
             state.word().map(|word| format!("{word}, not autoscaled meanwhile"))
         }

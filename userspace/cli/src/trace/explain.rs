@@ -54,8 +54,12 @@ pub async fn run(client: &Client, (from, to): (&str, &str), format: &Format) -> 
 
 fn text(way: &ExplainResponse, nodes: &Nodes) -> String {
     let mut text = format!("Service:   {}, port {} of its tasks\n", way.service, way.target_port);
+    for (flag, value) in &way.options {
+        text += &format!("Option:    --{flag} {value}\n");
+    }
+    let ring = if way.local_ring { "this node's local ring" } else { "its ring" };
     text += &match way.slot {
-        Some(slot) => format!("Slot:      {slot} of its ring (hash {:#010x})\n", way.hash),
+        Some(slot) => format!("Slot:      {slot} of {ring} (hash {:#010x})\n", way.hash),
         None => "Slot:      none: the port is this task's own\n".to_owned(),
     };
     for (index, candidate) in way.candidates.iter().enumerate() {
@@ -64,6 +68,9 @@ fn text(way: &ExplainResponse, nodes: &Nodes) -> String {
     }
     if way.candidates.len() > 1 {
         text += "A connection that began with an earlier task stays there as long as it lives.\n";
+        if way.options.contains_key("affinity") {
+            text += "So does what session affinity keeps there, unless that task drains.\n";
+        }
     }
     text
 }
@@ -80,7 +87,8 @@ fn lacks<'t>(way: &ExplainResponse, tasks: &'t [Task]) -> Option<&'t str> {
 fn place(candidate: &Candidate, nodes: &Nodes) -> String {
     let task = candidate.task.clone().unwrap_or_default();
     let node = nodes.name(&task.node_id);
-    let mut text = format!("{} ({}) on {node}", task.name, short(&task.task_id));
+    let about = [&[short(&task.task_id).to_owned()], &candidate.traits[..]].concat().join(", ");
+    let mut text = format!("{} ({about}) on {node}", task.name);
     if candidate.here {
         let flow = if candidate.remembered { "remembers" } else { "has not seen" };
         text += &format!(", which is this node; it {flow} this flow");
@@ -107,6 +115,7 @@ fn document(way: &ExplainResponse, nodes: &Nodes, lacks: Option<&str>) -> Value 
             "TaskID": task.task_id,
             "Node": nodes.name(&task.node_id),
             "Here": candidate.here,
+            "Traits": candidate.traits,
         });
         if candidate.here {
             object["Remembered"] = candidate.remembered.into();
@@ -127,6 +136,8 @@ fn document(way: &ExplainResponse, nodes: &Nodes, lacks: Option<&str>) -> Value 
         "TargetPort": way.target_port,
         "Hash": way.hash,
         "Slot": way.slot,
+        "LocalRing": way.local_ring,
+        "Options": way.options,
         "Backend": first,
         "Problem": lacks.unwrap_or_default(),
         "Alternates": others.iter().map(candidate).collect::<Vec<_>>(),

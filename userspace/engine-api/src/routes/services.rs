@@ -210,6 +210,7 @@ async fn update(
         spec,
         rollback,
         rebalance: false,
+        promote: false,
     };
     daemon.control().update_service(request).await?;
     let warnings = Some(warnings).filter(|warnings| !warnings.is_empty());

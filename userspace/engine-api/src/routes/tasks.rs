@@ -63,7 +63,7 @@ fn stands(service: &Service, task: &Task) -> bool {
     let is_settled = matches!(
         update,
         UpdateState::None | UpdateState::Completed | UpdateState::RollbackCompleted
-    );
+    ) || service.stable_version().is_some();
     task.spec_version == service.spec_version
         || (is_settled && task.desired_state() <= TaskState::Running)
 }

@@ -69,7 +69,7 @@ pub enum Command {
         /// Answered when the states have committed.
         reply: Reply,
     },
-    /// What tasks of autoscaled services carry.
+    /// What tasks carry whose service is autoscaled or judges a canary.
     Usage {
         /// Node id of the caller's certificate.
         caller: String,

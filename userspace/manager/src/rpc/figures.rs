@@ -1,6 +1,6 @@
 //! The nodes' samples on their way to the leader, and what users and Prometheus read of them.
 //!
-//! The leader's loop sees only the samples of autoscaled tasks. All else is done beside it, on
+//! The leader's loop sees only the samples that it decides by. All else is done beside it, on
 //! threads that may block: an overview of a large cluster takes tens of milliseconds.
 
 use std::sync::Arc;
@@ -28,16 +28,17 @@ pub async fn heard(
     let caller = node_id.clone();
     let hear =
         move |samples: &mut Samples, store: &Store| samples.heard(store, &node_id, sample, wall());
-    let Heard { period, autoscaled } = with_samples(shared, hear).await?;
-    if !autoscaled.is_empty() {
+    let Heard { period, deciding, local_budgets } = with_samples(shared, hear).await?;
+    if !deciding.is_empty() {
         let (reply, taken) = tokio::sync::oneshot::channel();
         // If the loop does not take them, the autoscaler counts them as missing.
-        if shared.mailbox.send(Command::Usage { caller, samples: autoscaled, reply }).is_ok() {
+        if shared.mailbox.send(Command::Usage { caller, samples: deciding, reply }).is_ok() {
             // Until then the call counts against the node's quota.
             let _ = taken.await;
         }
     }
-    Ok(ReportUsageResponse { period_ns: u64::try_from(period.as_nanos()).unwrap_or(u64::MAX) })
+    let period_ns = u64::try_from(period.as_nanos()).unwrap_or(u64::MAX);
+    Ok(ReportUsageResponse { period_ns, local_budgets })
 }
 
 /// Answers a request for an overview, as the leader.

@@ -216,6 +216,10 @@ pub async fn explain(
             task: Some(task),
             here: candidate.knows.is_some(),
             remembered: candidate.knows == Some(true),
+            traits: directory
+                .task(candidate.number)
+                .map(|it| it.traits.clone())
+                .unwrap_or_default(),
             ..Candidate::default()
         };
         if let Some(hop) = candidate.hop {
@@ -235,6 +239,8 @@ pub async fn explain(
         hash: way.hash,
         slot: way.slot.and_then(|slot| u32::try_from(slot).ok()),
         candidates: candidates.collect(),
+        options: directory.options(way.service),
+        local_ring: way.is_local_ring,
     })
 }
 

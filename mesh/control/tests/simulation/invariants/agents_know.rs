@@ -124,6 +124,8 @@ fn backends(store: &Store) -> BTreeMap<u32, RouteBackend> {
             let (address, _) = attachment.address.split_once('/').expect("a prefix");
             let (address6, _) = attachment.address6.split_once('/').unwrap_or_default();
             let backend = RouteBackend {
+                canary: false,
+                cold: 0,
                 number: attachment.backend,
                 task_id: task.id.clone(),
                 service: if ingress { service.number } else { own.map_or(0, |own| own.number) },

@@ -5,25 +5,34 @@ use shoal_api::BackendState::Starting;
 use super::*;
 
 /// What of each slot's flows would still be found: whoever owned it, while it is there.
-struct Connections {
-    ring: Option<Vec<Slot>>,
-    places: u64,
+pub(super) struct Connections {
+    pub(super) ring: Option<Vec<Slot>>,
+    pub(super) places: u64,
+    pub(super) policy: Policy,
     seed: u64,
     /// By part of a slot, who may have connections in it.
     held: Vec<BTreeSet<u32>>,
-    lost: usize,
+    pub(super) lost: usize,
 }
 
 impl Connections {
-    fn new(places: u64, seed: u64) -> Self {
-        Self { ring: None, places, seed, held: vec![BTreeSet::new(); BIG_RING_SIZE], lost: 0 }
+    pub(super) fn new(places: u64, seed: u64) -> Self {
+        let (policy, held) = (Policy::default(), vec![BTreeSet::new(); BIG_RING_SIZE]);
+        Self { ring: None, places, policy, seed, held, lost: 0 }
+    }
+
+    /// All connections end. The ring still remembers their owners.
+    pub(super) fn close_all(&mut self) {
+        self.held.iter_mut().for_each(BTreeSet::clear);
+        self.lost = 0;
     }
 
     /// The next ring: every flow of whoever is still there must find its way.
-    fn step(&mut self, members: &[Member]) {
+    pub(super) fn step(&mut self, members: &[Member]) {
         let mut members = members.to_vec();
         activate_last_resort(&mut members);
-        let ring = next(self.ring.as_deref(), &members, self.places, self.seed);
+        let ring =
+            crate::ring::next(self.ring.as_deref(), &members, self.places, &self.policy, self.seed);
         for (slot, held) in parts(&ring).zip(&mut self.held) {
             held.retain(|number| members.iter().any(|member| member.number == *number));
             let (backend, previous_owners) = (slot.backend(), slot.previous_owners());

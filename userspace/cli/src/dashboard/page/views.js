@@ -16,14 +16,15 @@ function listed(list, { sort = '', reverse = '', filter = '', offset = 0 }) {
     [`${list}.filter`]: filter, [`${list}.offset`]: offset };
 }
 
-function replicas({ RunningTasks, DesiredTasks, Mode, Update, Autoscale }) {
+function replicas({ RunningTasks, DesiredTasks, Mode, Update, Autoscale, Options }) {
   const isShort = RunningTasks < DesiredTasks && !Mode.endsWith('job');
-  const state = Update?.State.replace('_', ' ');
+  const isCanary = Update?.Canary && Update.State === 'updating';
+  const state = isCanary ? `canary ${Options.canary}` : Update?.State.replace('_', ' ');
   return [
     h('span.count', { class: isShort && (RunningTasks ? 'warn' : 'bad') },
       `${show.whole(RunningTasks)}/${show.whole(DesiredTasks)}`),
     Update?.Unfinished && badge(state, state.endsWith('paused') ? 'bad' : 'accent'),
-    Autoscale && badge(Update?.Unfinished ? 'auto on hold' : `auto ${Autoscale.Min}–${Autoscale.Max}`),
+    Autoscale && badge(Update?.Unfinished && !Update.Canary ? 'auto on hold' : `auto ${Autoscale.Min}–${Autoscale.Max}`),
   ];
 }
 
@@ -89,7 +90,7 @@ function update(service, data) {
       side('Old', service.PreviousImage, old, true), side('New', service.Image, fresh, false)));
 }
 
-function details({ Usage, Autoscale, Labels, Mode }) {
+function details({ Usage, Autoscale, Options, Labels, Mode }) {
   const last = Autoscale?.LastScaling;
   const rows = [
     ['Mode', Mode],
@@ -99,6 +100,7 @@ function details({ Usage, Autoscale, Labels, Mode }) {
     ['Retransmitted', show.percent(Usage?.RetransmitRatio)],
     Autoscale && ['Scales on', Autoscale.Targets.join(', ')],
     last && ['Last scaled', `${show.clock(last.Time)}, ${last.From} → ${last.To}: ${last.Reason}`],
+    ...Object.entries(Options).map(([flag, value]) => [code(`--${flag}`), value]),
     ...Object.entries(Labels).map(([key, value]) => [code(key), value]),
   ];
   return panel('Details', null, h('dl.details', rows.filter(Boolean).map(([key, value]) => [h('dt', key), h('dd', value)])));

@@ -7,6 +7,7 @@
 //! Source: docker/cli, cli/command/service/{opts,update}.go.
 
 pub mod autoscale;
+pub mod balancing;
 pub mod container;
 pub mod health;
 pub mod later;
@@ -41,10 +42,13 @@ pub struct Flags {
     /// Service discovery mode: vip (virtual IP) or dnsrr (DNS round robin) [default: vip].
     #[arg(long, value_name = "MODE", value_parser = endpoint_mode)]
     endpoint_mode: Option<EndpointMode>,
-    /// Session affinity (sticky sessions) on published ports: client-ip or none [default: none].
-    /// Changing it moves clients to other tasks and breaks most established connections.
+    /// Session affinity (sticky sessions) on published ports: client-ip, udp-flow or none [default:
+    /// none]. Changing to or from client-ip moves clients to other tasks and breaks most
+    /// established connections.
     #[arg(long, value_name = "KIND", value_parser = shoal_api::labels::affinity)]
     affinity: Option<Affinity>,
+    #[command(flatten)]
+    balancing: balancing::Flags,
     /// Limit new connections and UDP datagrams to published ports, on each node: 5000/s, or none
     /// [default: none].
     #[arg(long, value_name = "RATE", value_parser = shoal_api::rate::parse)]
@@ -195,6 +199,7 @@ impl Flags {
         if let Some(RescheduleAfter(after)) = self.reschedule_after {
             spec.set_reschedule_after_ns(after);
         }
+        self.balancing.apply(spec);
         self.schedule.apply(spec);
         self.update.apply(&mut spec.update);
         self.rollback.apply(&mut spec.rollback);

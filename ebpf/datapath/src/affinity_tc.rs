@@ -1,0 +1,90 @@
+//! The stage that keeps clients and UDP flows with their task when their ring slot moves.
+//!
+//! It gets the SYNs and unknown datagrams of services with session affinity, and offers each along
+//! the [daisy chain](crate::owner_search): the first task that has the client or the flow takes it,
+//! or else the ring's. A previous owner that drains or is suspected is not asked.
+
+use crate::{
+    Reason, Skb, Tables, Verdict,
+    abi::{Backend, Counter, Endpoint, Flow, FlowKey, NamedBy, PREVIOUS_OWNERS, Request, Stage},
+    begin_tc::finish,
+    bytes::mac_words,
+    delivery::pass_on,
+    dnat::{candidates_of, next_hop},
+    flow::is_udp,
+    headers::read,
+    ip::{ETHERTYPE_IPV4, Family, V4, V6},
+    owner_search::endpoint_on,
+    packet::ethertype,
+    stage::{conclude, leave_to},
+};
+
+/// Decides on a request that [`begin_tc`](crate::begin_tc) has handed on.
+#[inline(always)] // the program's body: a call would cost and gain nothing
+pub fn affinity_tc<P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
+    let add = Counter { packets: packet.segments_inside().into(), bytes: packet.length().into() };
+    let decided = match ethertype(packet) {
+        ETHERTYPE_IPV4 => decide::<V4, _, _>(packet, tables, add),
+        _ => decide::<V6, _, _>(packet, tables, add),
+    };
+    let sent = decided.unwrap_or_else(|reason| (Verdict::DROP, reason));
+    conclude(finish(packet, sent, tables, add), tables, add)
+}
+
+#[inline(always)]
+fn decide<F: Family, P: Skb, T: Tables>(
+    packet: &mut P,
+    tables: &T,
+    add: Counter,
+) -> Result<(Verdict, Reason), Reason> {
+    let (request, config) = tables.handover().zip(tables.config()).ok_or(Reason::NotReady)?;
+    let (ip, error) = read::<F, _, _>(packet, request.network(), tables);
+    if error.is_some() {
+        return Err(Reason::FlowUnknown);
+    }
+    let (flow, mut key) = (request.flow(&ip, 0, tables), request.key(&ip));
+    let named = endpoint_on(request.vni, request.mac(), tables).map_or(0, Endpoint::backend);
+    let (mut next, mut rest) = (named, candidates_of(request, named));
+    for _ in 0..PREVIOUS_OWNERS + 2 {
+        let (number, after) = (next, rest);
+        (next, rest) = (after.first(), after.rest());
+        // The last one is the ring's.
+        let is_asked = |it: &&Backend| it.node != 0 && (it.affinity != 0 || after.is_empty());
+        let Some(backend) = tables.backend(number).filter(is_asked) else { continue };
+        if backend.node != config.node {
+            let Ok(hop) = next_hop(backend, after, false, request, tables) else { continue };
+            return Ok(pass_on(packet, hop, request, config));
+        }
+        let mac = mac_words(&backend.mac);
+        let Some(task) = endpoint_on(request.vni, mac, tables).and_then(F::address_of) else {
+            continue;
+        };
+        key.task = F::wide(task);
+        if takes(&key, &flow, backend.affinity, after.is_empty(), tables) {
+            if !after.is_empty() && (number != named || !request.is_first_hop()) {
+                tables.count(Reason::FlowSecond, add);
+            }
+            let (mac_start, mac_end) = mac;
+            let (named_by, previous_owners) = (NamedBy::Affinity, [0; PREVIOUS_OWNERS]);
+            tables.hand_over(&Request {
+                mac_start,
+                mac_end,
+                previous_owners,
+                named_by,
+                ..*request
+            });
+            return Ok(leave_to(Stage::Begin));
+        }
+    }
+    Err(Reason::FlowUnknown)
+}
+
+/// Whether a local task takes the packet. It has the client then.
+///
+/// * `affinity` - see [`Backend::affinity`].
+#[inline(always)]
+fn takes<T: Tables>(key: &FlowKey, flow: &Flow, affinity: u16, is_last: bool, tables: &T) -> bool {
+    let takes = is_last || is_udp(key) && tables.find_client_port(key, flow, false).is_known(false);
+    let keeps_clients = affinity != 0 && affinity != Backend::KEEPS_FLOWS;
+    keeps_clients && tables.visit(key, affinity, takes) || takes
+}

@@ -1,0 +1,40 @@
+//! The map of [session affinity](shoal_datapath::affinity).
+
+use aya_ebpf::{btf_maps::Array, macros::btf_map};
+use shoal_datapath::{
+    Tables as _,
+    abi::{CLIENTS_MAX, FlowKey},
+    affinity::{self, ClientTables},
+};
+
+use super::Maps;
+
+#[btf_map]
+static CLIENTS: Array<u64, { CLIENTS_MAX as usize }> = Array::new();
+
+/// See [`visit`](affinity::visit).
+///
+/// # Safety
+/// `key` is a reference or null.
+#[unsafe(no_mangle)]
+#[inline(never)]
+pub unsafe extern "C" fn visit_client(key: *const FlowKey, minutes: u16, admits: bool) -> bool {
+    // SAFETY: as the caller promises.
+    let Some(key) = (unsafe { key.as_ref() }) else { return false };
+    affinity::visit(&Maps, key, (Maps.now(), minutes), admits)
+}
+
+impl ClientTables for Maps {
+    #[inline(always)]
+    fn client(&self, index: u32) -> u64 {
+        CLIENTS.get(index).copied().unwrap_or(0)
+    }
+
+    #[inline(always)]
+    fn note_client(&self, index: u32, entry: u64) {
+        if let Some(held) = CLIENTS.get_ptr_mut(index) {
+            // SAFETY: an array's memory stays, and a word is written whole.
+            unsafe { *held = entry };
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! Canary updates: how one is promoted, or rolled back for failed connections.
+//!
+//! While an update waits as a canary, the service's spec is the new one and its previous spec the
+//! *stable* one. [`UpdateStatus::stable_version`] says so. The orchestrators run both.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use shoal_api::balancing::{WHOLE, percent};
+use shoal_api::time::Timestamp;
+use shoal_api::{Service, TaskSample, UpdateServiceRequest, UpdateState, UpdateStatus};
+
+use crate::answer::WriteAnswer;
+use crate::draft::Draft;
+use crate::id::Id;
+use crate::log::LogLine;
+use crate::orchestrator::canaries::ROLLED_BACK;
+use crate::refusal::Refusal;
+use crate::services;
+
+/// Failures count for so long.
+const WINDOW: Duration = Duration::from_secs(60);
+/// Fewer failures within it say too little, whatever their share.
+const FAILURES_MIN: f64 = 5.0;
+/// The most time that one sample stands for.
+const SAMPLE_MAX: Duration = Duration::from_secs(15);
+
+/// Lets a canary update go on to all tasks.
+pub(crate) fn promote(
+    draft: &mut Draft<'_>,
+    request: &UpdateServiceRequest,
+) -> Result<WriteAnswer, Refusal> {
+    let service = services::find(draft, &request.service_id)?;
+    if service.stable_version().is_none() {
+        return Err(Refusal::NoCanary { service: service.name().to_owned() });
+    }
+    // A service that was written in this very step may have another canary than the user saw.
+    let is_written = draft.committed().service(&service.id).is_none_or(|it| **it != service);
+    if service.version() != request.version || is_written {
+        return Err(Refusal::OutOfSequence);
+    }
+    let status = UpdateStatus {
+        state: UpdateState::Updating.into(),
+        started_at_ns: draft.now().nanos(),
+        message: "update in progress".into(),
+        ..UpdateStatus::default()
+    };
+    let id = service.id.clone();
+    draft.put(Service { update_status: Some(status), ..service });
+    Ok(WriteAnswer::Service(id))
+}
+
+/// The share of a service's canary connections that may fail, while it has canaries and a limit.
+pub(crate) fn failure_limit(service: &Service) -> Option<u32> {
+    service.balancing().canary_max_failures.filter(|_| service.stable_version().is_some())
+}
+
+/// What the tasks of services with canaries have reported lately. A new leader counts anew.
+#[derive(Debug, Default)]
+pub(crate) struct CanaryWatch {
+    /// By service, and the canaries' spec version or the stable one.
+    counts: BTreeMap<(Id, u64), VecDeque<Count>>,
+    /// When each task has last reported.
+    heard_at: BTreeMap<Id, Timestamp>,
+}
+
+/// The connections of one sample.
+#[derive(Debug)]
+struct Count {
+    at: Timestamp,
+    attempts: f64,
+    failures: f64,
+}
+
+impl CanaryWatch {
+    /// Takes a node's samples, and rolls back the canaries that fail too often. Those of other
+    /// nodes' tasks are ignored.
+    pub(crate) fn heard(
+        &mut self,
+        draft: &mut Draft<'_>,
+        node_id: &str,
+        samples: &[TaskSample],
+    ) -> Vec<LogLine> {
+        let now = draft.now();
+        self.heard_at.retain(|_, at| now.since(*at) < WINDOW);
+        self.counts.retain(|_, counts| {
+            counts.retain(|count| now.since(count.at) < WINDOW);
+            !counts.is_empty()
+        });
+        samples.iter().filter_map(|sample| self.judge(draft, node_id, sample)).collect()
+    }
+
+    /// Failures and attempts.
+    fn sum(&self, key: (Id, u64)) -> [f64; 2] {
+        let counts = self.counts.get(&key).into_iter().flatten();
+        let failures: f64 = counts.clone().map(|count| count.failures).sum();
+        [failures, counts.map(|count| count.attempts).sum::<f64>().max(failures)]
+    }
+
+    fn judge(
+        &mut self,
+        draft: &mut Draft<'_>,
+        node_id: &str,
+        sample: &TaskSample,
+    ) -> Option<LogLine> {
+        let task = draft.task(&sample.task_id).filter(|task| task.node_id == node_id)?;
+        let service = draft.service(&task.service_id)?.clone();
+        let limit = failure_limit(&service)?;
+        let [stable, canaries] =
+            [service.stable_version()?, service.spec_version].map(|it| (Id::of(&service.id), it));
+        let key = if service.is_canary(task) { (canaries.0, task.spec_version) } else { stable };
+        let now = draft.now();
+        let since = self.heard_at.insert(Id::of(&task.id), now);
+        let seconds = now.since(since.unwrap_or(Timestamp(task.running_at_ns))).min(SAMPLE_MAX);
+        let (rates, seconds) = (sample.usage?.sanitized(), seconds.as_secs_f64());
+        self.counts.entry(key).or_default().push_back(Count {
+            at: now,
+            attempts: (rates.accepted + rates.refused) * seconds,
+            failures: (rates.refused + rates.task_resets) * seconds,
+        });
+        let [failures, attempts] = self.sum(Some(key).filter(|key| *key == canaries)?);
+        // What clients make every version refuse or reset is not the canary's fault.
+        let [usual, of] = self.sum(stable);
+        let is_borne =
+            failures <= attempts * (usual / of.max(1.0) + f64::from(limit) / f64::from(WHOLE));
+        // Without room, the next sample decides the same.
+        if failures.round() < FAILURES_MIN || is_borne || !draft.has_room() {
+            return None;
+        }
+        let why = format!(
+            "its tasks refused or reset {failures:.0} of {attempts:.0} connections, over {} more than \
+             the stable version",
+            percent(limit)
+        );
+        let name = service.name();
+        Some(match roll_back(draft, &service, format!("{ROLLED_BACK}: {why}")) {
+            Ok(()) => LogLine::warning(format!("the canary of {name} is rolled back: {why}")),
+            Err(Refusal::OutOfSequence) => return None,
+            Err(refusal) => LogLine::warning(format!(
+                "the canary of {name} cannot be rolled back, though {why}: {refusal}"
+            )),
+        })
+    }
+}
+
+/// As after any automatic rollback, the spec that failed is no previous spec.
+fn roll_back(draft: &mut Draft<'_>, service: &Service, message: String) -> Result<(), Refusal> {
+    let (service_id, version) = (service.id.clone(), service.version());
+    let request = UpdateServiceRequest { service_id, version, rollback: true, ..<_>::default() };
+    services::update(draft, request)?;
+    let mut service = services::find(draft, &service.id)?;
+    service.previous_spec = None;
+    service.update_status.get_or_insert_default().message = message;
+    draft.put(service);
+    Ok(())
+}

@@ -1,0 +1,177 @@
+//! The rings of a plan, and the policy that each gets at this node.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use shoal_api::balancing::{BUDGET_UNIT, DEFAULT_WEIGHT, weight_of};
+use shoal_api::{Affinity, BackendState, Balancing, RouteBackend, RouteNode};
+use shoal_datapath::abi::{BACKENDS_MAX, Backend, Slot, ring_key};
+
+use super::{Plan, State, is_same};
+use crate::ring::{self, Member, Policy};
+
+/// A ring, and what it was computed from.
+#[derive(Debug)]
+pub(super) struct Ring {
+    places: u64,
+    members: Vec<Member>,
+    policy: Policy,
+    pub(super) slots: Arc<Vec<Slot>>,
+}
+
+impl Ring {
+    /// One that was found in the kernel.
+    pub(super) fn found(slots: Arc<Vec<Slot>>) -> Self {
+        Self { places: 0, members: Vec::new(), policy: Policy::default(), slots }
+    }
+}
+
+/// What the assignments say of a service's ring, on any of its networks.
+#[derive(Clone, Copy)]
+pub(super) struct Assigned<'a> {
+    pub(super) number: u16,
+    pub(super) service_id: &'a str,
+    pub(super) places: u64,
+    pub(super) balancing: Option<&'a Balancing>,
+    pub(super) members: &'a [Member],
+}
+
+impl State {
+    /// Sets how much traffic this node may keep nearby, by service id. True if that is news.
+    pub fn set_local_budgets(&mut self, budgets: BTreeMap<String, u32>) -> bool {
+        std::mem::replace(&mut self.local_budgets, budgets) != self.local_budgets
+    }
+
+    /// Plans the ring of a virtual IP. Its clients never change their node, so it is a local one.
+    pub(super) fn plan_overlay_ring(&mut self, plan: &mut Plan, assigned: Assigned<'_>) {
+        let policy = self.local_policy(plan.node, assigned);
+        self.plan_ring(plan, assigned.number.into(), assigned, policy);
+    }
+
+    /// Plans the rings of published ports. Returns whether there is a local one.
+    pub(super) fn plan_ingress_rings(&mut self, plan: &mut Plan, assigned: Assigned<'_>) -> bool {
+        let [common, local] = [false, true].map(|is_local| ring_key(assigned.number, is_local));
+        let prefers = assigned.balancing.is_some_and(|it| !it.prefer.is_empty());
+        if let Some(held) = self.rings.get(&common).filter(|_| prefers) {
+            // A new local ring begins with the history of the connections that it takes over.
+            let first = Ring::found(Arc::clone(&held.slots));
+            self.rings.entry(local).or_insert(first);
+        }
+        self.plan_ring(plan, common, assigned, self.policy(assigned));
+        if !prefers && !self.rings.contains_key(&local) {
+            return false;
+        }
+        self.plan_ring(plan, local, assigned, self.local_policy(plan.node, assigned));
+        // One that is not wanted any more stays while it knows other previous owners.
+        let stays = prefers || plan.rings[&local] != plan.rings[&common];
+        if !stays {
+            plan.rings.remove(&local);
+        }
+        stays
+    }
+
+    /// Lets the backends that get new flows keep their clients, if their service asks for that.
+    pub(super) fn plan_affinity(&self, plan: &mut Plan, members: &BTreeMap<u32, Vec<Member>>) {
+        for (number, service) in &self.services {
+            let affinity = match service.affinity() {
+                Affinity::None => continue,
+                Affinity::UdpFlow => Backend::KEEPS_FLOWS,
+                Affinity::ClientIp => {
+                    let timeout = service.balancing.clone().unwrap_or_default().affinity_timeout();
+                    u16::try_from(timeout.as_secs().div_ceil(60)).unwrap_or(u16::MAX - 1)
+                }
+            };
+            let members = members.get(number).into_iter().flatten();
+            let active = members.filter(|member| member.state == BackendState::Active);
+            let active = active.filter_map(|member| self.backends.get(&member.number));
+            // Canaries that stand in for all other tasks would keep far more than their share.
+            let has_stable = active.clone().any(|backend| !backend.canary);
+            let can =
+                |it: &&RouteBackend| self.nodes.get(&it.node).is_some_and(|it| it.keeps_clients);
+            for backend in active.filter(|_| has_stable).filter(can) {
+                plan.backends.entry(backend.number).and_modify(|it| it.affinity = affinity);
+            }
+        }
+    }
+
+    /// The policy that all nodes share.
+    fn policy(&self, assigned: Assigned<'_>) -> Policy {
+        let mut policy = Policy::default();
+        for backend in assigned.members.iter().filter_map(|it| self.backends.get(&it.number)) {
+            let weight = self.nodes.get(&backend.node).map(|node| weight_of(&node.labels));
+            let weight = weight.filter(|weight| *weight != DEFAULT_WEIGHT);
+            policy.weights.extend(weight.map(|weight| (backend.number, weight)));
+            policy.cold.extend((backend.cold != 0).then_some((backend.number, backend.cold)));
+            policy.canaries.extend(backend.canary.then_some(backend.number));
+        }
+        policy.canary_share = assigned.balancing.map_or(0, |it| it.canary);
+        policy
+    }
+
+    /// The same with what this node prefers.
+    fn local_policy(&self, own: u16, assigned: Assigned<'_>) -> Policy {
+        let policy = self.policy(assigned);
+        let zone_of = |number: u32| {
+            let RouteNode { node_id, labels, .. } = self.nodes.get(&number)?;
+            assigned.balancing?.zone(node_id, labels)
+        };
+        let Some(zone) = zone_of(own.into()) else { return policy };
+        let is_near = |number: &u32| {
+            self.backends.get(number).is_some_and(|backend| zone_of(backend.node) == Some(zone))
+        };
+        // Until the leader has said otherwise, all nodes are taken to get the same load.
+        let even = || {
+            let near = self.nodes.keys().filter(|number| zone_of(**number) == Some(zone)).count();
+            let budget = (self.nodes.len() * BUDGET_UNIT as usize).div_ceil(near.max(1));
+            u32::try_from(budget).unwrap_or(u32::MAX)
+        };
+        Policy {
+            near: assigned.members.iter().map(|member| member.number).filter(is_near).collect(),
+            local_budget: self.local_budgets.get(assigned.service_id).copied().unwrap_or_else(even),
+            ..policy
+        }
+    }
+
+    /// Computes a ring only if its members or its policy have changed since the last plan.
+    fn plan_ring(&mut self, plan: &mut Plan, key: u32, assigned: Assigned<'_>, policy: Policy) {
+        // Limits the work if an assignment contains a wrong number.
+        let places = assigned.places.min(BACKENDS_MAX.into());
+        let mut members = assigned.members.to_vec();
+        ring::activate_last_resort(&mut members);
+        // Backend numbers are reused. A number that belongs to another task now did not own any
+        // slots before.
+        let is_other = |number: &u32| {
+            let (before, now) = (self.named.get(number), plan.backends.get(number));
+            before.is_some_and(|before| !now.is_some_and(|now| is_same(before, now)))
+        };
+        let others: BTreeSet<u32> = members.iter().map(|it| it.number).filter(is_other).collect();
+        let held = self.rings.get(&key);
+        let stands = |held: &&Ring| {
+            (held.places, &held.members, &held.policy) == (places, &members, &policy)
+                && others.is_empty()
+        };
+        if let Some(held) = held.filter(stands) {
+            plan.rings.insert(key, Arc::clone(&held.slots));
+            return;
+        }
+        let before = held.map(|held| without(&held.slots, &others));
+        let before = before.as_ref().map(|ring| ring.as_slice());
+        // The only seed is the service's number, so that all nodes compute the same ring, but two
+        // services with the same backends have different ones.
+        let seed = ring::mix(assigned.number.into());
+        let slots = Arc::new(ring::next(before, &members, places, &policy, seed));
+        plan.rings.insert(key, Arc::clone(&slots));
+        self.rings.insert(key, Ring { places, members, policy, slots });
+    }
+}
+
+/// The ring without these backend numbers.
+fn without(ring: &Arc<Vec<Slot>>, others: &BTreeSet<u32>) -> Arc<Vec<Slot>> {
+    if others.is_empty() {
+        return Arc::clone(ring);
+    }
+    let known = |number: u32| if others.contains(&number) { 0 } else { number };
+    let slots =
+        ring.iter().map(|slot| Slot::new(known(slot.backend()), slot.previous_owners().map(known)));
+    Arc::new(slots.collect())
+}
