@@ -2422,6 +2422,9 @@ pub struct NodeOverview {
     pub drops: f64,
     #[prost(message, repeated, tag = "15")]
     pub tasks: ::prost::alloc::vec::Vec<TaskOverview>,
+    /// Of its tasks, in load balancing. 0 from an older leader.
+    #[prost(uint32, tag = "16")]
+    pub weight: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TaskOverview {
@@ -2452,6 +2455,8 @@ pub struct TaskOverview {
     /// Unset if it has not reported.
     #[prost(message, optional, tag = "12")]
     pub usage: ::core::option::Option<Usage>,
+    #[prost(bool, tag = "13")]
+    pub is_canary: bool,
 }
 /// Answered from the manager's own store, so also without a quorum.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -18,6 +18,9 @@ use crate::{
 /// Names the stack of a service, container, network, secret, config or volume.
 pub const STACK: &str = "com.docker.stack.namespace";
 
+/// The image of a stack's service, as its file names it.
+pub const STACK_IMAGE: &str = "com.docker.stack.image";
+
 /// Limits the Engine API of a task that mounts Docker's socket. It may be a container's label, too.
 pub const API: &str = "shoal.api";
 

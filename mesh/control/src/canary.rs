@@ -4,11 +4,14 @@
 //! *stable* one. [`UpdateStatus::stable_version`] says so. The orchestrators run both.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_api::balancing::{WHOLE, percent};
 use shoal_api::time::Timestamp;
-use shoal_api::{Service, TaskSample, UpdateServiceRequest, UpdateState, UpdateStatus};
+use shoal_api::{
+    Service, Task, TaskSample, TaskState, UpdateServiceRequest, UpdateState, UpdateStatus,
+};
 
 use crate::answer::WriteAnswer;
 use crate::draft::Draft;
@@ -33,6 +36,15 @@ pub(crate) fn promote(
     let service = services::find(draft, &request.service_id)?;
     if service.stable_version().is_none() {
         return Err(Refusal::NoCanary { service: service.name().to_owned() });
+    }
+    let works = |task: &&Arc<Task>| {
+        (task.spec_version, task.state()) == (service.spec_version, TaskState::Running)
+            && task.status.as_ref().is_some_and(|status| status.err.is_empty())
+    };
+    let is_paused =
+        service.update_status.as_ref().is_some_and(|it| it.state() == UpdateState::Paused);
+    if is_paused || !draft.tasks_of_service(&service.id).any(|task| works(&task)) {
+        return Err(Refusal::CanaryUnproven { service: service.name().to_owned() });
     }
     // A service that was written in this very step may have another canary than the user saw.
     let is_written = draft.committed().service(&service.id).is_none_or(|it| **it != service);
@@ -143,13 +155,11 @@ impl CanaryWatch {
     }
 }
 
-/// As after any automatic rollback, the spec that failed is no previous spec.
 fn roll_back(draft: &mut Draft<'_>, service: &Service, message: String) -> Result<(), Refusal> {
     let (service_id, version) = (service.id.clone(), service.version());
     let request = UpdateServiceRequest { service_id, version, rollback: true, ..<_>::default() };
     services::update(draft, request)?;
     let mut service = services::find(draft, &service.id)?;
-    service.previous_spec = None;
     service.update_status.get_or_insert_default().message = message;
     draft.put(service);
     Ok(())

@@ -402,6 +402,12 @@ pub enum Refusal {
     /// The update cannot wait beside the stable version.
     #[error("cannot update service {service} as a canary: {why}, or use --canary none")]
     CanaryImpossible { service: String, why: &'static str },
+    /// Promoting it would replace tasks that work.
+    #[error(
+        "the canary of service {service} has failed or is not ready: see `shoal service ps \
+         {service}`; `shoal service update --canary none` rolls it out all the same"
+    )]
+    CanaryUnproven { service: String },
     /// There is nothing to promote.
     #[error(
         "service {service} has no canary: `shoal service update --canary 5%` starts one if \
@@ -468,6 +474,7 @@ impl Refusal {
             | Self::HealthPortTaken { .. }
             | Self::NoRebalance { .. }
             | Self::NoCanary { .. }
+            | Self::CanaryUnproven { .. }
             | Self::CanaryImpossible { .. }
             | Self::Left { .. }
             | Self::LastManager

@@ -109,7 +109,8 @@ pub(crate) fn update(
     let status = update_status(draft, &service, &spec, request.rollback);
     let (update_status, previous_spec) = match (is_aside, request.rollback) {
         (true, _) => (service.update_status.clone(), service.previous_spec.clone()),
-        (_, true) => (status, Some(old)),
+        // A canary was never meant for all tasks, so no second rollback leads to it.
+        (_, true) => (status, Some(old).filter(|_| service.stable_version().is_none())),
         _ => beside_canary(&service, &spec, status)?,
     };
     networks::needs_ingress_network(draft, &spec)?;
@@ -156,9 +157,20 @@ fn beside_canary(
         }),
         _ => status,
     };
-    // Whatever is changed beside a canary, a rollback leads to the stable spec, at today's scale.
-    let replicas = if service.stable_version().is_some() { spec.replicas } else { old.replicas };
-    Ok((status, Some(ServiceSpec { replicas, ..stable.clone() })))
+    Ok((status, Some(if waits { with_tasks_of(stable, spec) } else { stable.clone() })))
+}
+
+/// What a canary is rolled back to. All but the tasks applies to both versions from the start, and
+/// stays: a rollback days later must not lift a ban, or turn canaries off.
+fn with_tasks_of(stable: &ServiceSpec, spec: &ServiceSpec) -> ServiceSpec {
+    let mut spec = ServiceSpec { task: stable.task.clone(), ..spec.clone() };
+    for key in [labels::STACK_IMAGE, labels::API] {
+        match stable.labels.get(key) {
+            Some(value) => spec.labels.insert(key.to_owned(), value.clone()),
+            None => spec.labels.remove(key),
+        };
+    }
+    spec
 }
 
 /// Why a spec cannot be tried beside the stable one.

@@ -209,8 +209,8 @@ fn task(backend: &RouteBackend, service: Option<&RouteService>, node_id: String)
         return Task { name, id, node_id, service, ..Task::default() };
     }
     let Some(service) = service else { return Task { id, node_id, ..Task::default() } };
-    let place = (1..=service.places).contains(&backend.place);
-    let place = if place { backend.place.to_string() } else { node_id.clone() };
+    // After scaling down, a slot's number may be above the number of places.
+    let place = if service.places != 0 { backend.place.to_string() } else { node_id.clone() };
     Task {
         name: format!("{}.{place}", service.name),
         id,

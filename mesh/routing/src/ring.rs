@@ -108,6 +108,7 @@ pub fn next(
     let held: Vec<_> = places.iter().map(of_place).collect();
     let serving = stable.iter().filter(|member| member.state == Active);
     let serving: BTreeSet<u32> = serving.map(|member| member.number).collect();
+    let place_of: BTreeMap<u32, u64> = active.iter().map(|(place, it)| (*it, *place)).collect();
     let rules = Rules::of(policy, &ring, &held, &serving, seed);
     let canary_slots = rules.canary_slots(|place| canaries.get(&places[place]).copied());
     let before = before.unwrap_or_default();
@@ -118,7 +119,13 @@ pub fn next(
         let owners = before.iter().map(|slot| slot.backend());
         let former = owners.chain(before.iter().flat_map(|slot| slot.previous_owners()));
         let former = former.filter(|number| known.contains(number));
-        let common = holder.or_else(|| held[stand_in?][0]).unwrap_or_else(|| {
+        // New replicas start in any order. A fallback for those that are late would be one more
+        // owner in the history.
+        let present = before.first().map(|slot| slot.backend());
+        let is_earlier =
+            |it: &u32| place_of.get(it).is_some_and(|earlier| *earlier < places[place]);
+        let waits = || present.filter(|it| predecessor.is_none() && is_earlier(it));
+        let common = holder.or_else(waits).or_else(|| held[stand_in?][0]).unwrap_or_else(|| {
             // The predecessor will have gone when its replacement needs the room.
             let others = former.clone().filter(|number| Some(*number) != predecessor);
             fallbacks.serving(index, ring[index], others)
@@ -127,7 +134,7 @@ pub fn next(
         let due = canary.unwrap_or_else(|| rules.nearer(index, common));
         // During a slow start, a slot stays with the task that has it.
         let stays = |present: &u32| !rules.is_warm_for(index, due) && serving.contains(present);
-        let backend = before.first().map(|slot| slot.backend()).filter(stays).unwrap_or(due);
+        let backend = present.filter(stays).unwrap_or(due);
         let former = former.filter(|number| *number != backend);
         Slot::new(backend, previous_owners(former, predecessor))
     };

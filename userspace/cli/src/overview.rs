@@ -104,6 +104,7 @@ pub fn node(node: &NodeOverview) -> Value {
         "State": node.state().word(),
         "Availability": node.availability().word(),
         "Addr": node.addr,
+        "Weight": node.weight,
         "CPUs": node.nano_cpus as f64 / 1e9,
         "MemoryBytes": node.memory_bytes,
         "Tasks": node.task_count,
@@ -130,6 +131,7 @@ pub fn task(task: &TaskOverview) -> Value {
         "State": state(task),
         "Error": task.error,
         "Outdated": task.is_outdated,
+        "Canary": task.is_canary,
         "Usage": task.usage.as_ref().map(usage),
     })
 }

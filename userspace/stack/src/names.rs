@@ -3,7 +3,7 @@
 /// Docker's label for the stack that an object belongs to.
 pub const NAMESPACE_LABEL: &str = shoal_api::labels::STACK;
 /// Docker's label for the image as the file names it, without the digest that was found for it.
-pub const IMAGE_LABEL: &str = "com.docker.stack.image";
+pub const IMAGE_LABEL: &str = shoal_api::labels::STACK_IMAGE;
 
 /// The name that something of a stack has in the cluster.
 pub(crate) fn scoped(stack: &str, key: &str) -> String {

@@ -275,6 +275,7 @@ impl<'a> View<'a> {
             nano_cpus: description.map_or(0, |it| it.nano_cpus),
             memory_bytes: description.map_or(0, |it| it.memory_bytes),
             task_count,
+            weight: node.weight(),
             usage: row.report.map(|_| row.usage),
             ingress: row.report.map(|_| ingress(row.ingress)),
             host: row.report.map(|report| report.host),
@@ -308,6 +309,7 @@ impl<'a> View<'a> {
             desired_state: task.desired_state,
             error: task.status.as_ref().map(|status| status.err.clone()).unwrap_or_default(),
             is_outdated,
+            is_canary: self.store.service(&task.service_id).is_some_and(|it| it.is_canary(task)),
             is_lost: node.is_some_and(|node| node.state() == NodeState::Down),
             usage: usage.copied(),
         }

@@ -177,3 +177,25 @@ fn a_global_service_gets_its_stable_task_back_beside_a_canary() {
     bed.update_node("n1", |spec| spec.set_availability(NodeAvailability::Active));
     assert_eq!(settled(&mut bed), [1, 1, 0]);
 }
+
+#[test]
+fn a_rollback_restores_only_the_tasks_and_cannot_be_rolled_back() {
+    let mut bed = Bed::upgraded(1);
+    bed.create(spec("web", 2, &[(8080, 80)])).unwrap();
+    bed.run_all("web");
+    bed.update("web", |spec| {
+        spec.edit_balancing(|it| it.canary = 500);
+        spec.task.as_mut().unwrap().force_update = 1;
+    })
+    .unwrap();
+    let unready = ask(&mut bed, |it| it.promote = true).unwrap_err();
+    assert!(unready.to_string().contains("has failed or is not ready"));
+    bed.update("web", |spec| {
+        spec.endpoint.as_mut().unwrap().deny_from = vec!["192.0.2.0/24".into()];
+    })
+    .unwrap();
+    let mut wanted = bed.service("web").spec.unwrap();
+    wanted.task.as_mut().unwrap().force_update = 0;
+    ask(&mut bed, |it| it.rollback = true).unwrap();
+    assert_eq!((bed.service("web").spec, bed.service("web").previous_spec), (Some(wanted), None));
+}

@@ -192,9 +192,9 @@ proptest! {
     }
 
     /// Two nodes of which one was away must send a client to the same backend, unless that would
-    /// make a slot forget an owner.
+    /// make a slot forget an owner, or move it while it waits for the task of a later place.
     #[test]
-    fn the_past_changes_only_fallbacks_of_full_slots(
+    fn the_past_changes_only_fallbacks_of_full_and_waiting_slots(
         history in histories(), places in prop::collection::vec(0..30_u64, 8), seed in any::<u64>(),
     ) {
         let mut ring: Option<Vec<Slot>> = None;
@@ -205,9 +205,14 @@ proptest! {
             for (index, owner) in owners(&now).into_iter().enumerate() {
                 if owner != fresh[index] {
                     let slots = before[same_hashes(index, now.len(), before.len())].iter();
+                    let stays = slots.clone().next().is_some_and(|slot| slot.backend() == owner);
+                    let is_held = |place| members.iter().any(|it| it.place == place);
+                    let own = members.iter().find(|it| it.number == owner).unwrap().place;
+                    let last = members.iter().map(|it| it.place).fold(places, u64::max);
+                    let waits = stays && !(own..=last).all(is_held);
                     let all = |slot: &Slot| slot.previous_owners().into_iter().chain([slot.backend()]);
                     let former: BTreeSet<u32> = slots.flat_map(all).filter(|it| *it != 0).collect();
-                    prop_assert!(former.contains(&owner) && former.len() >= PREVIOUS_OWNERS);
+                    prop_assert!(waits || former.contains(&owner) && former.len() >= PREVIOUS_OWNERS);
                 }
             }
             ring = Some(now);

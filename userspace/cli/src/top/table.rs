@@ -196,7 +196,11 @@ fn service(service: &ServiceOverview) -> Row {
 }
 
 fn task(task: &TaskOverview) -> Row {
-    let note = if task.error.is_empty() && task.is_outdated { "outdated" } else { &task.error };
+    let note = match task.error.as_str() {
+        "" if task.is_outdated => "outdated",
+        "" if task.is_canary => "canary",
+        error => error,
+    };
     let cells = [&task.name, &task.node_name, overview::state(task)].map(str::to_owned).into_iter();
     let cells = cells.chain(figures(task.usage)).chain([note.to_owned()]);
     row(&task.id, cells, task.is_lost || !task.error.is_empty(), overview::task(task))

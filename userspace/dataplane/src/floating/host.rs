@@ -68,7 +68,7 @@ impl HostView {
     /// * `name` - of the interface; empty for the one whose subnet contains the IP.
     pub(super) fn link_of(&self, ip: IpAddr, name: &str) -> Option<&Link> {
         let fits = |link: &&Link| match name {
-            "" => link.subnets.iter().any(|subnet| subnet.contains(ip)),
+            "" => link.subnets.iter().any(|subnet| is_host_of(*subnet, ip)),
             name => {
                 link.name == name && (ip.is_ipv4() || link.subnets.iter().any(IpNetwork::is_ipv6))
             }
@@ -176,4 +176,22 @@ fn destination(route: &RouteMessage) -> Option<IpAddr> {
         && (route.header.kind, route.header.protocol) == (like.kind, like.protocol)
         && route.header.destination_prefix_length == like.destination_prefix_length;
     is_ours.then_some(ip)
+}
+
+/// Whether a host may have this IP in the subnet. The first and last of IPv4's are no host's.
+fn is_host_of(subnet: IpNetwork, ip: IpAddr) -> bool {
+    let has_broadcast = subnet.is_ipv4() && subnet.prefix() < 31;
+    subnet.contains(ip) && !(has_broadcast && [subnet.network(), subnet.broadcast()].contains(&ip))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_ends_of_an_ipv4_subnet_are_no_hosts() {
+        let is = |subnet: &str, ip: &str| is_host_of(subnet.parse().unwrap(), ip.parse().unwrap());
+        assert!(!is("10.0.0.1/24", "10.0.0.255") && !is("10.0.0.1/24", "10.0.0.0"));
+        assert!(is("10.0.0.1/23", "10.0.0.255") && is("10.0.0.0/31", "10.0.0.1"));
+    }
 }

@@ -265,6 +265,26 @@ fn a_service_that_grows_to_four_times_its_size_loses_no_connection() {
     }
 }
 
+/// Several replicas at a time, which start in any order.
+#[test]
+fn growth_in_steps_loses_no_connection_whichever_task_starts_first() {
+    for mut dice in 0..10 {
+        let (mut connections, mut members) = (Connections::new(3, dice), active(1..=3));
+        connections.step(&members);
+        for (from, to) in [(4, 4), (5, 6), (7, 9), (10, 12)] {
+            let mut new = active(from..=to);
+            while !new.is_empty() {
+                dice = mix(dice);
+                let started = new.remove(usize::try_from(dice % new.len() as u64).unwrap());
+                connections.places = connections.places.max(started.place);
+                members.push(started);
+                connections.step(&members);
+            }
+        }
+        assert_eq!(connections.lost, 0);
+    }
+}
+
 /// Places 1 to 9 and back to 7, then each task is replaced, two at a time, in both orders.
 #[test]
 fn a_service_that_is_scaled_and_then_updated_loses_no_connection() {

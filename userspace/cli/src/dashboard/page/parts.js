@@ -101,6 +101,7 @@ export function nodeCard(node) {
       h('a.name', { href: link({ node: node.ID }) }, node.Name || node.ID),
       !isReady && badge(node.State, 'bad'),
       node.Availability !== 'active' && badge(node.Availability, 'warn'),
+      ![0, 100].includes(node.Weight) && badge(`weight ${node.Weight}`),
       h('span.role', node.Role)),
     h('p.note', h('span', node.Addr), node.Host && h('span', `ingress ${show.bits(node.IngressBytes ?? 0)}`)),
     gauge('CPU', cpu, show.percent(cpu)),
