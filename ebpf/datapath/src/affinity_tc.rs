@@ -5,7 +5,7 @@
 //! or else the ring's. A previous owner that drains or is suspected is not asked.
 
 use crate::{
-    Reason, Skb, Tables, Verdict,
+    Candidates, Reason, Skb, Tables, Verdict,
     abi::{Backend, Counter, Endpoint, Flow, FlowKey, NamedBy, PREVIOUS_OWNERS, Request, Stage},
     begin_tc::finish,
     bytes::mac_words,
@@ -44,39 +44,62 @@ fn decide<F: Family, P: Skb, T: Tables>(
     }
     let (flow, mut key) = (request.flow(&ip, 0, tables), request.key(&ip));
     let named = endpoint_on(request.vni, request.mac(), tables).map_or(0, Endpoint::backend);
-    let (mut next, mut rest) = (named, candidates_of(request, named));
-    for _ in 0..PREVIOUS_OWNERS + 2 {
-        let (number, after) = (next, rest);
-        (next, rest) = (after.first(), after.rest());
-        // The last one is the ring's.
-        let is_asked = |it: &&Backend| it.node != 0 && (it.affinity != 0 || after.is_empty());
-        let Some(backend) = tables.backend(number).filter(is_asked) else { continue };
-        if backend.node != config.node {
-            let Ok(hop) = next_hop(backend, after, false, request, tables) else { continue };
-            return Ok(pass_on(packet, hop, request, config));
-        }
-        let mac = mac_words(&backend.mac);
-        let Some(task) = endpoint_on(request.vni, mac, tables).and_then(F::address_of) else {
-            continue;
-        };
-        key.task = F::wide(task);
-        if takes(&key, &flow, backend.affinity, after.is_empty(), tables) {
-            if !after.is_empty() && (number != named || !request.is_first_hop()) {
-                tables.count(Reason::FlowSecond, add);
-            }
-            let (mac_start, mac_end) = mac;
-            let (named_by, previous_owners) = (NamedBy::Affinity, [0; PREVIOUS_OWNERS]);
-            tables.hand_over(&Request {
-                mac_start,
-                mac_end,
-                previous_owners,
-                named_by,
-                ..*request
-            });
-            return Ok(leave_to(Stage::Begin));
-        }
+    // Too few for a loop, whose shape Linux 6.1's verifier may refuse.
+    const { assert!(PREVIOUS_OWNERS == 2) };
+    let first = candidates_of(request, named);
+    let (second, third) = (first.rest(), first.rest().rest());
+    let mut offer = Offer { request, key: &mut key, flow: &flow, node: config.node };
+    let found = offer
+        .to::<F, _>(named, first, tables)
+        .or_else(|| offer.to::<F, _>(first.first(), second, tables))
+        .or_else(|| offer.to::<F, _>(second.first(), third, tables))
+        .or_else(|| offer.to::<F, _>(third.first(), Candidates::EMPTY, tables));
+    let (number, rest) = found.ok_or(Reason::FlowUnknown)?;
+    let backend = tables.backend(number).ok_or(Reason::FlowUnknown)?;
+    if backend.node != config.node {
+        let hop = next_hop(backend, rest, false, request, tables)?;
+        return Ok(pass_on(packet, hop, request, config));
     }
-    Err(Reason::FlowUnknown)
+    if !rest.is_empty() && (number != named || !request.is_first_hop()) {
+        tables.count(Reason::FlowSecond, add);
+    }
+    let (mac_start, mac_end) = mac_words(&backend.mac);
+    let (named_by, previous_owners) = (NamedBy::Affinity, [0; PREVIOUS_OWNERS]);
+    tables.hand_over(&Request { mac_start, mac_end, previous_owners, named_by, ..*request });
+    Ok(leave_to(Stage::Begin))
+}
+
+/// A packet that looks for its task.
+struct Offer<'a> {
+    request: &'a Request,
+    key: &'a mut FlowKey,
+    flow: &'a Flow,
+    /// This node's number.
+    node: u16,
+}
+
+impl Offer<'_> {
+    /// Gives the backend and the rest back if it takes the packet, or its node must be asked.
+    ///
+    /// * `rest` - who comes after it. The last one is the ring's.
+    #[inline(always)]
+    fn to<F: Family, T: Tables>(
+        &mut self,
+        number: u32,
+        rest: Candidates,
+        tables: &T,
+    ) -> Option<(u32, Candidates)> {
+        let is_asked = |it: &&Backend| it.node != 0 && (it.affinity != 0 || rest.is_empty());
+        let backend = tables.backend(number).filter(is_asked)?;
+        if backend.node != self.node {
+            let node = tables.node(backend.node)?;
+            return (node.address != [0; 16]).then_some((number, rest));
+        }
+        let endpoint = endpoint_on(self.request.vni, mac_words(&backend.mac), tables)?;
+        self.key.task = F::wide(F::address_of(endpoint)?);
+        takes(self.key, self.flow, backend.affinity, rest.is_empty(), tables)
+            .then_some((number, rest))
+    }
 }
 
 /// Whether a local task takes the packet. It has the client then.
