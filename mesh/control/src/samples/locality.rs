@@ -30,11 +30,13 @@ struct Zone {
 
 /// The budget of each node that has tasks of the service in its zone.
 ///
-/// * `packets` - what enters for the service through a node, per second.
+/// * `packets` - what entered for the service through a node per second, by its last two reports.
+///   Nodes report at different times, so a zone's lower rate is compared with everyone's higher
+///   one. Otherwise the first to report a load that rises everywhere would spill.
 pub(super) fn budgets(
     store: &Store,
     service: &Service,
-    packets: impl Fn(&str) -> f64,
+    packets: impl Fn(&str) -> [f64; 2],
 ) -> BTreeMap<Id, u32> {
     let nodes = store.nodes().filter(|node| node.state() != NodeState::Down).filter_map(|node| {
         let zone = service.balancing().zone(&node.id, &node.spec.as_ref()?.labels);
@@ -42,8 +44,11 @@ pub(super) fn budgets(
     });
     let nodes: BTreeMap<&str, (Option<&str>, u32)> = nodes.collect();
     let mut zones = BTreeMap::<Option<&str>, Zone>::new();
+    let mut unsteady = 0.0;
     for (id, (zone, _)) in &nodes {
-        zones.entry(*zone).or_default().demand += packets(id);
+        let [last, before] = packets(id);
+        zones.entry(*zone).or_default().demand += last.min(before);
+        unsteady += (last - before).abs();
     }
     for task in store.tasks_of_service(&service.id) {
         let serves = task.state() == TaskState::Running
@@ -55,7 +60,7 @@ pub(super) fn budgets(
             zone.demand += IDLE_PACKETS;
         }
     }
-    let (capacity, demand) = zones.values().fold((0.0, 0.0), |(capacity, demand), zone| {
+    let (capacity, demand) = zones.values().fold((0.0, unsteady), |(capacity, demand), zone| {
         (capacity + zone.capacity, demand + zone.demand)
     });
     // Nodes without the label keep nothing.

@@ -74,6 +74,8 @@ struct Report {
     tasks: HashMap<Id, (Id, Usage), Hasher>,
     /// Packets and bytes, by service.
     ingress: BTreeMap<Id, [f64; 2]>,
+    /// The same of the sample before.
+    earlier_ingress: BTreeMap<Id, [f64; 2]>,
     drops: Vec<DropSample>,
     host: HostSample,
 }
@@ -100,7 +102,9 @@ impl Samples {
                 usage: Some(*usage),
             })
             .collect();
-        self.nodes.insert(Id::of(node_id), report);
+        let earlier = self.nodes.remove(&Id::of(node_id)).map(|earlier| earlier.ingress);
+        let earlier_ingress = earlier.unwrap_or_default();
+        self.nodes.insert(Id::of(node_id), Report { earlier_ingress, ..report });
         // In both directions: the clock may have been set back.
         if self.cluster.back().is_none_or(|last| distance(last, now) >= HISTORY_STEP) {
             self.extend_history(store, now);
@@ -124,9 +128,10 @@ impl Samples {
         if self.budgeted_at.is_none_or(|at| at > now || now.since(at) >= BUDGET_LIFETIME) {
             let of_service = |service: &Service| {
                 let packets = |node: &str| {
-                    let report = self.nodes.get(&Id::of(node));
-                    let ingress = report.and_then(|it| it.ingress.get(&Id::of(&service.id)));
-                    ingress.map_or(0.0, |[packets, _]| *packets)
+                    let Some(report) = self.nodes.get(&Id::of(node)) else { return [0.0; 2] };
+                    [&report.ingress, &report.earlier_ingress].map(|ingress| {
+                        ingress.get(&Id::of(&service.id)).map_or(0.0, |[packets, _]| *packets)
+                    })
                 };
                 (service.id.clone(), locality::budgets(store, service, packets))
             };
@@ -196,6 +201,7 @@ impl Report {
             ingress: ingress
                 .map(|it| (Id::of(&it.service_id), [it.packets, it.bytes].map(Usage::sane)))
                 .collect(),
+            earlier_ingress: BTreeMap::new(),
             drops: drops.map(|it| DropSample { packets: Usage::sane(it.packets), ..it }).collect(),
             host: HostSample { cpu, memory_bytes, flow_table_fill },
         }

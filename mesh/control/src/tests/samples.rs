@@ -82,16 +82,20 @@ fn a_node_keeps_all_of_an_even_or_light_load_and_spills_a_skewed_one() {
     bed.create(web).unwrap();
     bed.run_all("web");
     let (service_id, mut samples) = (bed.service("web").id, Samples::default());
-    // In thousandths of half of the capacity.
-    for (rates, budget) in
-        [([0.0, 0.0], 2_000), ([9e3, 8e3], 2_000), ([20.0, 0.0], 2_000), ([1e6, 0.0], 375)]
-    {
-        let [_, heard] = [("n2", rates[1]), ("n1", rates[0])].map(|(node, packets)| {
-            bed.pass(Duration::from_secs(2));
-            let ingress =
-                vec![IngressSample { service_id: service_id.clone(), packets, bytes: 0.0 }];
-            samples.heard(&bed.store, node, NodeSample { ingress, ..<_>::default() }, bed.now)
-        });
-        assert_eq!(heard.local_budgets, [(service_id.clone(), budget)].into(), "{rates:?}");
+    let mut report = |node: &str, packets| {
+        bed.pass(Duration::from_secs(2));
+        let ingress = vec![IngressSample { service_id: service_id.clone(), packets, bytes: 0.0 }];
+        let sample = NodeSample { ingress, ..NodeSample::default() };
+        samples.heard(&bed.store, node, sample, bed.now).local_budgets[&service_id]
+    };
+    // In thousandths of half of the capacity. `n1` is the first to report each change.
+    for (rates, budgets) in [
+        ([0.0, 0.0], [2_000; 3]),
+        ([9e3, 8e3], [2_000; 3]),
+        ([20.0, 0.0], [2_000; 3]),
+        ([1e6, 0.0], [2_000, 375, 375]),
+    ] {
+        let round = |_| [report("n1", rates[0]), report("n2", rates[1])][0];
+        assert_eq!([0, 1, 2].map(round), budgets, "{rates:?}");
     }
 }
