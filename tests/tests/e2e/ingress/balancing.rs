@@ -8,7 +8,7 @@ use shoal_tests::lab::asker::TIMEOUT;
 use shoal_tests::lab::{CLIENT, http};
 use shoal_tests::needs_root;
 
-use super::{refused, share, shoal};
+use super::{all_get_an_answer, refused, share, shoal};
 use crate::crowd::Crowd;
 
 const HOSTS: [&str; 3] = ["n1", "n2", "n3"];
@@ -21,16 +21,6 @@ fn await_share(cluster: &Cluster, what: &str, (low, high): (f64, f64), share: im
         ensure!((low..=high).contains(&share), "it is {share:.1} %");
         Ok(())
     });
-}
-
-fn all_get_an_answer(cluster: &Cluster, crowd: &Crowd) {
-    let before = crowd.answers();
-    cluster.wait("every client to be answered", 60, || {
-        let waiting = crowd.unanswered_since(&before);
-        ensure!(waiting == 0, "{waiting} are not");
-        Ok(())
-    });
-    cluster.must(crowd.none_failed());
 }
 
 #[test]

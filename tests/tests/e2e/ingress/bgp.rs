@@ -10,7 +10,7 @@ use shoal_tests::lab::CLIENT;
 use shoal_tests::lab::background::Background;
 use shoal_tests::needs_root;
 
-use super::{await_outcome, shoal};
+use super::{all_get_an_answer, await_outcome, shoal};
 use crate::crowd::Crowd;
 
 const ROUTED: [&str; 2] = ["192.0.2.80", "2001:db8::80"];
@@ -74,22 +74,13 @@ fn ten_thousand_connections_stay_while_a_node_leaves_ecmp_and_returns() {
 
     let targets = ips.map(|ip| SocketAddr::new(ip, 80));
     let crowd = cluster.must(Crowd::start_at(&cluster.lab, &targets, CLIENTS));
-    let all_get_an_answer = || {
-        let before = crowd.answers();
-        cluster.wait("every client to be answered", 60, || {
-            let waiting = crowd.unanswered_since(&before);
-            ensure!(waiting == 0, "{waiting} are not");
-            Ok(())
-        });
-        cluster.must(crowd.none_failed());
-    };
-    all_get_an_answer();
+    all_get_an_answer(&cluster, &crowd);
     for (availability, next_hops) in [("drain", 2), ("active", 3)] {
         shoal(&cluster, &format!("node update --availability {availability} n3"));
         await_next_hops(&cluster, next_hops);
-        all_get_an_answer();
+        all_get_an_answer(&cluster, &crowd);
     }
     cluster.must(cluster.lab.cut("n3"));
     await_next_hops(&cluster, 2);
-    all_get_an_answer();
+    all_get_an_answer(&cluster, &crowd);
 }

@@ -16,6 +16,8 @@ use shoal_tests::cluster::Cluster;
 use shoal_tests::lab::asker::TIMEOUT;
 use shoal_tests::lab::http::{self, Answer};
 
+use crate::crowd::Crowd;
+
 /// Runs `shoal` on `n1` with the words of a line.
 fn shoal(cluster: &Cluster, line: &str) -> String {
     cluster.shoal(&line.split_whitespace().collect::<Vec<_>>())
@@ -46,6 +48,17 @@ fn share(
         answers.map(|answer| test(host, &cluster.must(answer)))
     });
     100.0 * passed.filter(|passed| *passed).count() as f64 / times as f64
+}
+
+/// Waits until each client has had another answer. None may have failed.
+fn all_get_an_answer(cluster: &Cluster, crowd: &Crowd) {
+    let before = crowd.answers();
+    cluster.wait("every client to be answered", 60, || {
+        let waiting = crowd.unanswered_since(&before);
+        ensure!(waiting == 0, "{waiting} are not");
+        Ok(())
+    });
+    cluster.must(crowd.none_failed());
 }
 
 /// Waits until a host's requests get this service, or an error with this text.
