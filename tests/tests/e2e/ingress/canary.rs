@@ -28,7 +28,7 @@ fn a_canary_gets_its_share_until_it_is_promoted_and_one_that_resets_rolls_itself
     let cluster = Cluster::up_with("iy", 1, 1);
     let create = "service create --quiet --name web -p 8080:80 --replicas 3 --env VERSION=1 \
                   --update-monitor 1s --stop-grace-period 1s";
-    let task = [cluster.lab.image_of_tools(), "python3", "-c", SERVER];
+    let task = ["rootfs:/", "python3", "-c", SERVER];
     cluster.shoal(&create.split_whitespace().chain(task).collect::<Vec<_>>());
     let share_of = |version, times| share(&cluster, &HOSTS, times, |_, it| it.task == version);
     let status = |field| cluster.shoal(&["service", "inspect", "--format", field, "web"]);
