@@ -50,6 +50,11 @@ fn l3_tc_decides_as_its_cases_say() {
 }
 
 #[test]
+fn decrypted_tc_decides_as_its_cases_say() {
+    check_hook(Hook::DecryptedTc);
+}
+
+#[test]
 fn every_case_has_a_name_of_its_own_in_its_hook() {
     let cases = cases::all();
     let mut names: Vec<_> = cases.iter().map(|case| (case.hook as u8, case.name)).collect();

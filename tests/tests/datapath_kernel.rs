@@ -101,6 +101,11 @@ fn l3_tc_does_in_the_kernel_what_it_does_on_the_host() {
 }
 
 #[test]
+fn decrypted_tc_does_in_the_kernel_what_it_does_on_the_host() {
+    check_hook(Hook::DecryptedTc);
+}
+
+#[test]
 fn traced_programs_do_the_same_and_tell_it() {
     if let Some(why) = kernel::why_not() {
         eprintln!("SKIPPED: {why}");
@@ -138,7 +143,8 @@ fn traced_programs_do_the_same_and_tell_it() {
     for hook in Hook::ALL.into_iter().filter(|hook| is_traced(*hook)) {
         tell_size(&mut loaded, hook, "traced");
     }
-    let stages = [&Stage::ALL[1..Stage::Uplink as usize], &[Stage::Affinity]].concat();
+    let stages =
+        [&Stage::ALL[1..Stage::Uplink as usize], &[Stage::Affinity, Stage::Encrypt]].concat();
     tell_stages(&mut loaded, &stages, "traced");
 }
 

@@ -172,6 +172,56 @@ fn an_igb_gets_xdp_at_boot_and_keeps_its_link_through_an_upgrade_and_a_trace() {
 }
 
 #[test]
+fn the_kernels_wireguard_serves_through_a_reboot_and_against_a_userspace_peer() {
+    needs_root!();
+    let Some(package) = package() else { return };
+    let machines = &Machines::owned("wg");
+    let must = |outcome: Result<String>| {
+        outcome.unwrap_or_else(|error| {
+            let log = |host| machines.run(host, "shoal info; journalctl -b -u shoal -n 30 -o cat");
+            panic!("{error:#}\n{:#?}", ["n1", "n2"].map(log))
+        })
+    };
+    let run = |host, lines: &str| must(machines.run(host, lines));
+    // Requests enter at `n1`, and the only task is on `n2`.
+    let serves = |implementation: &str| {
+        must(wait_for("encrypted responses", 3 * EMULATED_TIMEOUT, || {
+            let info = machines.run("n2", "shoal info")?;
+            let wanted = ["all traffic", "n1: connected", &format!("WireGuard: {implementation}")];
+            ensure!(wanted.iter().all(|it| info.contains(it)), "{info}");
+            ask(machines, &Machines::addr("n1"))?;
+            let curl = format!("curl -sSf -m 60 http://{}:8080/bytes", Machines::addr("n1"));
+            let both = format!("{curl}/1000000 | {curl} --data-binary @-");
+            let said = machines.run(CLIENT, &both)?;
+            ensure!(said.contains("1000000"), "{said}");
+            Ok(said)
+        }));
+    };
+    machines.up(2, &["virtio-net-pci"], &package).unwrap();
+    install(machines, &["n1", "n2"]).unwrap();
+    run("n1", "shoal init --advertise-addr eth1 --encrypt all --dispatcher-heartbeat 10s");
+    let token = run("n1", "shoal join-token --quiet worker");
+    let join = format!("vagrant ssh n2 -c 'shoal join --token TOKEN {}'", Machines::addr("n1"));
+    must(follow(machines, &join, &token));
+    run("n1", &SERVICE.replace("--replicas 3", "--detach --constraint node.hostname==n2"));
+    serves("kernel");
+    assert!(run("n1", "ip -details link show shoal-wg0").contains("wireguard"));
+
+    run("n2", "sync");
+    machines.kill("n2").unwrap();
+    machines.start("n2").unwrap();
+    machines.wait("n2").unwrap();
+    serves("kernel");
+
+    run("n2", "echo 'wireguard = \"userspace\"' >>/etc/shoal/shoal.toml; systemctl restart shoal");
+    serves("userspace");
+    run("n1", "shoal update --rotate-node-keys");
+    serves("userspace");
+    run("n1", "shoal update --encrypt none");
+    ask(machines, &Machines::addr("n1")).unwrap();
+}
+
+#[test]
 fn the_tour_runs_on_machines_whose_cards_keep_their_link() {
     needs_root!();
     let Some(package) = package() else { return };

@@ -8,6 +8,7 @@
 
 mod connections;
 mod destinations;
+mod encryption;
 mod flow_sets;
 mod flows;
 mod frontends;
@@ -20,13 +21,13 @@ mod stages;
 mod wire;
 
 pub use self::{
-    connections::*, destinations::*, flow_sets::*, flows::*, frontends::*, limits::*, names::*,
-    own_node::*, rings::*, sizes::*, stages::*, wire::*,
+    connections::*, destinations::*, encryption::*, flow_sets::*, flows::*, frontends::*,
+    limits::*, names::*, own_node::*, rings::*, sizes::*, stages::*, wire::*,
 };
 
 /// Grows with every change to this module; kept in [`Config::abi`] so that a daemon recognises the
 /// maps of another release.
-pub const ABI_VERSION: u32 = 38;
+pub const ABI_VERSION: u32 = 39;
 
 const _: () = {
     assert!(size_of::<Frontend>() == 12);
@@ -54,7 +55,7 @@ const _: () = {
     assert!(size_of::<SnatFlow>() == 32);
     assert!(size_of::<Rejection>() == 8);
     assert!(crate::Reason::ALL.len() <= COUNTERS_MAX as usize);
-    assert!(size_of::<Config>() == 52);
+    assert!(size_of::<Config>() == 64);
     assert!(size_of::<Request>() == 28);
     assert!(size_of::<Counter>() == 16);
     assert!(size_of::<Connections>() == 160);

@@ -57,7 +57,8 @@ pub(crate) fn finish<P: Skb, T: Tables>(
     tables: &T,
     add: Counter,
 ) -> (Verdict, Reason) {
-    if sent.0.action == Action::Stage {
+    // Its task is not chosen yet.
+    if matches!(sent.1, Reason::NoStage) {
         return sent;
     }
     let (Some(request), Some(config)) = (tables.handover(), tables.config()) else {

@@ -47,15 +47,15 @@ pub(crate) fn deliver<F: Family, P: Skb, T: Tables>(
 #[inline(always)]
 pub(crate) fn pass_on<P: Skb>(
     packet: &mut P,
-    next: NextHop,
+    next: NextHop<'_>,
     request: &Request,
     config: &Config,
 ) -> (Verdict, Reason) {
-    if !send_on(packet, next, request, &config.address) {
+    let Some(verdict) = send_on(packet, next, request, config) else {
         return (Verdict::DROP, request.refused());
-    }
+    };
     let reason = request.reason(Reason::TcSecond, Reason::MeshSecond, Reason::TaskForwarded);
-    (Verdict::redirect(config.vxlan), reason)
+    (verdict, reason)
 }
 
 /// Lets a packet go to a task without the route that it has within this host: older kernels would

@@ -28,10 +28,10 @@
 //! its client acknowledges the task's last segment, a UDP flow by its second datagram.
 
 use crate::{
-    Skb, Tables, Tunnel,
+    Skb, Tables, Tunnel, Verdict,
     abi::{
-        Address, Backend, CLOSED, Caller, Config, Counter, Endpoint, FINISHED, Flow, FlowKey,
-        HANDSHAKE, INGRESS_MARKS, OPEN, Request, UNCONFIRMED, VIA_INGRESS, VNI_DAISY_CHAIN,
+        Backend, CLOSED, Caller, Config, Counter, Endpoint, FINISHED, Flow, FlowKey, HANDSHAKE,
+        INGRESS_MARKS, Node, OPEN, Request, UNCONFIRMED, VIA_INGRESS, VNI_DAISY_CHAIN,
     },
     bytes::{MacWords, mac_words},
     connection::Transition,
@@ -45,22 +45,23 @@ use crate::{
     reason::Reason,
     stage::Within,
     tables::Candidates,
+    tunnel::divert,
 };
 
 /// What became of a request.
-pub(crate) enum Delivery {
+pub(crate) enum Delivery<'t> {
     /// It goes into the veth with this index.
     Task(u32),
     /// It goes to the node of a previous owner, unchanged so far.
-    NextHop(NextHop),
+    NextHop(NextHop<'t>),
     /// It needs a search, which the next stage does. Nothing is changed.
     Search,
 }
 
 /// The way to a previous owner on another node.
 #[derive(Clone, Copy)]
-pub(crate) struct NextHop {
-    remote: Address,
+pub(crate) struct NextHop<'t> {
+    node: &'t Node,
     task: MacWords,
     previous_owners: PreviousOwners,
 }
@@ -73,14 +74,14 @@ pub(crate) struct NextHop {
 /// # Errors
 /// The reason to drop it for.
 #[inline(always)] // one caller per program
-pub(crate) fn dnat_to_task<F: Family, P: Skb, T: Tables>(
+pub(crate) fn dnat_to_task<'t, F: Family, P: Skb, T: Tables>(
     packet: &mut P,
     ip: &Ip<F>,
     (request, within): (&Request, Within),
     config: &Config,
-    tables: &T,
+    tables: &'t T,
     add: Counter,
-) -> Result<Delivery, Reason> {
+) -> Result<Delivery<'t>, Reason> {
     // The task's answer, which says what a stranger wants it to say, would leave a node of the
     // cluster for another node's tunnel. On an overlay network answers never leave for the underlay
     // as they are.
@@ -143,19 +144,25 @@ pub(crate) fn dnat_to_task<F: Family, P: Skb, T: Tables>(
     }
 }
 
-/// Sends a request to the node of a previous owner; false when the kernel refuses.
+/// Sends a request to the node of a previous owner; `None` when the kernel refuses.
 #[inline(always)] // one caller per program
 pub(crate) fn send_on<P: Skb>(
     packet: &mut P,
-    next: NextHop,
+    next: NextHop<'_>,
     request: &Request,
-    local: &Address,
-) -> bool {
-    let NextHop { remote, task, previous_owners } = next;
+    config: &Config,
+) -> Option<Verdict> {
+    let NextHop { node, task, previous_owners } = next;
     let daisy_chain = VNI_DAISY_CHAIN | u32::from(request.ingress);
     let vni = if request.vni == 0 { daisy_chain } else { request.vni };
-    put_macs(packet, [task, previous_owners.words()])
-        && packet.set_tunnel(&Tunnel { vni, remote }, local)
+    if !put_macs(packet, [task, previous_owners.words()]) {
+        return None;
+    }
+    if let Some(verdict) = divert(packet, vni, node, config) {
+        return Some(verdict);
+    }
+    let is_set = packet.set_tunnel(&Tunnel { vni, remote: node.address }, &config.address);
+    is_set.then_some(Verdict::redirect(config.vxlan))
 }
 
 /// A task of this node that takes a request, and what is known of the flow there.
@@ -270,17 +277,15 @@ fn previous_owner<'t, F: Family, T: Tables>(
 ///
 /// * `rest` - who may be asked after it.
 #[inline(always)]
-pub(crate) fn next_hop<T: Tables>(
+pub(crate) fn next_hop<'t, T: Tables>(
     backend: &Backend,
     rest: Candidates,
     open_only: bool,
     request: &Request,
-    tables: &T,
-) -> Result<NextHop, Reason> {
-    let remote = tables.node(backend.node).map_or([0; 16], |node| node.address);
-    if remote == [0; 16] {
-        return Err(Reason::FlowUnknown);
-    }
+    tables: &'t T,
+) -> Result<NextHop<'t>, Reason> {
+    let node = tables.node(backend.node).filter(|node| node.address != [0; 16]);
+    let node = node.ok_or(Reason::FlowUnknown)?;
     let previous_owners = PreviousOwners {
         backends: [rest.first(), rest.rest().first()],
         open_only,
@@ -288,7 +293,7 @@ pub(crate) fn next_hop<T: Tables>(
         is_daisy_chained: request.vni != 0,
         ingress_marks: request.marks,
     };
-    Ok(NextHop { remote, task: mac_words(&backend.mac), previous_owners })
+    Ok(NextHop { node, task: mac_words(&backend.mac), previous_owners })
 }
 
 /// Gives a packet to a task: its address and port, its MAC, and its gateway as the sender.

@@ -8,7 +8,7 @@
 
 use crate::{
     Frame, Reason, Tables, Verdict,
-    abi::{Counter, OVERHEAD, VNI_INGRESS},
+    abi::{Counter, OVERHEAD, SENDS_ENCRYPTED, VNI_INGRESS},
     bytes::mac_words,
     ingress::{Choice, Miss, Origin, choose, opens},
     ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, ParseError, V4, V6},
@@ -90,6 +90,9 @@ fn forward<F: Family, P: Frame, T: Tables>(
     let Choice { service, hash, slot, backend, .. } = choice;
     if backend.node == config.node {
         return Err((Verdict::PASS, Reason::XdpLocal));
+    }
+    if config.encryption & SENDS_ENCRYPTED != 0 {
+        return Err((Verdict::PASS, Reason::XdpEncrypted));
     }
     let Some(node) = tables.node(backend.node) else {
         return Err((Verdict::PASS, Reason::XdpNoNextHop));

@@ -14,12 +14,14 @@
 //! 6. [`host_tc`] at the host's loopback: the host's own clients, and tasks that ask their host.
 //! 7. [`names_tc`] at a task's own loopback: its questions for names, and their answers.
 //! 8. [`l3_tc`] at an uplink without Ethernet headers, before `ingress_tc`.
+//! 9. [`decrypted_tc`] at a WireGuard device, before `mesh_tc`.
 //!
 //! A hook hands rare packets over to a [stage](abi::Stage), which then decides and counts in its
 //! place: [`answer_tc`] has what the node answers itself, [`begin_tc`] requests that need a search,
 //! [`affinity_tc`] those that may be a previous owner's by session affinity, [`direct_tc`] new
-//! flows to tasks' own addresses, [`egress_tc`] tasks' new flows to outside networks, and
-//! [`reject_tc`] packets whose sender must hear of their loss.
+//! flows to tasks' own addresses, [`egress_tc`] tasks' new flows to outside networks,
+//! [`encrypt_tc`] what goes into WireGuard, and [`reject_tc`] packets whose sender must hear of
+//! their loss.
 //!
 //! What they share: [`ingress`] chooses a backend, [`dnat`] takes a request to its task and
 //! [`reply`] its answer back, [`connection`] counts how connections begin and end, [`snat`] is the
@@ -43,11 +45,13 @@ mod bytes;
 pub mod checksum;
 mod client_port;
 pub mod connection;
+mod decrypted_tc;
 mod delivery;
 mod direct_tc;
 mod dnat;
 mod echo;
 mod egress_tc;
+mod encrypt_tc;
 mod floating;
 mod flow;
 pub mod flow_table;
@@ -100,8 +104,10 @@ pub use answer_tc::answer_tc;
 pub use begin_tc::begin_tc;
 pub use bytes::MacWords;
 pub use client_port::ClientPort;
+pub use decrypted_tc::decrypted_tc;
 pub use direct_tc::direct_tc;
 pub use egress_tc::egress_tc;
+pub use encrypt_tc::encrypt_tc;
 pub use flow::{Side, expecting};
 pub use host_tc::host_tc;
 pub use ingress_tc::ingress_tc;

@@ -56,8 +56,8 @@ fn decide<F: Family, P: Skb, T: Tables>(
         return Err(Reason::MeshMalformed);
     }
     let tunnel = packet.tunnel().ok_or(Reason::MeshNoTunnel)?;
-    let node = u32::from(sender::behind_tunnel(packet, &tunnel, tables)?);
     let config = tables.config().ok_or(Reason::NotReady)?;
+    let node = u32::from(sender::behind_tunnel(packet, &tunnel, config, tables)?);
     // One call for all ways in: more would be more copies of all that follows.
     let (vni, ingress, is_daisy_chained) = match tunnel.vni {
         VNI_INGRESS => (0, node, false),

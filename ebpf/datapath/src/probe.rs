@@ -13,10 +13,12 @@
 //!
 //! The kernel responds to that kind and consumes the responses, so neither a stopped daemon nor
 //! the host's firewall plays a part. Other kinds are the daemons' own, and pass.
+//!
+//! Inside WireGuard they have [its addresses and port](crate::abi::wireguard_address).
 
 use crate::{
     Reason, Skb, Tables, Verdict,
-    abi::{Address, Config, Node},
+    abi::{ACCEPTS_ONLY_ENCRYPTED, Address, Config, Node},
     bytes::{mac_words, put, take},
     checksum,
     ip::{Family, Ip, V4, V6, is_mapped},
@@ -34,7 +36,10 @@ pub const RESPONSE_PORT: u16 = 49_153;
 pub const MAGIC: [u8; 12] = *b"\0\0\0\0\0\0\0\0way?";
 /// The kind that the kernel responds to.
 pub const KIND_REACHABILITY: u8 = 3;
-/// Bytes of that kind's payload.
+/// The kind that it also responds to inside WireGuard, with the whole packet. The daemon reads the
+/// responses.
+pub const KIND_ECHO: u8 = 6;
+/// Bytes of [`KIND_REACHABILITY`]'s payload.
 pub const PAYLOAD: usize = 24;
 
 /// Offsets from the UDP header on.
@@ -81,6 +86,9 @@ pub(crate) fn answer<F: Family, const FRAME: usize, P: Skb, T: Tables>(
     config: &Config,
     tables: &T,
 ) -> (Verdict, Reason) {
+    if config.encryption & ACCEPTS_ONLY_ENCRYPTED != 0 {
+        return PASSED;
+    }
     packet.reach(FRAME as u32);
     let is_here = 14 + ip.length >= FRAME as u32 && is(&F::wide(ip.destination), &config.address);
     let Some(head) = packet.head::<FRAME>().filter(|head| is_here && is_probe::<F, FRAME>(head))
@@ -114,6 +122,33 @@ pub(crate) fn answer<F: Family, const FRAME: usize, P: Skb, T: Tables>(
         }
         _ => PASSED,
     }
+}
+
+/// Responds to a request that came out of WireGuard, by the same device, or stores a response.
+///
+/// # Errors
+/// The reason to drop it for.
+#[inline(always)]
+pub(crate) fn answer_decrypted<P: Skb, T: Tables>(
+    packet: &mut P,
+    sender: u16,
+    tables: &T,
+) -> Result<(Verdict, Reason), Reason> {
+    const HEAD: usize = V4::TRANSPORT + at::NODE;
+    let head = packet.head_mut::<HEAD>().ok_or(Reason::WireguardMalformed)?;
+    match (head[V4::TRANSPORT + at::IS_RESPONSE], head[V4::TRANSPORT + at::KIND]) {
+        (0, KIND_REACHABILITY | KIND_ECHO) => {
+            put(head, V4::TRANSPORT + at::SOURCE_PORT, RESPONSE_PORT.to_be_bytes());
+            head[V4::TRANSPORT + at::IS_RESPONSE] = 1;
+            let back = (Verdict::redirect(packet.interface()), Reason::WireguardAnswered);
+            return V4::swap_addresses(packet).then_some(back).ok_or(Reason::WireguardMalformed);
+        }
+        (1, KIND_REACHABILITY) => {
+            tables.note_probe(sender, u64::from_be_bytes(take(head, V4::TRANSPORT + at::ROUND)));
+        }
+        _ => {}
+    }
+    Ok((Verdict::CONSUME, Reason::WireguardMessage))
 }
 
 /// Compares in words: for bytes the compiler would call a loop.

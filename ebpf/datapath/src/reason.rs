@@ -259,7 +259,8 @@ reasons! {
     TaskNoRoute = 86, "task_no_route", Rejected;
     /// TC at a task rejected it: larger than the MTU of the uplink that leads to its destination.
     TaskTooBig = 87, "task_too_big", Rejected;
-    /// TC at the uplink rejected it: too big for the tunnel between nodes with IPv6 addresses.
+    /// TC at the uplink rejected it: too big for the tunnel between nodes with IPv6 addresses, or
+    /// for WireGuard.
     TcTooBig = 88, "tc_too_big", Rejected;
     /// TC at a task rejected it: the task that had the address has ended, and no other stands in.
     TaskPeerEnded = 89, "task_peer_ended", Rejected;
@@ -280,6 +281,28 @@ reasons! {
     XdpMetered = 96, "xdp_metered", Passed;
     /// TC at the uplink rejected it: for a floating IP, and for no published port with a task.
     TcNotPublished = 97, "tc_not_published", Rejected;
+
+    /// XDP left it to TC: it must be encrypted.
+    XdpEncrypted = 98, "xdp_encrypted", Passed;
+    /// TC behind the tunnel dropped it: it came in the clear, and its network or the cluster is
+    /// encrypted.
+    MeshNotEncrypted = 99, "mesh_not_encrypted", Dropped;
+    /// A program sent it to another node through WireGuard.
+    WireguardSent = 100, "wireguard_sent", Sent;
+    /// A program dropped it: it must be encrypted, and the node has no WireGuard device.
+    WireguardMissing = 101, "wireguard_missing", Dropped;
+    /// A program dropped it: the kernel refused to add or remove the headers inside WireGuard.
+    WireguardRefused = 102, "wireguard_refused", Dropped;
+    /// TC at WireGuard decapsulated it; what is counted as mesh says what became of it.
+    WireguardReceived = 103, "wireguard_received", Sent;
+    /// TC at WireGuard dropped it: nothing that a node sends.
+    WireguardMalformed = 104, "wireguard_malformed", Dropped;
+    /// TC at WireGuard dropped it: its sender is no node of the cluster.
+    WireguardStranger = 105, "wireguard_stranger", Dropped;
+    /// TC at WireGuard responded to another node's probe.
+    WireguardAnswered = 106, "wireguard_answered", Sent;
+    /// TC at WireGuard consumed it: a response to a probe, or a message for the daemon.
+    WireguardMessage = 107, "wireguard_message", Consumed;
 }
 
 impl Reason {

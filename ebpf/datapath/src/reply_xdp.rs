@@ -6,7 +6,7 @@
 
 use crate::{
     Frame, Tables,
-    abi::{OVERHEAD, RETURN_BY_XDP, VNI_RETURN},
+    abi::{ACCEPTS_ONLY_ENCRYPTED, OVERHEAD, RETURN_BY_XDP, VNI_RETURN},
     bytes::{mac_words, take},
     ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, mapped},
     packet::{Packet, RouteQuery},
@@ -27,6 +27,9 @@ pub(crate) fn return_reply<P: Frame, T: Tables>(packet: &mut P, tables: &T) -> b
     let Some(config) = tables.config().filter(|config| config.flags & RETURN_BY_XDP != 0) else {
         return false;
     };
+    if config.encryption & ACCEPTS_ONLY_ENCRYPTED != 0 {
+        return false;
+    }
     let way = way_inside(packet);
     // A reply leaves only with an address of this node as its source.
     if way.length == 0 || !tables.serves(&way.source) {

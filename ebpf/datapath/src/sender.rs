@@ -6,11 +6,11 @@
 //! the host's firewall has seen them. Behind the tunnel, others are taken only from nodes that may
 //! send by [`ANY_WAY`].
 //!
-//! A proof in each packet would take the place of this comparison, and nothing else would change.
+//! A packet out of WireGuard needs none of this: its sender's key vouches for it.
 
 use crate::{
     Reason, Skb, Tables, Tunnel,
-    abi::{ANY_WAY, Address},
+    abi::{ACCEPTS_ONLY_ENCRYPTED, ANY_WAY, Address, Config, is_encrypted},
     bytes::{mac_words, take},
     ip::{Family as _, V4, V6, mapped},
     packet::{Packet, macs_in_words},
@@ -67,8 +67,15 @@ fn by_its_way<P: Packet, T: Tables>(packet: &P, remote: &Address, tables: &T) ->
 pub(crate) fn behind_tunnel<P: Skb, T: Tables>(
     packet: &P,
     tunnel: &Tunnel,
+    config: &Config,
     tables: &T,
 ) -> Result<u16, Reason> {
+    if packet.is_decrypted() {
+        return Ok(u16::from_be_bytes(take(&tunnel.remote, 14)));
+    }
+    if config.encryption & ACCEPTS_ONLY_ENCRYPTED != 0 || is_encrypted(tunnel.vni) {
+        return Err(Reason::MeshNotEncrypted);
+    }
     let verified = packet.verified_node();
     // Another program may have left a number of its own there.
     if tables.node(verified).is_some_and(|node| node.address == tunnel.remote) {

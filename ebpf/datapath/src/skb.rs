@@ -56,6 +56,24 @@ pub trait Skb: Packet {
     /// * `ethertype` - the inner packet's, which the caller writes.
     fn pop_outer(&mut self, tunnel: &Tunnel, ethertype: u16) -> bool;
 
+    /// Leaves the VNI and the node's address inside WireGuard for the stage that encrypts.
+    fn note_encryption(&mut self, vni: u32, remote: u32);
+
+    /// What was left so.
+    fn noted_encryption(&self) -> (u32, u32);
+
+    /// As [`push_outer`](Self::push_outer), for a packet that has no VXLAN device to fall back on.
+    /// The kernel sends no ICMP error about it afterwards, which would quote it in the clear.
+    ///
+    /// * `ethertype` - the frame's.
+    fn push_for_wireguard(&mut self, ethertype: u16) -> bool;
+
+    /// As [`pop_outer`](Self::pop_outer), for a packet out of WireGuard that is not a GSO packet.
+    fn pop_decrypted(&mut self, tunnel: &Tunnel, ethertype: u16) -> bool;
+
+    /// Whether it came by [`pop_decrypted`](Self::pop_decrypted).
+    fn is_decrypted(&self) -> bool;
+
     /// Bytes that each segment carries of a packet that stands for several; 0 of one that stands
     /// for itself.
     fn segment_size(&self) -> u32;

@@ -49,11 +49,13 @@ pub enum Hook {
     NamesTc,
     /// TC at an uplink without Ethernet headers. `ingress_tc` tells of what it hands on.
     L3Tc,
+    /// TC at a WireGuard device.
+    DecryptedTc,
 }
 
 impl Hook {
     /// Every hook, by number.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::IngressXdp,
         Self::IngressTc,
         Self::MeshTc,
@@ -62,6 +64,7 @@ impl Hook {
         Self::HostTc,
         Self::NamesTc,
         Self::L3Tc,
+        Self::DecryptedTc,
     ];
 
     /// Name of the program there.
@@ -76,6 +79,7 @@ impl Hook {
             Self::HostTc => programs::HOST_TC,
             Self::NamesTc => programs::NAMES_TC,
             Self::L3Tc => programs::L3_TC,
+            Self::DecryptedTc => programs::DECRYPTED_TC,
         }
     }
 }

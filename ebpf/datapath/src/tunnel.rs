@@ -7,13 +7,18 @@
 //! what [follows](crate::slow_path) those, IPv6 before Linux 6.3, and whatever came another way
 //! than packets to its sender go. Between nodes with IPv6 addresses, it has every packet.
 //!
+//! What must be encrypted takes neither way: see [`encrypt_tc`](crate::encrypt_tc).
+//!
 //! The outer packet may be cut on the way, as the device's may: a path that is narrower than both
 //! ends know would swallow large packets else, until the kernel learned of it, and again whenever
 //! it forgot.
 
 use crate::{
     Skb, Tables, Tunnel, Verdict,
-    abi::{Config, DECAP_GSO, NO_PREVIOUS_OWNERS, Node, OVERHEAD, TUNNEL_IN_VPN, VNI_RETURN},
+    abi::{
+        Config, DECAP_GSO, NO_PREVIOUS_OWNERS, Node, OVERHEAD, SENDS_ENCRYPTED, Stage,
+        TUNNEL_IN_VPN, VNI_RETURN, is_encrypted, wireguard_address,
+    },
     bytes::{MacWords, mac_words, put, put_mac, take, take_mac},
     checksum, hash,
     ip::{Coverage, ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, Ip, V4, mapped},
@@ -47,6 +52,16 @@ pub(crate) struct Outer {
     pub vni: u32,
 }
 
+/// Between whom the outer headers are.
+pub(crate) struct Ends {
+    /// Destination and source.
+    pub macs: [MacWords; 2],
+    /// Source and destination.
+    pub addresses: [u32; 2],
+    /// Source and destination.
+    pub ports: [u16; 2],
+}
+
 impl Outer {
     /// Headers for a packet; `None` where they could not tell its length.
     #[inline(always)]
@@ -67,7 +82,23 @@ impl Outer {
         node: &Node,
         config: &Config,
     ) -> bool {
-        let (next_hop, source) = (mac_words(&node.next_hop), mac_words(&node.source));
+        let ends = Ends {
+            macs: [mac_words(&node.next_hop), mac_words(&node.source)],
+            addresses: [V4::narrow(&config.address), V4::narrow(&node.address)],
+            ports: [hash::source_port(self.hash), config.vxlan_port],
+        };
+        self.write_between(packet, &ends, macs, F::ETHERTYPE)
+    }
+
+    /// The same between any two ends.
+    #[inline(always)]
+    pub(crate) fn write_between<P: Packet>(
+        &self,
+        packet: &mut P,
+        ends: &Ends,
+        macs: Option<[MacWords; 2]>,
+        ethertype: u16,
+    ) -> bool {
         // By it the far end tells the parts of one packet from those of others.
         let identification = u32::from(packet.draw()) << 16;
         let Some(outer) = packet.head_mut::<WRITTEN>() else {
@@ -78,14 +109,14 @@ impl Outer {
             VERSION | u32::from(self.congestion) << 16 | u32::from(self.length),
             identification,
             HOPS_AND_UDP,
-            V4::narrow(&config.address),
-            V4::narrow(&node.address),
+            ends.addresses[0],
+            ends.addresses[1],
         ];
         let sum = checksum::of_header(header);
         let macs = macs.unwrap_or_else(|| [take_mac(outer, 0), take_mac(outer, 6)]);
 
-        put_mac(outer, 0, next_hop);
-        put_mac(outer, 6, source);
+        put_mac(outer, 0, ends.macs[0]);
+        put_mac(outer, 6, ends.macs[1]);
         put(outer, 12, ETHERTYPE_IPV4.to_be_bytes());
 
         put(outer, 14, header[0].to_be_bytes());
@@ -94,8 +125,8 @@ impl Outer {
         put(outer, 26, header[3].to_be_bytes());
         put(outer, 30, header[4].to_be_bytes());
 
-        put(outer, 34, hash::source_port(self.hash).to_be_bytes());
-        put(outer, 36, config.vxlan_port.to_be_bytes());
+        put(outer, 34, ends.ports[0].to_be_bytes());
+        put(outer, 36, ends.ports[1].to_be_bytes());
         put(outer, 38, (self.length - 20).to_be_bytes());
         // No outer UDP checksum: the inner ones stay, and computing it costs more than all the
         // rest.
@@ -106,7 +137,7 @@ impl Outer {
 
         put_mac(outer, 50, macs[0]);
         put_mac(outer, 56, macs[1]);
-        put(outer, 62, F::ETHERTYPE.to_be_bytes());
+        put(outer, 62, ethertype.to_be_bytes());
         true
     }
 }
@@ -123,6 +154,9 @@ pub(crate) fn encapsulate<F: Family, P: Skb>(
     node: &Node,
     config: &Config,
 ) -> Option<Verdict> {
+    if let Some(verdict) = divert(packet, vni, node, config) {
+        return Some(verdict);
+    }
     if fits(packet, ip, node)
         && let Some(outer) = Outer::of(ip, hash, vni)
         && packet.push_outer(vni, &node.address)
@@ -139,6 +173,21 @@ pub(crate) fn encapsulate<F: Family, P: Skb>(
     let tunnel = Tunnel { vni, remote: node.address };
     let is_set = packet.set_tunnel(&tunnel, &config.address);
     is_set.then_some(Verdict::redirect(config.vxlan))
+}
+
+/// Leaves a frame for a node to [`Stage::Encrypt`], if it must be encrypted.
+#[inline(always)]
+pub(crate) fn divert<P: Skb>(
+    packet: &mut P,
+    vni: u32,
+    node: &Node,
+    config: &Config,
+) -> Option<Verdict> {
+    if config.encryption & SENDS_ENCRYPTED == 0 && !is_encrypted(vni) {
+        return None;
+    }
+    packet.note_encryption(vni, wireguard_address(node.number));
+    Some(Verdict::stage(Stage::Encrypt))
 }
 
 /// Whether a packet, and each segment that it stands for, can leave for a node as it is.

@@ -50,6 +50,7 @@ pub fn ingress_tc(ctx: TcContext) -> i32 {
     stages::offer(&skb, verdict, Stage::Begin);
     stages::offer(&skb, verdict, Stage::Answer);
     stages::offer(&skb, verdict, Stage::Reject);
+    stages::offer(&skb, verdict, Stage::Encrypt);
     let answer = skb.act(verdict);
     trace::end(&skb);
     // The test bed looks at what was decapsulated.
@@ -81,6 +82,7 @@ pub fn task_tc(ctx: TcContext) -> i32 {
     trace::begin(Hook::TaskTc, &skb);
     let verdict = shoal_datapath::task_tc(&mut skb, &Maps);
     stages::offer(&skb, verdict, Stage::Egress);
+    stages::offer(&skb, verdict, Stage::Encrypt);
     let answer = skb.act(verdict);
     trace::end(&skb);
     answer
@@ -96,6 +98,7 @@ pub fn overlay_tc(ctx: TcContext) -> i32 {
     stages::offer(&skb, verdict, Stage::Begin);
     stages::offer(&skb, verdict, Stage::Direct);
     stages::offer(&skb, verdict, Stage::Reject);
+    stages::offer(&skb, verdict, Stage::Encrypt);
     let answer = skb.act(verdict);
     trace::end(&skb);
     answer
@@ -111,6 +114,7 @@ pub fn host_tc(ctx: TcContext) -> i32 {
     stages::offer(&skb, verdict, Stage::Reject);
     stages::offer(&skb, verdict, Stage::Begin);
     stages::offer(&skb, verdict, Stage::Answer);
+    stages::offer(&skb, verdict, Stage::Encrypt);
     let answer = skb.act(verdict);
     trace::end(&skb);
     answer
@@ -142,6 +146,7 @@ pub fn begin_tc(ctx: TcContext) -> i32 {
     let mut skb = skb::Skb { ctx };
     let verdict = shoal_datapath::begin_tc(&mut skb, &Maps);
     stages::offer(&skb, verdict, Stage::Affinity);
+    stages::offer(&skb, verdict, Stage::Encrypt);
     let answer = skb.act(verdict);
     trace::end(&skb);
     answer
@@ -154,6 +159,7 @@ pub fn affinity_tc(ctx: TcContext) -> i32 {
     let mut skb = skb::Skb { ctx };
     let verdict = shoal_datapath::affinity_tc(&mut skb, &Maps);
     stages::offer(&skb, verdict, Stage::Begin);
+    stages::offer(&skb, verdict, Stage::Encrypt);
     let answer = skb.act(verdict);
     trace::end(&skb);
     answer
@@ -201,6 +207,33 @@ pub fn l3_tc(ctx: TcContext) -> i32 {
     let verdict = shoal_datapath::l3_tc(&mut skb, &Maps);
     stages::offer(&skb, verdict, Stage::Uplink);
     skb.act(verdict)
+}
+
+/// The stage for what goes into WireGuard.
+#[classifier]
+#[inline(always)] // a function's frame more would take from the stack
+pub fn encrypt_tc(ctx: TcContext) -> i32 {
+    let mut skb = skb::Skb { ctx };
+    let verdict = shoal_datapath::encrypt_tc(&mut skb, &Maps);
+    stages::offer(&skb, verdict, Stage::Reject);
+    let answer = skb.act(verdict);
+    trace::end(&skb);
+    answer
+}
+
+/// TC ingress at a WireGuard device.
+#[classifier]
+#[inline(always)] // a function's frame more would take from the stack
+pub fn decrypted_tc(ctx: TcContext) -> i32 {
+    let mut skb = skb::Skb::framed(ctx);
+    trace::begin(Hook::DecryptedTc, &skb);
+    let verdict = shoal_datapath::decrypted_tc(&mut skb, &Maps);
+    let answer = skb.act(verdict);
+    trace::end(&skb);
+    if matches!(verdict.action, Action::Inside) && skb::TEST.load() != 1 {
+        stages::go_on(&skb, Stage::Mesh);
+    }
+    answer
 }
 
 #[panic_handler]

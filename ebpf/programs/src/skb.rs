@@ -23,15 +23,15 @@ use aya_ebpf::{
     helpers::{
         bpf_csum_update, bpf_get_prandom_u32, bpf_l4_csum_replace, bpf_redirect,
         bpf_redirect_neigh, bpf_redirect_peer, bpf_skb_adjust_room, bpf_skb_change_head,
-        bpf_skb_change_tail, bpf_skb_change_type, bpf_skb_get_tunnel_key, bpf_skb_set_tunnel_key,
-        bpf_skb_store_bytes,
+        bpf_skb_change_proto, bpf_skb_change_tail, bpf_skb_change_type, bpf_skb_get_tunnel_key,
+        bpf_skb_set_tunnel_key, bpf_skb_store_bytes,
     },
     programs::TcContext,
 };
 use shoal_datapath::{
     Action, NO_ROUTE, Packet, Skb as _, Tunnel, Verdict,
     abi::{Address, Config, OVERHEAD, other_routes_bit},
-    ip::{ETHERTYPE_IPV6, Family, V4, is_mapped, mapped, unmapped},
+    ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, V4, is_mapped, mapped, unmapped},
     protocol::Protocol,
 };
 
@@ -69,26 +69,34 @@ const OUT_OF_UDP: u64 = 1 << 10;
 
 /// `PACKET_HOST` of the kernel: addressed to this host.
 const PACKET_HOST: u32 = 0;
+/// `PACKET_OTHERHOST`: addressed to another one.
+const PACKET_OTHERHOST: u32 = 3;
+
+/// Bytes that `bpf_skb_change_proto` adds or removes: what IPv6's header has more than IPv4's.
+const IPV6_MORE: i32 = 20;
 
 /// Words of the control block. What `ingress_tc` took out of a tunnel has VNI, remote address and
 /// number of segments there.
 ///
 /// In tests it holds these of every packet, in and out; what is redirected how, and where to, which
 /// on the way in is where the routes lead; whether the frame is another host's or tagged, for
-/// which VLAN, which node it was verified to be from, and whether the kernel refused to decapsulate
-/// it.
+/// which VLAN, which node it was verified to be from, whether it was decrypted, and whether the
+/// kernel refused to decapsulate it.
 mod note {
     pub const VNI: usize = 0;
     pub const REMOTE: usize = 1;
     pub const KIND: usize = 2;
     /// Kind of what `ingress_tc` took out of a tunnel: a number that nobody else leaves there.
     pub const INSIDE: u32 = 0x5ea1_1de5;
+    /// The same for `decrypted_tc`.
+    pub const DECRYPTED: u32 = INSIDE & !1;
     pub const SEGMENTS: usize = 3;
     pub const INTERFACE: usize = 3;
     pub const FRAME: usize = 4;
     pub const OTHER_HOST: u32 = 1;
     pub const TAGGED: u32 = 2;
     pub const DECAP_REFUSED: u32 = 4;
+    pub const WAS_DECRYPTED: u32 = 8;
     pub const VERIFIED: u32 = 4;
     pub const VLAN: u32 = 16;
 }
@@ -108,6 +116,17 @@ impl Skb {
         skb.reach(14 + 20 + TCP);
         if skb.head::<14>().is_some_and(|head| head[12..] == ETHERTYPE_IPV6.to_be_bytes()) {
             skb.reach(14 + 40 + TCP);
+        }
+        skb
+    }
+
+    /// Wraps an IPv4 packet without an Ethernet header, and gives it one unless the kernel refuses.
+    #[inline(always)]
+    pub fn framed(ctx: TcContext) -> Self {
+        let mut skb = Self { ctx };
+        // A test run takes only frames.
+        if TEST.load() != 1 && skb.push_ethernet() {
+            skb.store(12, &ETHERTYPE_IPV4.to_be_bytes());
         }
         skb
     }
@@ -324,7 +343,7 @@ impl shoal_datapath::Skb for Skb {
     #[inline(always)]
     fn tunnel(&self) -> Option<Tunnel> {
         // On the way to the VXLAN device, the stack clears the control block.
-        if TEST.load() == 1 || self.noted(note::KIND) == note::INSIDE {
+        if TEST.load() == 1 || self.noted(note::KIND) | 1 == note::INSIDE {
             let (vni, remote) = (self.noted(note::VNI), self.noted(note::REMOTE));
             let tunnel = Tunnel { vni, remote: mapped(remote.to_be_bytes()) };
             return if vni == 0 { None } else { Some(tunnel) };
@@ -386,10 +405,7 @@ impl shoal_datapath::Skb for Skb {
     #[inline(always)]
     fn push_outer(&mut self, vni: u32, remote: &Address) -> bool {
         self.note_tunnel(vni, remote);
-        // SAFETY: no reference into the packet outlives the exclusive borrow of `self`.
-        let rc =
-            unsafe { bpf_skb_adjust_room(self.skb(), OVERHEAD as i32, BPF_ADJ_ROOM_MAC, IN_VXLAN) };
-        is_done(BPF_FUNC_skb_adjust_room, rc)
+        self.adjust_room(OVERHEAD as i32, IN_VXLAN)
     }
 
     #[inline(always)]
@@ -402,7 +418,7 @@ impl shoal_datapath::Skb for Skb {
             flags |= u64::from(BPF_F_ADJ_ROOM_FIXED_GSO) | OUT_OF_UDP;
         }
         let less = -(OVERHEAD as i32);
-        // SAFETY: as above.
+        // SAFETY: no reference into the packet outlives the exclusive borrow of `self`.
         let rc = unsafe { bpf_skb_adjust_room(self.skb(), less, BPF_ADJ_ROOM_MAC, flags) };
         if rc != 0 {
             if TEST.load() == 1 {
@@ -415,6 +431,60 @@ impl shoal_datapath::Skb for Skb {
         self.note(note::REMOTE, u32::from_be_bytes(unmapped(&tunnel.remote)));
         self.note(note::SEGMENTS, segments);
         true
+    }
+
+    #[inline(always)]
+    fn note_encryption(&mut self, vni: u32, remote: u32) {
+        self.note(note::VNI, vni);
+        self.note(note::REMOTE, remote);
+    }
+
+    #[inline(always)]
+    fn noted_encryption(&self) -> (u32, u32) {
+        (self.noted(note::VNI), self.noted(note::REMOTE))
+    }
+
+    #[inline(always)]
+    fn push_for_wireguard(&mut self, ethertype: u16) -> bool {
+        notes::tunnel(self.noted(note::VNI), self.noted(note::REMOTE));
+        let room = OVERHEAD as i32;
+        // Only GSO needs to know of the tunnel. Told of it, the kernel refuses a packet that is in
+        // one already, such as a task's own.
+        let is_pushed = if self.segment_size() != 0 {
+            self.adjust_room(room, IN_VXLAN)
+        } else if ethertype == ETHERTYPE_IPV6 {
+            self.adjust_room(room + IPV6_MORE, 0) && self.change_family(ETHERTYPE_IPV4)
+        } else {
+            self.adjust_room(room, 0)
+        };
+        // SAFETY: no reference into the packet outlives the exclusive borrow of `self`.
+        is_pushed && unsafe { bpf_skb_change_type(self.skb(), PACKET_OTHERHOST) } == 0
+    }
+
+    #[inline(always)]
+    fn pop_decrypted(&mut self, tunnel: &Tunnel, ethertype: u16) -> bool {
+        let room = OVERHEAD as i32;
+        // Before Linux 6.3, no flag of `bpf_skb_adjust_room` changes the packet's family.
+        let is_popped = match ethertype {
+            ETHERTYPE_IPV6 => {
+                self.change_family(ETHERTYPE_IPV6) && self.adjust_room(-room - IPV6_MORE, 0)
+            }
+            _ => self.adjust_room(-room, 0),
+        };
+        if is_popped {
+            self.note(note::KIND, note::DECRYPTED);
+            self.note(note::VNI, tunnel.vni);
+            self.note(note::REMOTE, u32::from_be_bytes(unmapped(&tunnel.remote)));
+        }
+        is_popped
+    }
+
+    #[inline(always)]
+    fn is_decrypted(&self) -> bool {
+        if TEST.load() == 1 {
+            return self.noted(note::FRAME) & note::WAS_DECRYPTED != 0;
+        }
+        self.noted(note::KIND) == note::DECRYPTED
     }
 
     #[inline(always)]
@@ -504,6 +574,21 @@ impl shoal_datapath::Skb for Skb {
 }
 
 impl Skb {
+    /// Adds or removes bytes behind the Ethernet header.
+    #[inline(always)]
+    fn adjust_room(&mut self, bytes: i32, flags: u64) -> bool {
+        // SAFETY: no reference into the packet outlives the exclusive borrow of `self`.
+        let rc = unsafe { bpf_skb_adjust_room(self.skb(), bytes, BPF_ADJ_ROOM_MAC, flags) };
+        is_done(BPF_FUNC_skb_adjust_room, rc)
+    }
+
+    /// Has the kernel take the packet for one of the other family. See [`IPV6_MORE`].
+    #[inline(always)]
+    fn change_family(&mut self, ethertype: u16) -> bool {
+        // SAFETY: as above.
+        unsafe { bpf_skb_change_proto(self.skb(), ethertype.to_be(), 0) == 0 }
+    }
+
     /// Whether a route may lead to the packet's destination by another than the default uplink.
     #[inline(always)]
     fn has_other_routes<F: Family>(&self) -> bool {

@@ -697,6 +697,13 @@ pub struct ClusterSpec {
     /// none.
     #[prost(uint32, tag = "8")]
     pub health_port: u32,
+    /// An update that leaves this or the port unset keeps it, so that a client of an older release does
+    /// not turn encryption off.
+    #[prost(enumeration = "Encrypt", optional, tag = "9")]
+    pub encrypt: ::core::option::Option<i32>,
+    /// UDP port of WireGuard; a key rotation also uses the next one. Unset means 2377.
+    #[prost(uint32, optional, tag = "10")]
+    pub wireguard_port: ::core::option::Option<u32>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NetworkSpec {
@@ -740,7 +747,8 @@ pub struct NetworkSpec {
     /// Empty, or the address that follows from `gateway`.
     #[prost(string, tag = "11")]
     pub gateway6: ::prost::alloc::string::String,
-    /// Driver options with Docker's names. Only `com.docker.network.driver.mtu` has an effect.
+    /// Driver options with Docker's names. Only `com.docker.network.driver.mtu` and `encrypted` have an
+    /// effect.
     #[prost(btree_map = "string, string", tag = "12")]
     pub options: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
@@ -1258,6 +1266,34 @@ impl NodeAvailability {
         }
     }
 }
+/// Which traffic between nodes is encrypted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Encrypt {
+    /// Only that of networks with the option `encrypted`.
+    None = 0,
+    All = 1,
+}
+impl Encrypt {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::None => "ENCRYPT_NONE",
+            Self::All => "ENCRYPT_ALL",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ENCRYPT_NONE" => Some(Self::None),
+            "ENCRYPT_ALL" => Some(Self::All),
+            _ => None,
+        }
+    }
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Meta {
     /// Raft index of the last write. Whoever changes the object must name the version that it read.
@@ -1309,6 +1345,12 @@ pub struct NodeDescription {
     /// IP:PORT on which the node serves metrics. Empty if it serves none.
     #[prost(string, tag = "13")]
     pub metrics_addr: ::prost::alloc::string::String,
+    /// The node's WireGuard: `kernel` or `userspace`. Empty if it has none.
+    #[prost(string, tag = "14")]
+    pub wireguard: ::prost::alloc::string::String,
+    /// IP:PORT at which others reach it, if that is not the data path address and the cluster's port.
+    #[prost(string, tag = "15")]
+    pub wireguard_endpoint: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NodeStatus {
@@ -1382,6 +1424,70 @@ pub struct Node {
     pub addr: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "11")]
     pub certificate: ::core::option::Option<NodeCertificate>,
+    /// As the node reported them last. Unset while it has none.
+    #[prost(message, optional, tag = "12")]
+    pub wireguard: ::core::option::Option<WireguardDevices>,
+    /// The public address from which the node's sessions come, if NAT translates its private one.
+    #[prost(string, tag = "13")]
+    pub nat_addr: ::prost::alloc::string::String,
+}
+/// What its peers must know of a node's WireGuard devices.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WireguardDevices {
+    /// One, and during a rotation two.
+    #[prost(message, repeated, tag = "1")]
+    pub keys: ::prost::alloc::vec::Vec<WireguardKey>,
+    /// MTU of the node's data path interface.
+    #[prost(uint32, tag = "2")]
+    pub mtu: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WireguardKey {
+    #[prost(uint32, tag = "1")]
+    pub generation: u32,
+    /// 32 bytes. The private key is only in the node's device.
+    #[prost(bytes = "vec", tag = "2")]
+    pub public_key: ::prost::alloc::vec::Vec<u8>,
+}
+/// What the leader wants of all nodes now, on the way to what the cluster's spec says.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Encryption {
+    /// Rises with each change. Nodes report the step that they have taken.
+    #[prost(uint64, tag = "1")]
+    pub step: u64,
+    #[prost(enumeration = "EncryptionPhase", tag = "2")]
+    pub phase: i32,
+    /// UDP port of even key generations; odd ones have the next. 0 while nothing needs WireGuard.
+    #[prost(uint32, tag = "3")]
+    pub port: u32,
+    /// The generation of the keys that nodes send with.
+    #[prost(uint32, tag = "4")]
+    pub generation: u32,
+    /// During a rotation, the next or the previous one: nodes also receive with it.
+    #[prost(uint32, optional, tag = "5")]
+    pub standby: ::core::option::Option<u32>,
+    /// Keys are rotated up to this generation. It is even, so a rotation ends on the first port.
+    #[prost(uint32, tag = "6")]
+    pub wanted_generation: u32,
+}
+/// How far a node is with an `Encryption`. Other nodes are given by their numbers.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct EncryptionReport {
+    #[prost(uint64, tag = "1")]
+    pub step: u64,
+    #[prost(message, optional, tag = "2")]
+    pub devices: ::core::option::Option<WireguardDevices>,
+    /// Nodes that do not respond through the device that sends, and through the standby.
+    #[prost(uint32, repeated, tag = "3")]
+    pub unreached: ::prost::alloc::vec::Vec<u32>,
+    #[prost(uint32, repeated, tag = "4")]
+    pub unreached_by_standby: ::prost::alloc::vec::Vec<u32>,
+    /// In the phase `SEND`, nodes that have not responded in the clear.
+    #[prost(uint32, repeated, tag = "5")]
+    pub unreached_in_clear: ::prost::alloc::vec::Vec<u32>,
+    /// Nodes that respond only to short packets.
+    #[prost(uint32, repeated, tag = "6")]
+    pub narrow: ::prost::alloc::vec::Vec<u32>,
 }
 /// State of a node's data plane, as the node itself sees it.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1410,6 +1516,9 @@ pub struct KernelReport {
     /// One for each floating IP that the node may announce.
     #[prost(message, repeated, tag = "8")]
     pub floating: ::prost::alloc::vec::Vec<FloatingReport>,
+    /// Unset in a cluster that has never encrypted anything.
+    #[prost(message, optional, tag = "9")]
+    pub encryption: ::core::option::Option<EncryptionReport>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FloatingReport {
@@ -1771,6 +1880,8 @@ pub struct Cursors {
     pub port: u32,
     #[prost(uint32, tag = "6")]
     pub vni: u32,
+    #[prost(uint32, tag = "7")]
+    pub encrypted_vni: u32,
 }
 /// Tokens with which nodes join, one for each role: `SWMTKN-1-DIGEST-SECRET`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1859,6 +1970,9 @@ pub struct Cluster {
     /// version, so a user may update the cluster if it read a later version than this one.
     #[prost(uint64, tag = "12")]
     pub changed_after: u64,
+    /// Unset until something is encrypted.
+    #[prost(message, optional, tag = "13")]
+    pub encryption: ::core::option::Option<Encryption>,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -1923,6 +2037,42 @@ impl Obstacle {
             "OBSTACLE_DISK_FULL" => Some(Self::DiskFull),
             "OBSTACLE_DISK_READ_ONLY" => Some(Self::DiskReadOnly),
             "OBSTACLE_NO_RUNTIME" => Some(Self::NoRuntime),
+            _ => None,
+        }
+    }
+}
+/// How far the encryption of all traffic is turned on. It changes by one phase at a time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum EncryptionPhase {
+    Off = 0,
+    /// Nodes have WireGuard peers and lower the tasks' MTU, but send in the clear.
+    Prepare = 1,
+    /// They send encrypted, and accept both.
+    Send = 2,
+    /// They accept only what is encrypted.
+    Enforce = 3,
+}
+impl EncryptionPhase {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Off => "ENCRYPTION_PHASE_OFF",
+            Self::Prepare => "ENCRYPTION_PHASE_PREPARE",
+            Self::Send => "ENCRYPTION_PHASE_SEND",
+            Self::Enforce => "ENCRYPTION_PHASE_ENFORCE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ENCRYPTION_PHASE_OFF" => Some(Self::Off),
+            "ENCRYPTION_PHASE_PREPARE" => Some(Self::Prepare),
+            "ENCRYPTION_PHASE_SEND" => Some(Self::Send),
+            "ENCRYPTION_PHASE_ENFORCE" => Some(Self::Enforce),
             _ => None,
         }
     }
@@ -2101,6 +2251,8 @@ pub enum SchedulerFilter {
     HostPort = 8,
     /// The node has as many tasks of the service as it may have.
     MaxReplicas = 9,
+    /// The task is on an encrypted network, and the node has no WireGuard.
+    Wireguard = 10,
 }
 impl SchedulerFilter {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -2119,6 +2271,7 @@ impl SchedulerFilter {
             Self::Platform => "SCHEDULER_FILTER_PLATFORM",
             Self::HostPort => "SCHEDULER_FILTER_HOST_PORT",
             Self::MaxReplicas => "SCHEDULER_FILTER_MAX_REPLICAS",
+            Self::Wireguard => "SCHEDULER_FILTER_WIREGUARD",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2134,6 +2287,7 @@ impl SchedulerFilter {
             "SCHEDULER_FILTER_PLATFORM" => Some(Self::Platform),
             "SCHEDULER_FILTER_HOST_PORT" => Some(Self::HostPort),
             "SCHEDULER_FILTER_MAX_REPLICAS" => Some(Self::MaxReplicas),
+            "SCHEDULER_FILTER_WIREGUARD" => Some(Self::Wireguard),
             _ => None,
         }
     }
@@ -2836,6 +2990,9 @@ pub struct UpdateClusterRequest {
     /// root. Without a key, an external CA must sign.
     #[prost(message, optional, tag = "6")]
     pub root: ::core::option::Option<SigningCa>,
+    /// Every node replaces its WireGuard key.
+    #[prost(bool, tag = "7")]
+    pub rotate_node_keys: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpdateClusterResponse {
@@ -3094,6 +3251,9 @@ pub struct NodeProgress {
     /// The node's last report to this leader, if the request asks for it.
     #[prost(message, optional, tag = "4")]
     pub kernel: ::core::option::Option<KernelReport>,
+    /// Why a change of encryption waits for the node. Empty if it does not.
+    #[prost(string, tag = "5")]
+    pub holds_up_encryption: ::prost::alloc::string::String,
 }
 /// Sends every committed batch as events, from an index on.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5859,6 +6019,9 @@ pub struct SessionRequest {
     pub addr: ::prost::alloc::string::String,
     #[prost(enumeration = "Obstacle", tag = "6")]
     pub obstacle: i32,
+    /// The address from which the call came. The manager sets it, whatever the node has sent.
+    #[prost(string, tag = "7")]
+    pub source_addr: ::prost::alloc::string::String,
 }
 /// A session's messages. The first assignments are the complete set, later ones are changes.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5935,7 +6098,10 @@ pub struct AssignmentChange {
     /// Removes the item. Only its key (`id`, `number` or `vni`) is set then.
     #[prost(bool, tag = "1")]
     pub remove: bool,
-    #[prost(oneof = "assignment_change::Item", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    #[prost(
+        oneof = "assignment_change::Item",
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12"
+    )]
     pub item: ::core::option::Option<assignment_change::Item>,
 }
 /// Nested message and enum types in `AssignmentChange`.
@@ -5965,6 +6131,9 @@ pub mod assignment_change {
         /// Key: shard.
         #[prost(message, tag = "11")]
         DenyList(super::DenyList),
+        /// It has no key.
+        #[prost(message, tag = "12")]
+        Encryption(super::Encryption),
     }
 }
 /// A node as the data plane sees it. Key: number.
@@ -5998,6 +6167,19 @@ pub struct RouteNode {
     /// would take it.
     #[prost(bool, tag = "9")]
     pub keeps_clients: bool,
+    /// Unset if the node has no WireGuard.
+    #[prost(message, optional, tag = "10")]
+    pub wireguard: ::core::option::Option<RouteWireguard>,
+}
+/// As in `Node` and its description.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RouteWireguard {
+    #[prost(message, optional, tag = "1")]
+    pub devices: ::core::option::Option<WireguardDevices>,
+    #[prost(string, tag = "2")]
+    pub endpoint: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub nat_addr: ::prost::alloc::string::String,
 }
 /// A service's frontends. Key: number.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -8809,6 +8991,48 @@ pub struct InfoResponse {
     /// Why this node fails health checks. Empty if it passes them.
     #[prost(string, tag = "19")]
     pub unhealthy: ::prost::alloc::string::String,
+    /// Unset while nothing is encrypted.
+    #[prost(message, optional, tag = "20")]
+    pub wireguard: ::core::option::Option<WireguardInfo>,
+}
+/// A node's WireGuard device that sends.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WireguardInfo {
+    #[prost(enumeration = "EncryptionPhase", tag = "1")]
+    pub phase: i32,
+    /// Name of the interface. Empty if the node has none.
+    #[prost(string, tag = "2")]
+    pub device: ::prost::alloc::string::String,
+    /// `kernel` or `userspace`.
+    #[prost(string, tag = "3")]
+    pub implementation: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "4")]
+    pub port: u32,
+    #[prost(uint32, tag = "5")]
+    pub generation: u32,
+    #[prost(bool, tag = "6")]
+    pub rotating: bool,
+    /// Why a device does not work.
+    #[prost(string, tag = "7")]
+    pub error: ::prost::alloc::string::String,
+    /// All other nodes.
+    #[prost(message, repeated, tag = "8")]
+    pub peers: ::prost::alloc::vec::Vec<WireguardPeer>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WireguardPeer {
+    #[prost(string, tag = "1")]
+    pub node_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(enumeration = "PeerState", tag = "3")]
+    pub state: i32,
+    /// IP:PORT to which this node sends. Empty if it has none.
+    #[prost(string, tag = "4")]
+    pub endpoint: ::prost::alloc::string::String,
+    /// By this node's clock. 0 means never.
+    #[prost(uint64, tag = "5")]
+    pub last_handshake_ns: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Counter {
@@ -9227,6 +9451,47 @@ impl WayState {
             "WAY_STATE_OPEN" => Some(Self::Open),
             "WAY_STATE_NARROW" => Some(Self::Narrow),
             "WAY_STATE_CLOSED" => Some(Self::Closed),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum PeerState {
+    Connecting = 0,
+    Connected = 1,
+    /// It responds only to short packets.
+    Narrow = 2,
+    /// It does not respond.
+    Silent = 3,
+    /// Its key is not known yet.
+    NoKey = 4,
+    NoWireguard = 5,
+}
+impl PeerState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Connecting => "PEER_STATE_CONNECTING",
+            Self::Connected => "PEER_STATE_CONNECTED",
+            Self::Narrow => "PEER_STATE_NARROW",
+            Self::Silent => "PEER_STATE_SILENT",
+            Self::NoKey => "PEER_STATE_NO_KEY",
+            Self::NoWireguard => "PEER_STATE_NO_WIREGUARD",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "PEER_STATE_CONNECTING" => Some(Self::Connecting),
+            "PEER_STATE_CONNECTED" => Some(Self::Connected),
+            "PEER_STATE_NARROW" => Some(Self::Narrow),
+            "PEER_STATE_SILENT" => Some(Self::Silent),
+            "PEER_STATE_NO_KEY" => Some(Self::NoKey),
+            "PEER_STATE_NO_WIREGUARD" => Some(Self::NoWireguard),
             _ => None,
         }
     }

@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 use crate::{Affinity, ClusterSpec, NetworkAttachmentConfig, Node, ServiceSpec, constraint};
 
 /// The level of this release.
-pub const LEVEL: u32 = 3;
+pub const LEVEL: u32 = 4;
 
 /// The level from which a node's kernel answers reachability probes.
 const PROBES: u32 = 1;
@@ -52,6 +52,8 @@ impl Feature {
     const UDP_FLOW: Self = Self { name: "--affinity udp-flow", level: 3 };
     /// A node's weight.
     pub const WEIGHT: Self = Self { name: "a node's weight", level: 3 };
+    /// Encryption between nodes, of the cluster or of a network.
+    pub const ENCRYPTION: Self = Self { name: "encryption", level: 4 };
 
     /// The newest feature that a service's spec begins to use, or uses differently.
     #[must_use]
@@ -111,6 +113,10 @@ impl Feature {
         let timing = |spec: &ClusterSpec| {
             spec.raft.map_or((None, None), |raft| (raft.heartbeat_ns, raft.election_timeout_ns))
         };
+        let has_other_port = new.wireguard_port.is_some_and(|it| Some(it) != old.wireguard_port);
+        if new.encrypts_all() && !old.encrypts_all() || has_other_port {
+            return Some(Self::ENCRYPTION);
+        }
         if new.health_port != 0 && new.health_port != old.health_port {
             return Some(Self::HEALTH_PORT);
         }

@@ -13,6 +13,7 @@ pub mod defaults;
 pub mod deny_list;
 mod devices;
 pub mod duration;
+pub mod encryption;
 pub mod escape;
 pub mod events;
 pub mod features;

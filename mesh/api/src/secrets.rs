@@ -50,7 +50,7 @@ hides! {
     Cluster {
         unlock_key;
         id, meta, name, seed, last, spec, root_ca, removed_nodes, address_pools, subnet_size,
-        changed_after
+        changed_after, encryption
     }
     FileSpec { data; name, labels, template_driver }
     GetUnlockKeyResponse { unlock_key; }

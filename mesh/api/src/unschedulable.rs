@@ -40,6 +40,7 @@ impl Exclusion {
             Filter::Platform => format!("unsupported platform on {nodes}"),
             Filter::HostPort => format!("host-mode port already in use on {nodes}"),
             Filter::MaxReplicas => "max replicas per node limit exceed".to_owned(),
+            Filter::Wireguard => format!("no WireGuard for an encrypted network on {nodes}"),
         }
     }
 }

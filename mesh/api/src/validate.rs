@@ -133,6 +133,12 @@ pub enum Invalid {
     /// No such TCP port.
     #[error("invalid health port {port}: use 1 to 65535, or 0 for none")]
     HealthPort { port: u32 },
+    /// Higher ports are for the tasks' egress.
+    #[error("invalid WireGuard port {port}: use 1024 to 60998")]
+    WireguardPort { port: u32 },
+    /// A mode of a newer release must not be taken for `none`.
+    #[error("unknown encryption mode {number}: use none or all")]
+    Encrypt { number: i32 },
     /// A label that sets an option is refused.
     #[error(transparent)]
     OptionLabel(#[from] crate::labels::InvalidLabel),

@@ -1,9 +1,10 @@
 //! Docker's names for the values of enums: one table for flags, Compose files and JSON.
 
 use crate::{
-    Affinity, Announce, AppArmorMode, BindPropagation, EndpointMode, FailureAction, FloatingState,
-    MountType, NodeAvailability, NodeRole, NodeState, Protocol, PublishMode, RestartCondition,
-    ScaleSignal, ScheduleOverlap, SeccompMode, ServiceMode, SortKey, UpdateOrder, UpdateState,
+    Affinity, Announce, AppArmorMode, BindPropagation, Encrypt, EncryptionPhase, EndpointMode,
+    FailureAction, FloatingState, MountType, NodeAvailability, NodeRole, NodeState, PeerState,
+    Protocol, PublishMode, RestartCondition, ScaleSignal, ScheduleOverlap, SeccompMode,
+    ServiceMode, SortKey, UpdateOrder, UpdateState,
 };
 
 /// An enum whose values have names.
@@ -49,6 +50,8 @@ words! {
         Rshared = "rshared", Shared = "shared",
         Rslave = "rslave", Slave = "slave",
     }
+    Encrypt "encryption mode" { None = "none", All = "all" }
+    EncryptionPhase "phase" { Off = "off", Prepare = "prepare", Send = "send", Enforce = "enforce" }
     EndpointMode "endpoint mode" { Vip = "vip", Dnsrr = "dnsrr" }
     FailureAction "failure action" { Pause = "pause", Continue = "continue", Rollback = "rollback" }
     FloatingState "state" {
@@ -59,6 +62,10 @@ words! {
     NodeAvailability "Availability" { Active = "active", Pause = "pause", Drain = "drain" }
     NodeRole "Role" { Worker = "worker", Manager = "manager" }
     NodeState "State" { Unknown = "unknown", Down = "down", Ready = "ready" }
+    PeerState "state" {
+        Connecting = "connecting", Connected = "connected", Narrow = "narrow", Silent = "silent",
+        NoKey = "no-key", NoWireguard = "no-wireguard",
+    }
     Protocol "protocol" { Tcp = "tcp", Udp = "udp" }
     PublishMode "publish mode" { Ingress = "ingress", Host = "host" }
     RestartCondition "RestartCondition" { Any = "any", OnFailure = "on-failure", None = "none" }

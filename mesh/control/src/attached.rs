@@ -9,7 +9,7 @@
 use shoal_api::id::IdSource;
 use shoal_api::limits::MOST_ATTACHED;
 use shoal_api::validate;
-use shoal_api::{AttachWrite, Network, NodeAvailability, Task, TaskState, TaskStatus};
+use shoal_api::{AttachWrite, Network, NetworkSpec, NodeAvailability, Task, TaskState, TaskStatus};
 
 use crate::allocator::may_change_networks;
 use crate::answer::WriteAnswer;
@@ -40,6 +40,9 @@ pub(crate) fn attach(
         let network = network.ok_or_else(|| missing("network", &wanted.target))?;
         if !is_attachable(network) {
             return Err(Refusal::NotAttachable { name: network.name().to_owned() });
+        }
+        if network.spec.as_ref().is_some_and(NetworkSpec::is_encrypted) && !node.has_wireguard() {
+            return Err(Refusal::NoWireguard { node: node.hostname().to_owned() });
         }
         check_beside(&networks, network, &wanted.target)?;
         networks.push(network);

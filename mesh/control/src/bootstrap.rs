@@ -17,6 +17,7 @@ use shoal_api::{
 use crate::answer::WriteAnswer;
 use crate::data_path;
 use crate::draft::Draft;
+use crate::encryption;
 use crate::membership;
 use crate::networks;
 use crate::refusal::Refusal;
@@ -73,6 +74,17 @@ pub(crate) fn bootstrap(
         }
         validate::cluster_spec(&spec)?;
         validate::address_pools(&address_pools, subnet_size)?;
+        if spec.encrypts_all() {
+            let first = spec.wireguard_port_or_default();
+            let port =
+                Node { data_path_port: node.data_path_port, ..Node::default() }.data_path_port();
+            if (first..=first + 1).contains(&port) {
+                return Err(Refusal::WireguardPortTaken {
+                    port,
+                    user: "the data path port".into(),
+                });
+            }
+        }
         if spec.autolock == unlock_key.is_empty() {
             return Err(Refusal::UnlockKey);
         }
@@ -88,6 +100,7 @@ pub(crate) fn bootstrap(
             name: validate::CLUSTER_NAME.into(),
             seed: ids.next_u64(),
             last: Some(Cursors::default()),
+            encryption: encryption::at_first(&spec),
             spec: Some(spec),
             root_ca: Some(root_ca),
             unlock_key,

@@ -14,6 +14,7 @@ use shoal_api::{
 
 use crate::answer::WriteAnswer;
 use crate::draft::Draft;
+use crate::encryption;
 use crate::ports;
 use crate::refusal::Refusal;
 
@@ -34,6 +35,7 @@ pub(crate) fn update(
     }
     validate::cluster_spec(&spec)?;
     ports::check_health_port(draft, spec.health_port)?;
+    encryption::update(draft, cluster, &mut spec, request.rotate_node_keys)?;
     cluster.unlock_key = unlock_key(cluster, &spec, &request, &write)?;
     let mut root = cluster.root_ca.clone().unwrap_or_default();
     roll_over(&mut root, &spec, &request, &mut write)?;

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_api::id::IdSource;
 use shoal_api::time::Timestamp;
 use shoal_api::{
-    Assignments, Batch, JoinRequest, NodeProgress, Obstacle, Reachability, SessionRequest,
-    TaskSample, TaskStatusUpdate, Write,
+    Assignments, Batch, EncryptionReport, JoinRequest, NodeProgress, Obstacle, Reachability,
+    SessionRequest, TaskSample, TaskStatusUpdate, Write,
 };
 
 use crate::answer::WriteAnswer;
@@ -18,6 +18,7 @@ use crate::bootstrap::{self, Founding};
 use crate::certificate_policy::CertificatePolicy;
 use crate::dispatcher::{Dispatcher, Heartbeat};
 use crate::draft::{Draft, Touched};
+use crate::id::Id;
 use crate::log::{self, LogLine};
 use crate::membership::{self, Reachable};
 use crate::refusal::Refusal;
@@ -97,6 +98,13 @@ pub enum Input {
         caller: String,
         /// What the probes found.
         report: Reachability,
+    },
+    /// A node reports how far it is with encryption.
+    Encryption {
+        /// Node id of the caller's certificate.
+        caller: String,
+        /// Its keys, and whom it reaches.
+        report: EncryptionReport,
     },
     /// A node's daemon stops in order, and is expected back soon.
     Restarts {
@@ -293,7 +301,12 @@ impl Control {
     /// For each node, the Raft index that its kernel holds, and the one that it should hold.
     #[must_use]
     pub fn progress(&self, store: &Store) -> Vec<NodeProgress> {
-        self.roles.dispatcher().progress(store)
+        let mut holdups = self.roles.encryptor.role.holdups(store);
+        let mut nodes = self.roles.dispatcher().progress(store);
+        for node in &mut nodes {
+            node.holds_up_encryption = holdups.remove(node.node_id.as_str()).unwrap_or_default();
+        }
+        nodes
     }
 
     fn take_in(&mut self, draft: &mut Draft<'_>, step: &mut Step, input: Input, now: Timestamp) {
@@ -332,6 +345,10 @@ impl Control {
             Input::Reachability { session_id, caller, report } => {
                 let dispatcher = self.roles.dispatcher_mut();
                 return dispatcher.reachability(draft, &session_id, &caller, &report);
+            }
+            Input::Encryption { caller, report } => {
+                let node = draft.node(&caller).map(|node| Id::of(&node.id));
+                return node.map_or((), |node| self.roles.encryptor.role.heard(node, report));
             }
             Input::Restarts { session_id, caller } => {
                 let dispatcher = self.roles.dispatcher_mut();

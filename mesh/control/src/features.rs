@@ -37,6 +37,9 @@ pub fn check_features(
             let new = request.spec.as_ref().map(|spec| weight_of(&spec.labels));
             (new != old && new != Some(DEFAULT_WEIGHT)).then_some(Feature::WEIGHT)
         }
+        Write::CreateNetwork(request) => {
+            request.spec.as_ref().filter(|spec| spec.is_encrypted()).map(|_| Feature::ENCRYPTION)
+        }
         Write::CreateAddress(_) => Some(Feature::ADDRESS),
         Write::UpdateDenyList(request) if !request.add.is_empty() => Some(Feature::DENY_FROM),
         _ => None,

@@ -40,6 +40,7 @@ mod data_path;
 mod deny_list;
 mod dispatcher;
 mod draft;
+mod encryption;
 mod enforcer;
 mod evictor;
 mod features;

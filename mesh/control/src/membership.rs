@@ -66,6 +66,7 @@ pub(crate) fn admit(
     check_join(&request, role)?;
     check_ports(draft, &request, role)?;
     crate::features::check_joining(draft, &request)?;
+    crate::encryption::check_node(draft, request.description.as_ref())?;
     data_path::check(draft, &request.node_id, &request.data_path_addr)?;
     data_path::check_peers(draft, &request.node_id, &request.data_path_addr)?;
     let mut node = match draft.node(&request.node_id) {

@@ -16,12 +16,14 @@ use shoal_api::id::IdSource;
 use shoal_api::validate::{self, Invalid, InvalidNetwork};
 use shoal_api::{
     ADDRESS_POOL, CreateNetworkRequest, Network, NetworkSpec, NodeDescription, Predefined,
-    RemoveNetworkRequest, SUBNET_SIZE, ServiceSpec, VNI_MAX, VNI_MIN, VirtualIp, ipv6_of,
+    RemoveNetworkRequest, SUBNET_SIZE, ServiceSpec, VNI_MAX, VNI_MIN, VirtualIp, encryption,
+    ipv6_of,
 };
 
 use crate::allocator::{cursors, move_cursors, number_rings};
 use crate::answer::WriteAnswer;
 use crate::draft::Draft;
+use crate::encryption::check_ports;
 use crate::id::digest64;
 use crate::pool::Subnet;
 use crate::refusal::Refusal;
@@ -64,7 +66,11 @@ pub(crate) fn create(
     };
     check_gateway6(&spec, gateway, subnet6)?;
     let prefix = subnet.prefix();
-    let vni = if spec.ingress { 0 } else { number(draft)? };
+    let cluster_spec = draft.cluster().and_then(|cluster| cluster.spec.as_ref());
+    if let Some(cluster_spec) = cluster_spec.filter(|_| spec.is_encrypted()) {
+        check_ports(draft, cluster_spec)?;
+    }
+    let vni = if spec.ingress { 0 } else { number(draft, spec.is_encrypted())? };
     draft.put(Network {
         id: id.clone(),
         spec: Some(spec),
@@ -224,12 +230,19 @@ pub(crate) fn needs_ingress_network(store: &Store, spec: &ServiceSpec) -> Result
     if missing { Err(Refusal::NoIngressNetwork) } else { Ok(()) }
 }
 
-/// Chooses a VNI for a new overlay network.
-fn number(draft: &mut Draft<'_>) -> Result<u32, Refusal> {
+/// Chooses a VNI for a new overlay network. It tells the data plane whether to encrypt.
+fn number(draft: &mut Draft<'_>, is_encrypted: bool) -> Result<u32, Refusal> {
+    let (cursor, first, last) = match is_encrypted {
+        true => (cursors(draft).encrypted_vni, encryption::VNI_MIN, VNI_MAX),
+        false => (cursors(draft).vni, VNI_MIN, encryption::VNI_MIN - 1),
+    };
     let free = |vni| draft.holder(&Claim::Vni(vni)).is_none();
-    let vni = next_free(cursors(draft).vni, VNI_MIN, VNI_MAX, free)
-        .ok_or(Refusal::Full { what: "networks", most: VNI_MAX - VNI_MIN + 1 })?;
-    move_cursors(draft, |cursors| cursors.vni = vni);
+    let vni = next_free(cursor, first, last, free)
+        .ok_or(Refusal::Full { what: "networks", most: last - first + 1 })?;
+    move_cursors(draft, |cursors| match is_encrypted {
+        true => cursors.encrypted_vni = vni,
+        false => cursors.vni = vni,
+    });
     Ok(vni)
 }
 

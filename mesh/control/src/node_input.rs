@@ -41,6 +41,7 @@ pub(crate) fn session(stated: SessionRequest) -> Result<SessionRequest, Invalid>
         node_id: stated.node_id,
         data_path_addr: stated.data_path_addr,
         addr: stated.addr,
+        source_addr: stated.source_addr,
     })
 }
 
@@ -67,6 +68,8 @@ fn description(stated: NodeDescription) -> Result<NodeDescription, Invalid> {
         generic: stated.generic.into_iter().map(resource).collect(),
         subnets: names(&stated.subnets),
         feature_level: stated.feature_level,
+        wireguard: name(&stated.wireguard),
+        wireguard_endpoint: name(&stated.wireguard_endpoint),
         metrics_addr: stated
             .metrics_addr
             .parse::<SocketAddr>()

@@ -1,6 +1,9 @@
 //! Node registration: stores what nodes report about themselves, in a new session and in
 //! heartbeats.
 
+use std::net::IpAddr;
+
+use shoal_api::encryption::is_public;
 use shoal_api::{Node, NodeState, NodeStatus, Obstacle, SessionRequest};
 
 use crate::data_path;
@@ -25,6 +28,13 @@ pub(crate) fn register(draft: &mut Draft<'_>, request: &SessionRequest) {
     let addr = if request.addr.is_empty() { &node.addr } else { &request.addr };
     let host = addr.rsplit_once(':').map_or("", |(host, _)| host);
     let addr = host.trim_matches(['[', ']']).to_owned();
+    // A private source says nothing: this leader may be behind the same NAT.
+    if let Some(source) = request.source_addr.parse().ok().filter(|source| is_public(*source)) {
+        let is_hidden = |own: IpAddr| !is_public(own) && own.is_ipv4() == source.is_ipv4();
+        let is_translated =
+            addr.parse() != Ok(source) && node.data_path_addr.parse().is_ok_and(is_hidden);
+        node.nat_addr = if is_translated { source.to_string() } else { String::new() };
+    }
     node.status = Some(NodeStatus {
         state: NodeState::Ready.into(),
         addr,

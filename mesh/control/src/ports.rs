@@ -19,6 +19,7 @@ use shoal_api::{Node, PortConfig, Protocol, Service, single_ports};
 
 use crate::allocator::{cursors, move_cursors};
 use crate::draft::Draft;
+use crate::encryption::reserved_ports;
 use crate::refusal::Refusal;
 use crate::store::{Claim, Store};
 use crate::taken_numbers::next_free;
@@ -190,12 +191,18 @@ impl<'s> TakenPorts<'s> {
             id: service.id.clone(),
             mode,
         };
-        if key == (Protocol::Tcp.into(), health_port(self.store)) {
+        let everywhere = match port.protocol() {
+            Protocol::Tcp => (number == health_port(self.store)).then_some("health"),
+            Protocol::Udp => {
+                reserved_ports(self.store).filter(|it| it.contains(&number)).map(|_| "WireGuard")
+            }
+        };
+        if let Some(what) = everywhere {
             let node = self.store.nodes().next().map_or("", |node| node.hostname()).to_owned();
             return Err(Refusal::PortReserved {
                 port: number,
-                protocol: "tcp",
-                what: "health",
+                protocol: port.protocol().word(),
+                what,
                 node,
             });
         }

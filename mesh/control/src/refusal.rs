@@ -396,6 +396,29 @@ pub enum Refusal {
     /// The health port is answered on every node, so nothing else can have it.
     #[error("port {port}/tcp is {user}: choose another health port")]
     HealthPortTaken { port: u32, user: String },
+    /// The node that asks would send in the clear, or reach nobody.
+    #[error("the cluster encrypts traffic between nodes, and this node {lacks}")]
+    CannotEncrypt { lacks: &'static str },
+    /// A node lacks what encryption needs.
+    #[error(
+        "node {node} has no WireGuard: use a kernel that has it, or install wireguard-go and set \
+         wireguard = \"userspace\" in its shoal.toml, then restart its daemon"
+    )]
+    NoWireguard { node: String },
+    /// WireGuard listens on every node, so nothing else can have its ports.
+    #[error(
+        "encryption needs port {port}/udp, which is {user}: choose another with --wireguard-port"
+    )]
+    WireguardPortTaken { port: u32, user: String },
+    /// Peers would lose each other.
+    #[error(
+        "the WireGuard port cannot change while it is in use: first use --encrypt none, and \
+         remove the encrypted networks"
+    )]
+    WireguardPortInUse,
+    /// Nodes have keys only while they need them.
+    #[error("there are no node keys to rotate: neither the cluster nor a network is encrypted")]
+    NothingEncrypted,
     /// The service's tasks cannot be moved now, or at all.
     #[error("cannot rebalance service {service}: {why}")]
     NoRebalance { service: String, why: &'static str },
@@ -472,6 +495,10 @@ impl Refusal {
             | Self::OldJoiningNode { .. }
             | Self::TooMany { .. }
             | Self::HealthPortTaken { .. }
+            | Self::NoWireguard { .. }
+            | Self::WireguardPortTaken { .. }
+            | Self::WireguardPortInUse
+            | Self::NothingEncrypted
             | Self::NoRebalance { .. }
             | Self::NoCanary { .. }
             | Self::CanaryUnproven { .. }
@@ -496,6 +523,7 @@ impl Refusal {
             | Self::Removed { .. }
             | Self::OldCertificate { .. }
             | Self::Copy { .. }
+            | Self::CannotEncrypt { .. }
             | Self::DataPathTaken { .. }
             | Self::DataPathFamily { .. }
             | Self::DataPathLoopback { .. }

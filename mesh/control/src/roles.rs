@@ -12,6 +12,7 @@ use crate::autoscaler::Autoscaler;
 use crate::canary::CanaryWatch;
 use crate::dispatcher::Dispatcher;
 use crate::draft::Draft;
+use crate::encryption::Encryptor;
 use crate::enforcer::Enforcer;
 use crate::evictor::Evictor;
 use crate::orchestrator::{Global, Jobs, Replicated};
@@ -31,6 +32,8 @@ pub(crate) struct Roles {
     dispatcher: Seat<Dispatcher>,
     /// Sets replicas before the orchestrators read them.
     autoscaler: Seat<Autoscaler>,
+    /// Also takes the nodes' reports.
+    pub(crate) encryptor: Seat<Encryptor>,
     /// Acts only on the nodes' samples, so it has no turns.
     pub(crate) canaries: CanaryWatch,
     /// The others, in the order of their turns.
@@ -42,6 +45,7 @@ impl Roles {
         Self {
             dispatcher: Seat::new(dispatcher),
             autoscaler: Seat::new(Autoscaler::default()),
+            encryptor: Seat::new(Encryptor::default()),
             canaries: CanaryWatch::default(),
             others: vec![
                 // Marks tasks whose node no longer fits, and the orchestrators replace them.
@@ -107,12 +111,15 @@ impl Roles {
     /// When a role must have a turn even if nothing changes.
     pub(crate) fn deadline(&self) -> Option<Timestamp> {
         let others = self.others.iter().filter_map(|seat| seat.role.deadline());
-        others.chain(self.dispatcher.role.deadline()).chain(self.autoscaler.role.deadline()).min()
+        let first: [&dyn Role; 3] =
+            [&self.dispatcher.role, &self.autoscaler.role, &self.encryptor.role];
+        others.chain(first.into_iter().filter_map(Role::deadline)).min()
     }
 
     /// Every role with its news, in the order of their turns.
     fn seats(&mut self) -> impl Iterator<Item = &mut Seat<dyn Role>> {
-        let first: [&mut Seat<dyn Role>; 2] = [&mut self.dispatcher, &mut self.autoscaler];
+        let first: [&mut Seat<dyn Role>; 3] =
+            [&mut self.dispatcher, &mut self.autoscaler, &mut self.encryptor];
         first.into_iter().chain(self.others.iter_mut().map(|seat| &mut **seat))
     }
 }

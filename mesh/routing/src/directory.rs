@@ -11,7 +11,7 @@ use shoal_api::balancing::{DEFAULT_WEIGHT, SLOW_START_STEPS, weight_of};
 use shoal_api::{
     Affinity, EndpointSpec, Protocol, RouteBackend, RouteNode, RouteService, single_ports,
 };
-use shoal_datapath::abi::Mac;
+use shoal_datapath::abi::{Mac, wireguard_node};
 use shoal_datapath::hash;
 
 use crate::keys::{address_bytes, frontend_key, parse_mac};
@@ -120,11 +120,16 @@ impl Directory {
         self.nodes.get(&number).map(String::as_str)
     }
 
-    /// Id of the node with this data-path address.
+    /// Id of the node with this data-path address, or this address inside WireGuard.
     #[must_use]
     pub fn node_at(&self, address: IpAddr) -> Option<&str> {
         if let Some(number) = self.addresses.get(&address) {
             return self.node(*number);
+        }
+        if let IpAddr::V4(address) = address
+            && let Some(node) = wireguard_node(address.into()).and_then(|it| self.node(it))
+        {
+            return Some(node);
         }
         // Of an IPv6 address, a trace has only the last four bytes.
         let end = address_bytes(address);

@@ -5,8 +5,10 @@
 //! backends. [`Lower`] stands for the kernel; `userspace/dataplane` implements it. Nothing here
 //! does I/O.
 
+pub mod datagram;
 pub mod diff;
 pub mod directory;
+pub mod encryption;
 pub mod floating;
 pub mod keys;
 pub mod local_view;

@@ -3,7 +3,7 @@
 //! `userspace/dataplane` implements it with maps and links, tests with plain collections.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 
@@ -13,8 +13,13 @@ pub use shoal_datapath::abi::{NAME_SERVER, NAME_SERVER_PORT};
 pub use shoal_datapath::probe;
 pub use shoal_datapath::trace::{Event, Filter};
 
+use crate::encryption::Wireguard;
 use crate::meter::Meter;
 use crate::plan::Plan;
+
+/// A task's address where an interface leads to external networks alone: made for hosts behind a
+/// translator, and never on the wire (RFC 7335).
+pub const EGRESS_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 2);
 
 /// A task's interface on one network, as it should be.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,7 +46,7 @@ pub struct TaskLink {
     pub address6: Option<Ipv6Addr>,
     /// Largest packet that can be sent between the nodes, as the network's spec says, but at most
     /// the MTU of this node's uplink. `None` means the uplink's MTU. The task's own MTU is smaller
-    /// by the tunnel's headers.
+    /// by the tunnel's headers, and by WireGuard's where the last plan encrypts the network.
     pub mtu: Option<u32>,
     /// Whether the task may open connections to external networks.
     pub egress: bool,
@@ -134,6 +139,11 @@ pub trait Lower: Send + 'static {
 
     /// Reads what it counts. `None` if it counts nothing.
     fn meter(&self) -> Option<Arc<dyn Meter>> {
+        None
+    }
+
+    /// Its WireGuard devices. `None` if it cannot have any.
+    fn wireguard(&self) -> Option<Arc<dyn Wireguard>> {
         None
     }
 

@@ -25,8 +25,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_api::{
-    AssignmentChange, Assignments, AssignmentsType, BackendState, DenyList, RouteAddress,
-    RouteBackend, RouteNetwork, RouteNode, RouteService, RouteVirtualIp,
+    AssignmentChange, Assignments, AssignmentsType, BackendState, DenyList, EncryptionPhase,
+    RouteAddress, RouteBackend, RouteNetwork, RouteNode, RouteService, RouteVirtualIp,
     assignment_change::Item,
     limits::{MOST_BACKENDS, MOST_NODES, MOST_RINGS},
     validate::ALLOW_FROM_MAX,
@@ -37,12 +37,14 @@ use shoal_datapath::abi::{
 };
 
 use crate::directory::Directory;
+use crate::encryption::Encryption;
 use crate::floating::Floating;
 use crate::keys::{address_bytes, parse_mac};
 use crate::local_view::{LocalView, Reach, Unhealthy};
 use crate::names::Names;
 use crate::ring::Member;
 
+mod encryption;
 mod floating;
 mod former;
 mod frontends;
@@ -95,6 +97,8 @@ pub struct Plan {
     pub peers: BTreeMap<PeerKey, Peer>,
     /// Floating IPs. No [step](crate::Step) writes them: they follow the host's links, too.
     pub floating: Floating,
+    /// WireGuard. No step writes that either.
+    pub encryption: Arc<Encryption>,
 }
 
 /// Changes are missing, so the node must open a new session and get the complete set.
@@ -119,6 +123,9 @@ pub struct State {
     backends: BTreeMap<u32, RouteBackend>,
     virtual_ips: BTreeMap<u32, RouteVirtualIp>,
     addresses: Vec<RouteAddress>,
+    encryption: Option<shoal_api::Encryption>,
+    /// The last complete set had no `encryption`, so it is that of an earlier one.
+    keeps_encryption: bool,
     /// The shards of the cluster's deny list, and the same as entries.
     deny_lists: BTreeMap<u32, DenyList>,
     denied: Denied,
@@ -185,7 +192,7 @@ impl State {
                     take(&mut self.services),
                     take(&mut self.backends),
                     take(&mut self.virtual_ips),
-                    (take(&mut self.addresses), take(&mut self.deny_lists)),
+                    (take(&mut self.addresses), take(&mut self.deny_lists), self.encryption.take()),
                 ));
             }
             AssignmentsType::Changes if assignments.applies_to != self.index => {
@@ -197,10 +204,19 @@ impl State {
         for change in &assignments.changes {
             is_news |= self.change(change);
         }
-        if let Some((nodes, services, backends, virtual_ips, (addresses, deny_lists))) = &before {
+        if let Some((nodes, services, backends, virtual_ips, (addresses, deny_lists, encryption))) =
+            &before
+        {
             is_news = (nodes, services, backends, virtual_ips)
                 != (&self.nodes, &self.services, &self.backends, &self.virtual_ips)
-                || (addresses, deny_lists) != (&self.addresses, &self.deny_lists);
+                || (addresses, deny_lists, encryption)
+                    != (&self.addresses, &self.deny_lists, &self.encryption);
+            // A leader of an older release, or an older backup, must not turn it off.
+            let was_on = encryption.is_some_and(|it| it.phase() >= EncryptionPhase::Send);
+            self.keeps_encryption = was_on && self.encryption.is_none();
+            if self.keeps_encryption {
+                self.encryption = *encryption;
+            }
             for (number, old) in backends {
                 self.former.replace(old, self.backends.get(number));
             }
@@ -253,6 +269,12 @@ impl State {
         is_news
     }
 
+    /// How far all traffic is encrypted, as of the last assignments.
+    #[must_use]
+    pub fn encryption_phase(&self) -> EncryptionPhase {
+        self.encryption.unwrap_or_default().phase()
+    }
+
     /// All backends, as of the last assignments.
     pub fn backends(&self) -> impl Iterator<Item = &RouteBackend> {
         self.backends.values()
@@ -303,6 +325,8 @@ impl State {
         }
         let mut plan = Plan { index: self.index, node, nodes, backends, ..Plan::default() };
         plan.denied = self.denied.clone();
+        self.plan_encryption(&mut plan);
+        self.problems.extend(self.keeps_encryption.then_some(Problem::Encryption));
         self.plan_affinity(&mut plan, &members);
         if node != 0 {
             self.plan_frontends(&mut plan, &members);
@@ -348,6 +372,10 @@ impl State {
                 put(&mut self.networks, network.vni, network, change.remove);
             }
             Some(Item::Addresses(addresses)) => self.addresses.clone_from(&addresses.all),
+            Some(Item::Encryption(now)) => {
+                (self.encryption, self.keeps_encryption) =
+                    ((!change.remove).then_some(*now), false);
+            }
             Some(Item::DenyList(list)) => {
                 self.denied.put_shard(list);
                 put(&mut self.deny_lists, list.shard, list, change.remove);

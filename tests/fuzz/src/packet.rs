@@ -12,7 +12,8 @@ use shoal_tests::testbed::{Case, Hook, cases, host};
 static WAYS: LazyLock<Vec<Case>> = LazyLock::new(|| {
     let mut ways: Vec<Case> = Vec::new();
     for case in cases::all() {
-        let way = |other: &Case| (other.hook as u8, other.context.tunnel);
+        let way =
+            |other: &Case| (other.hook as u8, other.context.tunnel, other.world.config.encryption);
         if ways.iter().all(|other| way(other) != way(&case)) {
             ways.push(case);
         }
@@ -44,6 +45,9 @@ pub fn run(input: &[u8]) {
                 assert_eq!(outcome.packet, packet);
             }
             Verdict::DROP => {}
+            Verdict::INSIDE if case.hook == Hook::DecryptedTc => {
+                assert_eq!(outcome.packet, packet[50..]);
+            }
             _ if outcome.packet == packet => {}
             _ => {
                 let header = [&[0; 12][..], &[0x08, 0x00]].concat();

@@ -68,7 +68,7 @@ pub const NODES_MAX: usize = 64;
 /// The switch's name; it is not a host, but it has a namespace and state like one.
 pub const SWITCH: &str = "sw";
 /// Likewise the NAT router's, where there is one.
-const ROUTER: &str = "router";
+pub const ROUTER: &str = "router";
 
 /// Hosts on one switch, by prefix.
 #[derive(Debug)]

@@ -61,6 +61,19 @@ impl Lab {
         Ok(())
     }
 
+    /// Routes the plain task's packets between its two hosts through `wireguard-go`.
+    ///
+    /// # Errors
+    /// There is no such task, or a tool is missing.
+    pub fn encrypt_plain_task(&self, ingress: &str, backend: &str) -> Result<()> {
+        self.connect_by_wireguard(&[ingress, backend].map(String::from), 1_440, |_| {
+            "0.0.0.0/0".into()
+        })?;
+        self.sh(ingress, "ip route replace 10.99.0.0/24 dev wg0")?;
+        self.sh(backend, &format!("ip route replace {CLIENT_ADDR}/32 dev wg0"))?;
+        self.inside(TASK, || ip_batch("link set eth0 mtu 1440\n"))?
+    }
+
     /// Puts a task on each of two hosts, on a bridge that the kernel's VXLAN connects with the
     /// other's. Gives their names among the hosts, and their addresses.
     ///

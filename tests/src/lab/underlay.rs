@@ -175,27 +175,43 @@ impl Lab {
     }
 
     fn add_wireguard(&self) -> Result<()> {
+        self.connect_by_wireguard(&self.nodes(), 1_280, |peer| {
+            self.cluster_addr(peer).to_string()
+        })?;
+        self.on_nodes(|host| format!("ip addr add {}/24 dev wg0", self.cluster_addr(host)))
+    }
+
+    /// Gives each host a `wg0` without an address, with the others as its peers.
+    ///
+    /// * `allowed` - a peer's allowed IPs.
+    pub(super) fn connect_by_wireguard(
+        &self,
+        hosts: &[String],
+        mtu: u16,
+        allowed: impl Fn(&str) -> String,
+    ) -> Result<()> {
         let key = |host: &str| format!("'{}'", self.host_dir(host).join("wireguard.key").display());
-        self.on_nodes(|host| format!("umask 077; wg genkey >{}", key(host)))?;
-        self.on_nodes(|host| {
-            let others = self.nodes().into_iter().filter(|other| other != host);
-            let peer = |other: String| {
-                let (outer, inner) = (self.addr(&other), self.cluster_addr(&other));
-                let public = format!("$(wg pubkey <{})", key(&other));
+        for host in hosts {
+            self.sh(host, &format!("umask 077; wg genkey >{}", key(host)))?;
+        }
+        for host in hosts {
+            let peer = |other: &String| {
+                let (outer, inner) = (self.addr(other), allowed(other));
+                let public = format!("$(wg pubkey <{})", key(other));
                 format!(" peer {public} endpoint {outer}:{WIREGUARD_PORT} allowed-ips {inner}")
             };
-            let peers: String = others.map(peer).collect();
+            let peers: String = hosts.iter().filter(|other| *other != host).map(peer).collect();
             // The control sockets of all hosts would have one path below /run.
-            format!(
+            let script = format!(
                 "unshare --mount sh -ec 'mount -t tmpfs tmpfs /run
                      wireguard-go wg0 </dev/null >/dev/null 2>&1; wg set wg0 \"$@\"' \
                      sh listen-port {WIREGUARD_PORT} private-key {}{peers}
-                 ip addr add {}/24 dev wg0
-                 ip link set wg0 mtu 1280 up",
+                 ip link set wg0 mtu {mtu} up",
                 key(host),
-                self.cluster_addr(host)
-            )
-        })
+            );
+            self.sh(host, &script)?;
+        }
+        Ok(())
     }
 
     fn add_second_nics(&self) -> Result<()> {

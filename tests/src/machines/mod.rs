@@ -19,6 +19,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 pub use self::emulator::{has_all_cards, newer_qemu, why_not};
 use crate::debian;
 use crate::lab::netns::{inside, ip_batch};
+use crate::lab::roots::which;
 use crate::lab::sweep::is_alive;
 use crate::lab::{self, checked};
 use crate::qemu::processor;
@@ -385,6 +386,7 @@ impl Machines {
         // Each makes up its own; and nothing is to be had from anywhere.
         fs::write(root.join("etc/machine-id"), "uninitialized\n")?;
         fs::write(root.join("etc/apt/sources.list"), "")?;
+        fs::copy(which("wireguard-go")?, root.join("usr/local/bin/wireguard-go"))?;
         fs::copy(package, root.join("root/shoal.deb"))?;
         let mut make = Command::new("mke2fs");
         make.args(["-q", "-t", "ext4", "-d"]).arg(&root).arg(&disk).arg(DISK_SIZE);

@@ -38,6 +38,7 @@ pub fn run(case: &Case) -> Outcome {
             Stage::Reject => shoal_datapath::reject_tc(&mut packet, &tables),
             Stage::Direct => shoal_datapath::direct_tc(&mut packet, &tables),
             Stage::Uplink => shoal_datapath::ingress_tc(&mut packet, &tables),
+            Stage::Encrypt => shoal_datapath::encrypt_tc(&mut packet, &tables),
             Stage::Mesh => break,
         };
     }
@@ -95,6 +96,7 @@ fn run_hook(hook: Hook, packet: &mut Buffer, tables: &Memory<'_>) -> Verdict {
         Hook::HostTc => shoal_datapath::host_tc(packet, tables),
         Hook::NamesTc => shoal_datapath::names_tc(packet),
         Hook::L3Tc => shoal_datapath::l3_tc(packet, tables),
+        Hook::DecryptedTc => shoal_datapath::decrypted_tc(packet, tables),
     }
 }
 
@@ -255,6 +257,27 @@ impl Skb for Buffer {
         true
     }
 
+    fn note_encryption(&mut self, vni: u32, remote: u32) {
+        self.leaves = Some(Tunnel { vni, remote: mapped(remote.to_be_bytes()) });
+    }
+
+    fn noted_encryption(&self) -> (u32, u32) {
+        let noted = self.leaves.expect("the hook has noted it");
+        (noted.vni, u32::from_be_bytes(unmapped(&noted.remote)))
+    }
+
+    fn push_for_wireguard(&mut self, _ethertype: u16) -> bool {
+        self.leaves.is_some_and(|noted| self.push_outer(noted.vni, &noted.remote))
+    }
+
+    fn pop_decrypted(&mut self, tunnel: &Tunnel, ethertype: u16) -> bool {
+        self.pop_outer(tunnel, ethertype)
+    }
+
+    fn is_decrypted(&self) -> bool {
+        self.context.decrypted
+    }
+
     fn segment_size(&self) -> u32 {
         if self.context.segments > 0 { SEGMENT } else { 0 }
     }
@@ -312,6 +335,7 @@ const NO_NODE: Node = Node {
     mtu: 0,
     inner_mtu: 0,
     flags: 0,
+    number: 0,
 };
 
 /// Tables in memory. As in the kernel, an array has an entry, of zeros, where nothing was written.

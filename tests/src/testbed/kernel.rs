@@ -499,14 +499,14 @@ impl Loaded {
 pub const fn stages_of(hook: Hook) -> &'static [Stage] {
     match hook {
         Hook::IngressTc | Hook::HostTc => {
-            &[Stage::Answer, Stage::Begin, Stage::Affinity, Stage::Reject]
+            &[Stage::Answer, Stage::Begin, Stage::Affinity, Stage::Reject, Stage::Encrypt]
         }
         Hook::MeshTc | Hook::OverlayTc => {
-            &[Stage::Begin, Stage::Affinity, Stage::Direct, Stage::Reject]
+            &[Stage::Begin, Stage::Affinity, Stage::Direct, Stage::Reject, Stage::Encrypt]
         }
-        Hook::TaskTc => &[Stage::Egress, Stage::Reject],
+        Hook::TaskTc => &[Stage::Egress, Stage::Reject, Stage::Encrypt],
         Hook::L3Tc => &[Stage::Uplink, Stage::Begin],
-        Hook::IngressXdp | Hook::NamesTc => &[],
+        Hook::IngressXdp | Hook::NamesTc | Hook::DecryptedTc => &[],
     }
 }
 
@@ -569,6 +569,7 @@ pub fn takes(case: &Case) -> bool {
 #[must_use]
 pub fn here(mut case: Case) -> Case {
     let is_old = KernelVersion::current().is_ok_and(|here| here < KernelVersion::new(6, 3, 0));
+    let is_old = is_old && case.hook != Hook::DecryptedTc;
     let expected = &mut case.expected;
     if is_old && expected.verdict == Verdict::INSIDE && expected.packet[12..14] == [0x86, 0xdd] {
         expected.verdict = Verdict::PASS;
@@ -672,7 +673,9 @@ impl Context {
         let tag = context.vlan.map_or(0, |vlan| u32::from(vlan) << 16 | 2);
         new.set(
             CONTROL + 16,
-            tag | u32::from(context.verified) << 4 | u32::from(context.other_host),
+            tag | u32::from(context.verified) << 4
+                | u32::from(context.decrypted) << 3
+                | u32::from(context.other_host),
         );
         if context.segments > 0 {
             new.set(SEGMENTS, context.segments);

@@ -47,6 +47,8 @@ pub struct Context {
     pub tunnel: Option<(u32, Ipv4Addr)>,
     /// The node that the uplink verified it to be from; 0 for none.
     pub verified: u16,
+    /// That tunnel was inside WireGuard.
+    pub decrypted: bool,
     /// The frame was addressed to another host's MAC.
     pub other_host: bool,
     /// The VLAN that the frame was tagged for.

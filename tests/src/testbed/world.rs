@@ -68,6 +68,8 @@ pub const UPLINK: u32 = 66;
 pub const SECOND_UPLINK: u32 = 67;
 /// Index of the VXLAN device.
 pub const VXLAN: u32 = 77;
+/// Index of the WireGuard device.
+pub const WIREGUARD: u32 = 78;
 /// The underlay's VXLAN port.
 pub const VXLAN_PORT: u16 = 4789;
 
@@ -253,6 +255,7 @@ impl World {
             mtu: 1500,
             inner_mtu: 0,
             flags: ANY_WAY,
+            number: address.octets()[3].into(),
         };
         let nodes = BTreeMap::from([
             (1, node(HERE, [0; 6], 0)),
@@ -272,6 +275,9 @@ impl World {
                 address4: HERE.octets(),
                 spare_ports: [0; 2],
                 flags: 0,
+                encryption: 0,
+                wireguard: WIREGUARD,
+                encryption_digest: 0,
             },
             frontends: BTreeMap::from([
                 ((Protocol::Tcp, 8080), frontend(REMOTE_SERVICE, 80)),

@@ -7,6 +7,7 @@ mod causes;
 mod crowd;
 mod docker;
 mod egress;
+mod encryption;
 mod engine_api;
 mod examples;
 mod exec;

@@ -106,6 +106,7 @@ fn follow_and_expect(letter: &str, expected: &[&str], page: &str) {
     let text = fs::read_to_string(root().join("docs").join(page)).expect("the page is there");
     let mut cluster = Cluster::hosts(letter, 3);
     let _mirror = mirror_for(&mut cluster, &text);
+    cluster.lab.set("SHOAL_WIREGUARD", "userspace");
     cluster.must(cluster.lab.form());
     let printed = run(&cluster, page, &text);
     for part in expected {
@@ -177,6 +178,11 @@ fn load_is_balanced_as_its_page_says() {
 #[test]
 fn clients_are_filtered_as_their_page_says() {
     follow_and_expect("mfi", &["no answer", "2001:db8:bad::/48"], "filtering.md");
+}
+
+#[test]
+fn traffic_is_encrypted_as_its_page_says() {
+    follow_and_expect("men", &["n2: connected", "encrypts all traffic"], "encryption.md");
 }
 
 #[test]

@@ -19,12 +19,12 @@ use std::time::Duration;
 
 use shoal_api::{KernelReport, Way, WayState};
 use shoal_loops::{End, supervise};
+use shoal_routing::datagram::Datagram;
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-pub(crate) use self::probe::Datagram;
 use self::probe::{Kind, Probe, READ, open};
 use crate::kernel::{Kernel, Nodes};
 
@@ -61,6 +61,11 @@ impl Paths {
         report.silent_nodes = those(WayState::Closed);
         report.narrow_nodes = those(WayState::Narrow);
         report.lost_nodes.clone_from(&self.lost);
+    }
+
+    /// Whether the node at this address has responded in the clear.
+    pub(crate) fn reaches(&self, address: IpAddr) -> bool {
+        matches!(self.ways.get(&address), Some((_, WayState::Open | WayState::Narrow)))
     }
 
     /// What the managers are told.

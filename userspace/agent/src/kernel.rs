@@ -19,8 +19,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_api::{Assignments, KernelReport};
+use shoal_api::{Assignments, KernelReport, WireguardInfo};
 use shoal_loops::supervise;
+use shoal_routing::encryption::{TaskPaths, Wireguard};
 use shoal_routing::lower::Filter;
 use shoal_routing::plan::Gap;
 use shoal_routing::{Directory, LocalView, Lower, Names, TaskLink, Unhealthy};
@@ -69,6 +70,8 @@ pub struct Kernel {
     report: watch::Receiver<KernelReport>,
     routes: watch::Receiver<Arc<Routes>>,
     health: watch::Receiver<Health>,
+    task_paths: watch::Receiver<Option<TaskPaths>>,
+    wireguard: Option<Arc<dyn Wireguard>>,
     wants_probe: bool,
 }
 
@@ -138,6 +141,8 @@ impl Kernel {
             report: outputs.report.subscribe(),
             routes: outputs.routes.subscribe(),
             health: outputs.health.subscribe(),
+            task_paths: outputs.task_paths.subscribe(),
+            wireguard: lower.wireguard(),
             wants_probe,
         };
         tokio::spawn(supervise("kernel", Owner::new(lower, setup, outputs).run(inbox)));
@@ -147,6 +152,17 @@ impl Kernel {
     /// The routes of the plan that the kernel holds, as far as probes need them.
     pub(crate) fn routes(&self) -> watch::Receiver<Arc<Routes>> {
         self.routes.clone()
+    }
+
+    /// Changes when running tasks must be attached again, for another MTU.
+    pub(crate) fn task_paths(&self) -> watch::Receiver<Option<TaskPaths>> {
+        self.task_paths.clone()
+    }
+
+    /// How this node's WireGuard and its peers are. `None` while nothing is encrypted.
+    #[must_use]
+    pub fn wireguard(&self) -> Option<WireguardInfo> {
+        self.wireguard.as_ref()?.info()
     }
 
     /// How this node answers health checks.
@@ -171,7 +187,7 @@ impl Kernel {
         self.names.clone()
     }
 
-    /// The other nodes, as of the plan that the kernel holds.
+    /// The other nodes that may be reached in the clear, as of the plan that the kernel holds.
     pub(crate) fn nodes(&self) -> watch::Receiver<Nodes> {
         self.nodes.clone()
     }

@@ -426,6 +426,7 @@ fn start_routing<L: Lower>(
     (notifications, conditions): (&Notifications, &Conditions),
 ) -> (Kernel, Peers) {
     let (local_view, responses) = (watch::Sender::default(), lower.probe_responses());
+    let wireguard = lower.wireguard();
     let setup = Setup {
         conditions: conditions.subscribe(),
         local_view: local_view.subscribe(),
@@ -437,6 +438,7 @@ fn start_routing<L: Lower>(
         conditions: conditions.subscribe(),
         alone_since: notifications.alone_since.subscribe(),
         local_view,
+        wireguard,
     };
     (kernel, Peers::watch(own, responses, wiring))
 }

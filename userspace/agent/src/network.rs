@@ -14,14 +14,12 @@ use ipnetwork::{IpNetwork, Ipv6Network};
 use shoal_api::{Attachment, Protocol, Task, single_ports};
 use shoal_routing::TaskLink;
 use shoal_routing::keys::parse_mac;
+use shoal_routing::lower::EGRESS_ADDRESS;
 
 use crate::kernel::{Kernel, KernelError};
 use crate::resolver::{self, Resolver, Serving};
 
-/// A task's address where an interface leads to external networks alone: made for hosts behind a
-/// translator, and never on the wire (RFC 7335).
-const EGRESS_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 2);
-/// The gateway beside it.
+/// The gateway beside [`EGRESS_ADDRESS`].
 const EGRESS_GATEWAY: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 1);
 /// Their prefix.
 const EGRESS_PREFIX: u8 = 29;

@@ -16,9 +16,10 @@ use std::sync::{Arc, Weak};
 use std::time::{Instant, SystemTime};
 
 use parking_lot::Mutex;
-use shoal_api::Reachability;
+use shoal_api::{EncryptionReport, Reachability};
 use shoal_loops::supervise_thread;
 use shoal_routing::LocalView;
+use shoal_routing::encryption::{self, Listener, Wireguard};
 use shoal_routing::lower::ProbeResponses;
 use shoal_routing::suspicion::Detector;
 use tokio::sync::watch;
@@ -39,6 +40,7 @@ pub(crate) struct Wiring {
     /// Since when the node has had no manager.
     pub(crate) alone_since: watch::Receiver<Option<SystemTime>>,
     pub(crate) local_view: watch::Sender<LocalView>,
+    pub(crate) wireguard: Option<Arc<dyn Wireguard>>,
 }
 
 /// A handle to the thread, which ends when the last handle is dropped.
@@ -46,6 +48,7 @@ pub(crate) struct Wiring {
 pub struct Peers {
     findings: Arc<Findings>,
     events: Arc<SyncSender<Event>>,
+    encryption: watch::Sender<Option<EncryptionReport>>,
 }
 
 impl Peers {
@@ -62,6 +65,7 @@ impl Peers {
             unreachable: Mutex::default(),
             shuts_down: AtomicBool::new(false),
         });
+        let wireguard = wiring.wireguard.clone();
         if let Some((own, responses)) = own.zip(responses) {
             let start = || {
                 let watcher = Watcher::open(own, responses, wiring, Arc::clone(&findings))?;
@@ -73,7 +77,27 @@ impl Peers {
                 tracing::warn!(%error, "cannot probe the other nodes");
             }
         }
-        Self { findings, events: Arc::new(events) }
+        let peers =
+            Self { findings, events: Arc::new(events), encryption: watch::Sender::default() };
+        wireguard.iter().for_each(|wireguard| wireguard.listen(peers.listener()));
+        peers
+    }
+
+    fn listener(&self) -> Listener {
+        let (events, reports) = (Arc::downgrade(&self.events), self.encryption.clone());
+        Box::new(move |event| match event {
+            encryption::Event::Received(node, datagram) => {
+                if let Some((events, message)) = events.upgrade().zip(Message::read(datagram)) {
+                    let _ = events.try_send(Event::Decrypted(node, message));
+                }
+            }
+            encryption::Event::Report(report) => drop(reports.send_replace(report.cloned())),
+        })
+    }
+
+    /// This node's keys, and whom it reaches through WireGuard.
+    pub(crate) fn encryption(&self) -> watch::Receiver<Option<EncryptionReport>> {
+        self.encryption.subscribe()
     }
 
     /// Passes datagrams on to the thread.

@@ -13,6 +13,7 @@ use std::time::Duration;
 use shoal_api::template::TemplateError;
 use shoal_api::{Obstacle, Predefined, Task, TaskState, TaskStatus};
 use shoal_routing::Condition;
+use shoal_routing::encryption::TaskPaths;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -62,6 +63,8 @@ pub(crate) struct TaskLoop {
     pub(crate) executor: Arc<dyn Executor>,
     pub(crate) controller: Box<dyn Controller>,
     pub(crate) kernel: Kernel,
+    /// Seen as of the task's last attachment.
+    pub(crate) paths: watch::Receiver<Option<TaskPaths>>,
     /// Answers the task's questions for names, to its end.
     pub(crate) name_server: Option<Serving>,
     pub(crate) sinks: Sinks,
@@ -292,6 +295,11 @@ impl TaskLoop {
                     self.attached(name_server);
                     attaching = false;
                 }
+                Ok(()) = self.paths.changed(), if !attaching => {
+                    let netns = self.controller.netns().await.ok();
+                    attaching = netns.is_some();
+                    attached.set(self.attach_again(netns));
+                }
                 attachments = reconnected(self.desired.clone(), &self.task) => {
                     if let Ok(netns) = self.controller.netns().await {
                         self.task.attachments = attachments;
@@ -432,6 +440,7 @@ impl TaskLoop {
         let has_name_server = resolver::is_needed(&self.task);
         loop {
             let netns = self.controller.netns().await.map_err(|error| error.to_string())?;
+            self.paths.mark_unchanged();
             match network::attach(&self.kernel, &self.task, &netns, has_name_server).await {
                 Ok(name_server) => {
                     self.attached(name_server);

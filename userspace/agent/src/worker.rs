@@ -199,6 +199,7 @@ impl Worker {
             executor: Arc::clone(&executor),
             controller: executor.controller(&task),
             kernel: kernel.clone(),
+            paths: kernel.task_paths(),
             name_server: None,
             sinks: sinks.clone(),
             secrets: secrets.clone(),

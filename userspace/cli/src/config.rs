@@ -27,7 +27,7 @@ use ipnetwork::IpNetwork;
 use crate::parse;
 
 pub use address::{Advertise, IpOrInterface};
-pub use choices::{ImagePull, LogFormat, Replies, Runtime, Xdp};
+pub use choices::{ImagePull, LogFormat, Replies, Runtime, Wireguard, Xdp};
 pub use environment::Environment;
 pub use error::ConfigError;
 pub use offers::Offers;
@@ -75,6 +75,10 @@ pub struct Config {
     pub replies: Replies,
     /// Names and patterns of uplinks by which they leave straight in any case.
     pub dsr_uplinks: Vec<String>,
+    /// What encrypts.
+    pub wireguard: Wireguard,
+    /// `None`: the data path address, and the cluster's port.
+    pub wireguard_endpoint: Option<SocketAddr>,
     /// Entries of lists that cannot mean what they say. No errors: 0.1.0 starts with them.
     pub doubts: Vec<String>,
     /// Where an address must be to answer published ports; everywhere if empty.
@@ -187,6 +191,8 @@ pub fn load(
         flows_max: merged.flows_max.map(|flows| flows.0),
         replies: merged.replies.unwrap_or_default(),
         dsr_uplinks: merged.dsr_uplink,
+        wireguard: merged.wireguard.unwrap_or_default(),
+        wireguard_endpoint: merged.wireguard_endpoint,
         doubts,
         publish_on,
         image_pull: merged.image_pull.unwrap_or_default(),
@@ -213,6 +219,13 @@ pub fn load(
         DATA_PATH_PORTS.contains(&port),
         "Datapath port number is not in valid range (1024-49151) : {port}"
     );
+    if let Some(endpoint) = config.wireguard_endpoint {
+        anyhow::ensure!(
+            !endpoint.ip().is_unspecified() && (1..u16::MAX).contains(&endpoint.port()),
+            "wireguard_endpoint: other nodes cannot send to {endpoint}: use the address at which \
+             they reach this node, and a port from 1 to 65534"
+        );
+    }
     Ok(config)
 }
 

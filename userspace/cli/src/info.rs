@@ -3,6 +3,7 @@
 
 mod json;
 mod text;
+pub mod wireguard;
 
 use shoal_api::{Cluster, InfoRequest, InfoResponse, LocalState, Node, NodeRole};
 
@@ -31,7 +32,10 @@ struct View {
 
 impl View {
     async fn read(client: &Client) -> anyhow::Result<Self> {
-        let info = client.local().await?.info(InfoRequest {}).await?.into_inner();
+        let mut info = client.local().await?.info(InfoRequest {}).await?.into_inner();
+        if let Some(wireguard) = &mut info.wireguard {
+            wireguard.peers.sort_by(|one, other| one.name.cmp(&other.name));
+        }
         let mut view = Self { error: info.error.clone(), info, cluster: None };
         if view.is_manager() {
             // At once: without a leader each of them waits as long as it may.

@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::BorrowedFd;
 
 use ipnetwork::IpNetwork;
-use shoal_datapath::abi::{Address, EGRESS, Endpoint, Mac, OVERHEAD, OVERHEAD_IPV6};
+use shoal_datapath::abi::{Address, EGRESS, Endpoint, Mac};
 use shoal_datapath::ip::WITHIN;
 use shoal_routing::keys::address_bytes;
 use shoal_routing::{TaskLink, TaskPort};
@@ -19,6 +19,7 @@ use crate::error::Error;
 use crate::links::{program_on, task_link};
 use crate::load::Dataplane;
 use crate::loopback::LOOPBACK;
+use crate::mtu::Mtus;
 use crate::net::{Interface, Net, TaskSide, failed};
 
 /// Name of an interface as the task sees it.
@@ -31,9 +32,6 @@ const WITHIN6: Ipv6Addr = {
     let [a, b, c, d, e, f, g, h, i, j, k, l] = WITHIN;
     Ipv6Addr::from_octets([a, b, c, d, e, f, g, h, i, j, k, l, 0, 0, 0, 0])
 };
-
-/// Linux turns IPv6 off on an interface with a smaller MTU.
-const IPV6_MTU_MIN: u32 = 1_280;
 
 /// What ended tasks were known by.
 #[derive(Default)]
@@ -82,7 +80,7 @@ impl Dataplane {
             self.drop_endpoints_of(host.index, Some(link.mac), &mut Ended::default())?;
         }
         self.net.set_up(host.index).await.map_err(failed(&name, "set it up"))?;
-        let address6 = configure(&inside, link, host_mac, self.mtus(link).1).await?;
+        let address6 = configure(&inside, link, host_mac, self.mtus(link)).await?;
         let endpoint = Endpoint {
             address: address_bytes(link.address),
             ifindex: host.index,
@@ -151,20 +149,11 @@ impl Dataplane {
         Ok(None)
     }
 
-    /// The MTU of a task's interface, and that of its IPv4 route where it is less.
-    fn mtus(&self, link: &TaskLink) -> (u32, Option<u32>) {
-        // What a task sends must still fit the underlay with a tunnel's headers around it, and what
-        // it answers to clients also the uplink that leads to them.
+    fn mtus(&self, link: &TaskLink) -> Mtus {
+        // What a task answers to clients must also fit the uplink that leads to them.
         let carried = if link.vni == 0 { self.uplinks.least_mtu() } else { self.uplinks.mtu() };
-        let is_ipv4 = self.options.data_path_addr.is_ipv4();
-        let overhead = if is_ipv4 { OVERHEAD } else { OVERHEAD_IPV6 };
-        let fitting = link.mtu.map_or(carried, |mtu| mtu.min(carried)).saturating_sub(overhead);
-        // Over Tailscale's 1,280 bytes the task would have no IPv6. Its longest packets cross in
-        // two fragments instead, unless the network's own MTU says that the path drops those.
-        if is_ipv4 && link.mtu.is_none() && (fitting + 1..=carried).contains(&IPV6_MTU_MIN) {
-            return (IPV6_MTU_MIN, Some(fitting));
-        }
-        (fitting, None)
+        let paths = self.wanted.as_ref().and_then(|plan| plan.encryption.task_paths());
+        Mtus::of(link, carried, self.options.data_path_addr.is_ipv4(), paths)
     }
 
     async fn add_veth(
@@ -173,7 +162,7 @@ impl Dataplane {
         link: &TaskLink,
         netns: BorrowedFd<'_>,
     ) -> Result<Interface, Error> {
-        let (mtu, _) = self.mtus(link);
+        let mtu = self.mtus(link).host;
         let task = TaskSide { netns, name: &task_interface(link), mac: link.mac };
         self.net.add_veth(name, mtu, &task).await.map_err(failed(name, "make it"))?;
         let missing = || Error::Missing { interface: name.into() };
@@ -293,13 +282,16 @@ async fn configure(
     inside: &Net,
     link: &TaskLink,
     gateway_mac: Mac,
-    ipv4_mtu: Option<u32>,
+    mtus: Mtus,
 ) -> Result<Option<Ipv6Addr>, Error> {
     let missing = |interface: &str| Error::Missing { interface: interface.into() };
     let lo = inside.by_name(LOOPBACK).await?.ok_or_else(|| missing(LOOPBACK))?;
     inside.set_up(lo.index).await.map_err(failed(LOOPBACK, "set it up"))?;
     let name = &task_interface(link);
     let eth = inside.by_name(name).await?.ok_or_else(|| missing(name))?;
+    if let Some(mtu) = mtus.task.filter(|mtu| *mtu != eth.mtu) {
+        inside.set_mtu(eth.index, mtu).await.map_err(failed(name, "set its MTU"))?;
+    }
     if let Err(error) = inside.no_own_address(eth.index).await {
         warn!(%error, task.id = %link.task_id, "the kernel gives the task an IPv6 address");
     }
@@ -335,7 +327,7 @@ async fn configure(
         // Clients and external networks may have any address.
         let network = IpNetwork::new(address, prefix).ok().filter(|_| link.vni != 0);
         inside
-            .add_route(eth.index, network, gateway, ipv4_mtu.filter(|_| address.is_ipv4()))
+            .add_route(eth.index, network, gateway, mtus.ipv4_route.filter(|_| address.is_ipv4()))
             .await
             .map_err(failed(name, "give it a route"))?;
     }

@@ -108,6 +108,15 @@ pub enum Error {
         /// Name of the interface.
         interface: String,
     },
+    /// WireGuard cannot listen.
+    #[error(
+        "another program has port {port}/udp, which WireGuard needs: stop it, or turn \
+         encryption off and choose another --wireguard-port"
+    )]
+    WireguardPort {
+        /// The port.
+        port: u16,
+    },
     /// Task and gateway addresses are of different families.
     #[error("task address {address} and gateway {gateway} are not of one family")]
     Family {

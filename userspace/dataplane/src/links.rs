@@ -113,6 +113,11 @@ impl Links {
         Ok(new)
     }
 
+    /// Removes the pinned links of this name, whose interface is gone.
+    pub(crate) fn forget(&self, name: &str) -> Result<(), Error> {
+        self.pins.remove_links(name, &[])
+    }
+
     /// Puts a TC program on an interface's ingress, instead of the one that the last process put
     /// there as `name`. True if there was none.
     pub(crate) fn put_tc(

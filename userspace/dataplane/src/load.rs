@@ -43,6 +43,7 @@ use crate::tables::Tables;
 use crate::takeover::{Before, make_room, put_back, undo};
 use crate::traced::Tracing;
 use crate::uplinks::{OF_UPLINKS, Uplinks};
+use crate::wireguard::{self, Devices};
 use crate::xdp_trial;
 
 /// Names of the pinned links, without the interface's index.
@@ -58,6 +59,7 @@ pub struct Dataplane {
     pub(crate) meter: Arc<MapMeter>,
     pub(crate) neighbours: Neighbours,
     pub(crate) floating: FloatingIps,
+    pub(crate) wireguard: Devices,
     pub(crate) net: Net,
     pub(crate) links: Arc<Mutex<Links>>,
     pub(crate) uplinks: Arc<Uplinks>,
@@ -146,7 +148,10 @@ impl Dataplane {
         uplinks.follow(&net).await?;
         let nodes = Nodes::open(nodes, numbers, hints, options.data_path_allow.clone())?;
         let neighbours = Neighbours::start(nodes, Arc::clone(&uplinks));
+        let wireguard =
+            Devices::start(tables.settings.clone(), Arc::clone(&links), Arc::clone(&uplinks));
         let mut dataplane = Self {
+            wireguard: wireguard.map_err(Error::io("open the sockets for WireGuard"))?,
             options,
             tables,
             meter: Arc::new(MapMeter::open(&pins.maps())?),
@@ -224,6 +229,7 @@ impl Dataplane {
         // a neighbour's packet.
         let up = self.net.set_up(self.vxlan.index).await;
         up.map_err(|error| vxlan_failed(error, &self.options, "set it up"))?;
+        anew += wireguard::attach_all(&self.net, &self.options, &self.links).await?;
         let host = loopback::find(&self.net).await?;
         anew += attach(programs::HOST_TC, HOST_LINK, &host)?;
         loopback::open(&self.pins);
@@ -333,5 +339,8 @@ fn config(options: &Options, uplink: &Interface, vxlan: &Interface, held: &Confi
         overruled: held.overruled,
         spare_ports: held.spare_ports,
         flags: by_xdp | decap_gso | held.flags & OF_UPLINKS,
+        encryption: held.encryption,
+        wireguard: held.wireguard,
+        encryption_digest: held.encryption_digest,
     }
 }

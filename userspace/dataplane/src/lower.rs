@@ -9,6 +9,7 @@ use shoal_datapath::Reason;
 use shoal_datapath::abi::{Backend, Frontend, Slot};
 use shoal_datapath::protocol::Protocol;
 use shoal_routing::diff::{Step, diff};
+use shoal_routing::encryption::Wireguard;
 use shoal_routing::lower::{Filter, FloatingReport, ProbeResponses};
 use shoal_routing::meter::Meter;
 use shoal_routing::{Lower, Plan, TaskLink, TaskPort, Teller};
@@ -35,6 +36,7 @@ impl Lower for Dataplane {
         self.wanted = Some(plan.clone());
         self.ports.admit(&mut plan, &held, &self.tables.serving()?, Instant::now());
         let steps = diff(&held, &plan);
+        self.wireguard.tighten(&plan.encryption)?;
         // On failure `held` stays unknown, so the next call reads what there really is.
         for run in steps.chunk_by(|one, next| is_ring(one) && is_ring(next)) {
             self.run(run)?;
@@ -45,9 +47,12 @@ impl Lower for Dataplane {
             .await
             .map_err(plain)?;
         self.floating.follow(plan);
+        let (node, encryption) = (plan.node, Arc::clone(&plan.encryption));
         if self.changing_over {
+            self.wireguard.take_over(&self.net, &self.options, &encryption).await?;
             self.attach_all().await.map_err(plain)?;
         }
+        self.wireguard.follow(node, encryption)?;
         Ok(steps.len())
     }
 
@@ -104,6 +109,10 @@ impl Lower for Dataplane {
         Some(self.meter.clone())
     }
 
+    fn wireguard(&self) -> Option<Arc<dyn Wireguard>> {
+        Some(self.wireguard.handle())
+    }
+
     fn wants_probe(&self) -> bool {
         self.options.replies == ReplyMode::Auto
     }
@@ -117,7 +126,7 @@ impl Lower for Dataplane {
         let shortage = self.shortage.lock().trouble(refused, Instant::now());
         let of_ports =
             shortage.into_iter().chain(self.ports.troubles()).chain(own_ports::trouble());
-        of_ports.chain(self.floating.trouble()).collect()
+        of_ports.chain(self.floating.trouble()).chain(self.wireguard.trouble()).collect()
     }
 
     fn floating(&self) -> Vec<FloatingReport> {

@@ -247,6 +247,10 @@ impl Net {
         self.handle.link().set(LinkUnspec::new_with_index(index).up().build()).execute().await
     }
 
+    pub(crate) async fn set_mtu(&self, index: u32, mtu: u32) -> Result<(), rtnetlink::Error> {
+        self.handle.link().set(LinkUnspec::new_with_index(index).mtu(mtu).build()).execute().await
+    }
+
     pub(crate) async fn set_alias(&self, index: u32, alias: &str) -> Result<(), rtnetlink::Error> {
         let message = LinkUnspec::new_with_index(index).alias(alias).build();
         self.handle.link().set(message).execute().await

@@ -143,7 +143,7 @@ impl Nodes {
         let flags = if self.allowed.as_ref().is_none_or(has_it) { ANY_WAY } else { 0 };
         let (mtu, inner_mtu) =
             if ip.is_ipv4() { (mtu, 0) } else { (0, mtu.saturating_sub(OVERHEAD_IPV6)) };
-        let node = Node { address, next_hop, source, ifindex, mtu, inner_mtu, flags };
+        let node = Node { address, next_hop, source, ifindex, mtu, inner_mtu, flags, number };
         self.map.set(number.into(), node, 0).map_err(failed(maps::NODES))
     }
 

@@ -42,6 +42,8 @@ pub struct Options {
     /// Capacity of the flow table; by default it follows the host's memory. A table that is pinned
     /// already keeps its size.
     pub flows_max: Option<u32>,
+    /// What encrypts, where a plan asks for that.
+    pub wireguard: WireguardDriver,
 }
 
 impl Options {
@@ -63,6 +65,7 @@ impl Options {
             dsr_uplinks: Vec::new(),
             publish_on: Vec::new(),
             flows_max: None,
+            wireguard: WireguardDriver::Kernel,
         }
     }
 
@@ -72,9 +75,21 @@ impl Options {
         format!("{prefix}-vx")
     }
 
-    /// Whether an interface is the VXLAN device or a task's.
+    /// Name of the WireGuard device of a key generation.
+    pub(crate) fn wireguard_name(&self, generation: u32) -> String {
+        let prefix: String = self.prefix.chars().take(11).collect();
+        format!("{prefix}-wg{}", generation % 2)
+    }
+
+    pub(crate) fn is_wireguard(&self, interface: &Interface) -> bool {
+        interface.is_l3 && SLOTS.iter().any(|slot| interface.name == self.wireguard_name(*slot))
+    }
+
+    /// Whether an interface is the VXLAN device, a WireGuard device or a task's.
     pub(crate) fn is_own(&self, interface: &Interface) -> bool {
-        interface.name == self.vxlan_name() || self.is_alias(&interface.alias)
+        interface.name == self.vxlan_name()
+            || self.is_wireguard(interface)
+            || self.is_alias(&interface.alias)
     }
 
     /// Whether an interface is the host's side of a task's veth, even before it has its alias.
@@ -133,6 +148,19 @@ impl Options {
 
 /// Highest number of a task's interface: beyond it, the name of the first one would come.
 pub(crate) const INTERFACE_MAX: u8 = 30;
+
+/// WireGuard devices of even and of odd key generations.
+pub(crate) const SLOTS: [u32; 2] = [0, 1];
+
+/// What encrypts.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum WireguardDriver {
+    /// The kernel's module.
+    #[default]
+    Kernel,
+    /// A `wireguard-go` process for each device, with its control socket in this directory.
+    Userspace(PathBuf),
+}
 
 /// How replies reach clients that asked another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! The few system calls that no crate wraps: reading maps in batches or by mmap, deleting from an
 //! array of maps, detaching a pinned link, waiting for a map's events, an interface's driver and
-//! offloads, and work in another network namespace.
+//! offloads, packet sockets, and work in another network namespace.
 
 #![allow(unsafe_code, reason = "bpf(2), ioctl(2) and setns(2) have no safe wrapper for this")]
 
@@ -14,7 +14,8 @@ use std::path::Path;
 
 use aya::Pod;
 use nix::sched::{CloneFlags, setns};
-use shoal_datapath::abi::Slot;
+use nix::sys::socket::{LinkAddr, SockaddrLike as _};
+use shoal_datapath::abi::{Mac, Slot};
 use shoal_datapath::flow_table::SharedSet;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -411,6 +412,35 @@ unsafe fn ethtool<T>(interface: &str, command: &mut T) -> io::Result<()> {
         return Err(io::Error::last_os_error());
     }
     Ok(())
+}
+
+/// The address of a packet socket.
+///
+/// * `interface` - its index.
+pub(crate) fn link_address(interface: u32, ethertype: u16, mac: Mac) -> io::Result<LinkAddr> {
+    let [a, b, c, d, e, f] = mac;
+    let raw = libc::sockaddr_ll {
+        sll_family: u16::try_from(libc::AF_PACKET).expect("a small constant"),
+        sll_protocol: ethertype.to_be(),
+        sll_ifindex: interface.cast_signed(),
+        sll_hatype: 0,
+        sll_pkttype: 0,
+        sll_halen: 6,
+        sll_addr: [a, b, c, d, e, f, 0, 0],
+    };
+    // SAFETY: it points to a whole `sockaddr_ll`, which is copied.
+    let address = unsafe { LinkAddr::from_raw((&raw const raw).cast(), None) };
+    address.ok_or_else(|| io::ErrorKind::InvalidInput.into())
+}
+
+/// Keeps the packets that the host sends from a packet socket.
+pub(crate) fn ignore_outgoing(socket: &impl AsRawFd) -> io::Result<()> {
+    let (on, name): (libc::c_int, _) = (1, libc::PACKET_IGNORE_OUTGOING);
+    // SAFETY: the kernel reads the four bytes of `on`.
+    let result = unsafe {
+        libc::setsockopt(socket.as_raw_fd(), libc::SOL_PACKET, name, (&raw const on).cast(), 4)
+    };
+    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
 /// Runs `work` on a thread of its own inside `netns`; this thread stays where it is.

@@ -23,6 +23,7 @@ use shoal_datapath::abi::{
 };
 use shoal_datapath::ip::{mapped, unmapped};
 use shoal_routing::Plan;
+use shoal_routing::encryption::Encryption;
 use shoal_routing::lower::ProbeResponses;
 
 use crate::error::Error;
@@ -116,7 +117,9 @@ impl Tables {
     ///   for very many, only those are looked at then. Without it, all ports, tasks and addresses
     ///   are, and the rings that anything leads to.
     pub(crate) fn read(&self, known: Option<&Plan>) -> Result<Plan, Error> {
-        let mut plan = Plan { node: self.settings.read()?.node, ..Plan::default() };
+        let Config { node, encryption_digest: digest, .. } = self.settings.read()?;
+        let encryption = Arc::new(Encryption { digest, ..Encryption::default() });
+        let mut plan = Plan { node, encryption, ..Plan::default() };
         plan.frontends = self.read_frontends(known)?;
         self.screening.read(&mut plan, known)?;
         let count = known.map_or(BACKENDS_MAX, |known| {

@@ -9,7 +9,7 @@ use crate::error::Error;
 use crate::floating;
 use crate::neighbours::{manage, managed};
 use crate::net::Net;
-use crate::options::Options;
+use crate::options::{Options, WireguardDriver};
 use crate::pins::Pins;
 use crate::takeover::release_all;
 use crate::xdp_boot;
@@ -40,10 +40,15 @@ pub async fn unload(options: &Options) -> Result<(), Error> {
     }
     for interface in net.interfaces().await? {
         let ours = options.is_alias(&interface.alias)
+            || options.is_wireguard(&interface)
             || (interface.name == options.vxlan_name() && interface.vxlan.is_some());
         if ours {
             net.remove(interface.index).await?;
         }
+    }
+    if let WireguardDriver::Userspace(sockets) = &options.wireguard {
+        // Most nodes have none.
+        let _ = std::fs::remove_dir_all(sockets);
     }
     Ok(())
 }

@@ -97,6 +97,8 @@ impl ClusterSpec {
             ca,
             autolock,
             health_port: _,
+            encrypt: _,
+            wireguard_port: _,
         } = spec.clone();
         let (raft, ca) = (raft.unwrap_or_default(), ca.unwrap_or_default());
         let external = |it: ExternalCa| External {
@@ -172,6 +174,8 @@ impl ClusterSpec {
             ca: non_default(ca),
             autolock: self.encryption.autolock,
             health_port: 0,
+            encrypt: None,
+            wireguard_port: None,
         })
     }
 }

@@ -101,6 +101,12 @@ families! {
             "1 if the node would pass a load balancer's health check, else 0.";
         CONNECTED: Gauge "node_connected" [] "1 while the node has a session with the leader, else 0.";
         SUSPECTED: Gauge "peers_suspected" [] "Nodes that do not respond to this node's probes.";
+        ENCRYPTION: Gauge "encryption_phase" [phase]
+            "1 for how far all traffic between nodes is encrypted: off, prepare, send or enforce.";
+        WIREGUARD_PEER: Gauge "wireguard_peer_state" [peer, state]
+            "1 for the state of each WireGuard peer, while anything is encrypted.";
+        WIREGUARD_HANDSHAKE: Gauge "wireguard_peer_handshake_timestamp_seconds" [peer]
+            "The last handshake with each peer, in seconds since the Unix epoch; 0 for none.";
         CERTIFICATE: Gauge "certificate_expiry_timestamp_seconds" []
             "When this node's certificate expires, in seconds since the Unix epoch.";
         CERTIFICATE_LIFETIME: Gauge "certificate_lifetime_seconds" []

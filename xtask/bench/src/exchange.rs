@@ -50,7 +50,7 @@ impl Exchange {
     /// All of them, in the order of the table.
     pub const ALL: [Self; 4] = [Self::Kept, Self::New, Self::Up, Self::Down];
 
-    fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::Kept => "kept connection",
             Self::New => "new connection",

@@ -8,12 +8,13 @@
 //! `bench start` starts services beside a stock Docker Swarm, and `bench commands` compares the two
 //! under Docker's own command. `bench raft` measures the managers' writes, and a backup and
 //! restore; `bench scale` what size costs the leader. `bench failover` cuts off the host that has a
-//! floating IP.
+//! floating IP, and `bench encryption` compares Shoal with plain routing inside WireGuard.
 //!
 //! Absolute figures of a lab mean little: all hosts share the machine's cores. Ratios of one run
 //! mean something.
 
 mod commands;
+mod encryption;
 mod exchange;
 mod failover;
 mod flows;
@@ -51,6 +52,8 @@ struct Args {
 enum What {
     /// Docker's own command with Shoal, beside a stock Docker Swarm.
     Commands(commands::Args),
+    /// Requests inside wireguard-go: Shoal with --encrypt all, beside plain routing.
+    Encryption(encryption::Args),
     /// What clients see when a floating IP moves, beside keepalived with nftables.
     Failover(failover::Args),
     /// Small packets and new flows through one node, at up to a million flows.
@@ -96,6 +99,7 @@ fn run(args: Args) -> Result<ExitCode> {
         What::Names(args) => names::run(&args),
         What::Start(args) => start::run(&args),
         What::Commands(args) => commands::run(&args),
+        What::Encryption(args) => encryption::run(&args),
         What::Failover(args) => failover::run(&args),
         What::Flows(args) => flows::run(&args),
         What::Mesh(args) => mesh::run(&args),

@@ -56,7 +56,7 @@ pub enum Needs {
 }
 
 /// In the order from fast to slow.
-pub const SUITES: [Suite; 15] = [
+pub const SUITES: [Suite; 16] = [
     Suite {
         name: "unit",
         tests: "not (binary(=datapath_kernel) | binary(=kernels) | binary(/^e2e/) \
@@ -155,7 +155,7 @@ pub const SUITES: [Suite; 15] = [
     },
     Suite {
         name: "vm",
-        tests: "binary(=machines) - test(/^the_tour/)",
+        tests: "binary(=machines) - test(/^the_(tour|kernels_wireguard)/)",
         when: When::Changed(&[
             "packaging",
             "xtask/src/dist",
@@ -219,6 +219,15 @@ pub const SUITES: [Suite; 15] = [
         budget: 1_080,
     },
     Suite {
+        name: "wireguard",
+        tests: "binary(=machines) & test(/^the_kernels_wireguard/)",
+        when: When::OnRequest,
+        needs: Needs::Machines { release: false },
+        needs_root: true,
+        tests_per_cpu: 1,
+        budget: 660,
+    },
+    Suite {
         name: "tour",
         tests: "binary(=machines) & test(/^the_tour/)",
         when: When::OnRequest,
@@ -231,7 +240,8 @@ pub const SUITES: [Suite; 15] = [
 
 /// Tests of rotating suites that run every time: the README, Docker's tutorial, and some for each
 /// section of `docs/guarantees.md`.
-pub const CORE: [&str; 17] = [
+pub const CORE: [&str; 18] = [
+    "an_encrypted_network_takes_no_cleartext_and_no_replay_from_anyone",
     "the_readme_works_as_it_stands",
     "dockers_tutorial_runs_word_for_word_on_three_hosts",
     "init_and_join_need_no_flag_beside_docker0_and_a_second_network",

@@ -46,11 +46,13 @@ pub struct Node {
     /// it, as with IPv6. 0 for no limit.
     pub inner_mtu: u32,
     /// [`ANY_WAY`], or zero.
-    pub flags: u32,
+    pub flags: u16,
+    /// The entry's own number, so that programs need not keep it beside the entry.
+    pub number: u16,
 }
 
 /// Flag of a node: its packets may come by any interface and from any MAC.
-pub const ANY_WAY: u32 = 1;
+pub const ANY_WAY: u16 = 1;
 
 /// The place of an address in `NODE_HINTS`, an array that spares most packets the hash of
 /// `NODE_NUMBERS`. Addresses may share a place, so a hint counts only where `NODES` bears it out.

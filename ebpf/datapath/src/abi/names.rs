@@ -172,4 +172,8 @@ pub mod programs {
     pub const AFFINITY_TC: &str = "affinity_tc";
     /// TC ingress at an uplink without Ethernet headers.
     pub const L3_TC: &str = "l3_tc";
+    /// The stage for packets that go into WireGuard.
+    pub const ENCRYPT_TC: &str = "encrypt_tc";
+    /// TC ingress at a WireGuard device.
+    pub const DECRYPTED_TC: &str = "decrypted_tc";
 }

@@ -33,6 +33,13 @@ pub struct Config {
     /// [`DECAP_GSO`], [`TUNNEL_IN_VPN`] and [`HAS_FLOATING`], or zero; and see
     /// [`Config::address_flags`].
     pub flags: u32,
+    /// [`SENDS_ENCRYPTED`](super::SENDS_ENCRYPTED) and
+    /// [`ACCEPTS_ONLY_ENCRYPTED`](super::ACCEPTS_ONLY_ENCRYPTED), or zero.
+    pub encryption: u32,
+    /// Interface index of the WireGuard device that sends; 0 while there is none.
+    pub wireguard: u32,
+    /// For the next daemon: a digest of what the last plan said of encryption.
+    pub encryption_digest: u32,
 }
 
 impl Config {

@@ -10,7 +10,7 @@ use crate::Reason;
 #[repr(u32)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// Gets what `ingress_tc` has decapsulated.
+    /// Gets what `ingress_tc` or `decrypted_tc` has decapsulated.
     Mesh,
     /// Gets unchanged what may be a probe, and TCP segments for the health endpoint.
     Answer,
@@ -29,11 +29,14 @@ pub enum Stage {
     /// Gets from [`Stage::Begin`] what may open a flow of a service with session affinity, and
     /// gives it back with its task chosen.
     Affinity,
+    /// Gets a frame for another node that must be encrypted, with
+    /// [its VNI and node](crate::Skb::note_encryption).
+    Encrypt,
 }
 
 impl Stage {
     /// All of them, by number.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Mesh,
         Self::Answer,
         Self::Begin,
@@ -42,6 +45,7 @@ impl Stage {
         Self::Direct,
         Self::Uplink,
         Self::Affinity,
+        Self::Encrypt,
     ];
 
     /// Name of its program.
@@ -56,6 +60,7 @@ impl Stage {
             Self::Direct => programs::DIRECT_TC,
             Self::Uplink => programs::INGRESS_TC,
             Self::Affinity => programs::AFFINITY_TC,
+            Self::Encrypt => programs::ENCRYPT_TC,
         }
     }
 }

@@ -34,6 +34,9 @@ const RAFT_HEARTBEAT_NS: RangeInclusive<u64> = 50_000_000..=30_000_000_000;
 /// be taken back, so a slip must not cost more than a minute.
 const ELECTION_TIMEOUT_NS: RangeInclusive<u64> = 1_000_000_000..=60_000_000_000;
 
+/// With the next one, below the ports of SNAT.
+const WIREGUARD_PORTS: RangeInclusive<u32> = 1024..=60_998;
+
 /// Largest description of a node, in bytes. It holds some names, versions and numbers.
 const MAX_DESCRIPTION_BYTES: usize = 16 << 10;
 
@@ -55,6 +58,12 @@ pub fn cluster_spec(spec: &ClusterSpec) -> Result<(), Invalid> {
     spec.raft.as_ref().map_or(Ok(()), raft_spec)?;
     if spec.health_port > u16::MAX.into() {
         return Err(Invalid::HealthPort { port: spec.health_port });
+    }
+    if let Some(port) = spec.wireguard_port.filter(|port| !WIREGUARD_PORTS.contains(port)) {
+        return Err(Invalid::WireguardPort { port });
+    }
+    if let Some(number) = spec.encrypt.filter(|it| crate::Encrypt::try_from(*it).is_err()) {
+        return Err(Invalid::Encrypt { number });
     }
     spec.ca.as_ref().map_or(Ok(()), ca_spec)
 }

@@ -78,9 +78,9 @@ pub enum InvalidNetwork {
     /// A gateway or range needs a subnet.
     #[error("every ip-range or gateway must have a corresponding subnet")]
     NoSubnet,
-    /// Without the option, the network would work and protect nothing.
-    #[error("network option {name} is not supported: {MTU_OPTION} is")]
-    Option { name: String },
+    /// The ingress network has no VNI of its own that could say so.
+    #[error("the ingress network cannot be encrypted alone: use \"shoal update --encrypt all\"")]
+    EncryptedIngress,
     /// Not a possible MTU.
     #[error("invalid value of {MTU_OPTION}: {value}: use {least} to 65535")]
     Mtu {
@@ -144,10 +144,10 @@ pub fn network_spec(spec: &NetworkSpec) -> Result<(), Invalid> {
 
 fn options(spec: &NetworkSpec) -> Result<(), InvalidNetwork> {
     let least = if spec.ipv6 { MTU6_MIN } else { MTU_MIN };
+    if spec.ingress && spec.is_encrypted() {
+        return Err(InvalidNetwork::EncryptedIngress);
+    }
     for (name, value) in &spec.options {
-        if name == "encrypted" && value != "false" {
-            return Err(InvalidNetwork::Option { name: name.clone() });
-        }
         if name == MTU_OPTION && value.parse::<u16>().ok().is_none_or(|mtu| mtu < least) {
             return Err(InvalidNetwork::Mtu { value: value.clone(), least });
         }
@@ -369,8 +369,7 @@ mod tests {
         option(MTU_OPTION, "117", false, &wrong("117", 118));
         option(MTU_OPTION, "1329", true, &wrong("1329", 1330));
         option(MTU_OPTION, "large", false, &wrong("large", 118));
-        let text = format!("network option encrypted is not supported: {MTU_OPTION} is");
-        option("encrypted", "", false, &text);
+        option("encrypted", "", false, "");
         option("encrypted", "false", false, "");
         option("com.docker.network.driver.overlay.vxlanid_list", "4100", false, "");
     }

@@ -73,7 +73,10 @@ pub fn service_warnings(spec: &ServiceSpec) -> Vec<Warning> {
 /// The warnings about a network's spec.
 #[must_use]
 pub fn network_warnings(spec: &NetworkSpec) -> Vec<Warning> {
-    let idle = spec.options.keys().filter(|name| *name != MTU_OPTION);
+    let idle = spec
+        .options
+        .keys()
+        .filter(|name| ![MTU_OPTION, crate::encryption::OPTION].contains(&name.as_str()));
     let warning = |name| Warning {
         keys: &["driver_opts"],
         text: format!("the network option {name:?} has no effect"),

@@ -215,6 +215,7 @@ impl AssignmentSets {
         for id in &news.networks {
             self.routes.network(id, store.network(id).map(|network| &**network));
         }
+        self.routes.encryption(store);
         let health_port = health_port(store);
         let has_other_labels = self.routes.follow_preferences(store, &news.services);
         if std::mem::replace(&mut self.routes.health_port, health_port) != health_port

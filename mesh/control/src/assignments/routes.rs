@@ -10,9 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_api::balancing::WEIGHT_LABEL;
 use shoal_api::time::Timestamp;
 use shoal_api::{
-    Address, Attachment, BackendNames, BackendState, DenyList, Network, Node, NodeAvailability,
-    NodeState, RouteAddress, RouteAddresses, RouteBackend, RouteNetwork, RouteNode, RouteService,
-    RouteVirtualIp, Service, Task, TaskState, VirtualIp, constraint,
+    Address, Attachment, BackendNames, BackendState, DenyList, Encryption, Network, Node,
+    NodeAvailability, NodeState, RouteAddress, RouteAddresses, RouteBackend, RouteNetwork,
+    RouteNode, RouteService, RouteVirtualIp, RouteWireguard, Service, Task, TaskState, VirtualIp,
+    constraint,
     template::{self, NodeFacts},
 };
 
@@ -33,6 +34,7 @@ pub(super) struct Routes {
     virtual_ips: RouteTable<RouteVirtualIp>,
     addresses: RouteTable<RouteAddresses>,
     deny_lists: RouteTable<DenyList>,
+    encryption: RouteTable<Encryption>,
     /// VNI of each overlay network.
     known_networks: BTreeMap<Id, u32>,
     /// The parts of nodes and services that the routes of their tasks depend on.
@@ -132,6 +134,7 @@ impl Routes {
                 drained: node.availability() == NodeAvailability::Drain,
                 labels: self.labels_of(node),
                 keeps_clients: node.keeps_clients(),
+                wireguard: wireguard_of(node),
             };
             (node.number, route)
         });
@@ -260,6 +263,12 @@ impl Routes {
         }
     }
 
+    /// The cluster's object may have changed.
+    pub(super) fn encryption(&mut self, store: &Store) {
+        let encryption = store.cluster().and_then(|cluster| cluster.encryption);
+        self.encryption.set("", 1, encryption.map(|encryption| (1, encryption)));
+    }
+
     /// The changes since the last call.
     pub(super) fn changes(&mut self) -> Changes {
         let mut changes = Changes::default();
@@ -270,6 +279,7 @@ impl Routes {
         self.backends.changes(&mut changes);
         self.addresses.changes(&mut changes);
         self.deny_lists.changes(&mut changes);
+        self.encryption.changes(&mut changes);
         changes
     }
 
@@ -283,8 +293,18 @@ impl Routes {
         self.backends.all(&mut changes);
         self.addresses.all(&mut changes);
         self.deny_lists.all(&mut changes);
+        self.encryption.all(&mut changes);
         changes
     }
+}
+
+fn wireguard_of(node: &Node) -> Option<RouteWireguard> {
+    let description = node.description.as_ref().filter(|it| it.has_wireguard())?;
+    Some(RouteWireguard {
+        devices: node.wireguard.clone(),
+        endpoint: description.wireguard_endpoint.clone(),
+        nat_addr: node.nat_addr.clone(),
+    })
 }
 
 fn route_of(store: &Store, address: &Address) -> RouteAddress {

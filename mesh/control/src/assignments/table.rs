@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use shoal_api::{
-    AssignmentChange, DenyList, RouteAddresses, RouteBackend, RouteNetwork, RouteNode,
+    AssignmentChange, DenyList, Encryption, RouteAddresses, RouteBackend, RouteNetwork, RouteNode,
     RouteService, RouteVirtualIp, assignment_change::Item,
 };
 
@@ -108,6 +108,21 @@ impl Route for RouteAddresses {
 
     fn item(self) -> Item {
         Item::Addresses(self)
+    }
+}
+
+/// As above.
+impl Route for Encryption {
+    fn owner(&self) -> &'static str {
+        ""
+    }
+
+    fn key(_: u32) -> Item {
+        Item::Encryption(Self::default())
+    }
+
+    fn item(self) -> Item {
+        Item::Encryption(self)
     }
 }
 

@@ -23,6 +23,7 @@ use crate::assignments::AssignmentSets;
 use crate::certificate_policy::CertificatePolicy;
 use crate::data_path;
 use crate::draft::{Draft, Touched};
+use crate::encryption;
 use crate::id::Id;
 use crate::instances::Instances;
 use crate::membership::check_addr;
@@ -256,6 +257,8 @@ impl Dispatcher {
         if let Some(description) = &request.description {
             validate::node_description(description)?;
         }
+        let stored = store.node(id).and_then(|node| node.description.as_ref());
+        encryption::check_node(store, request.description.as_ref().or(stored))?;
         if !request.data_path_addr.is_empty() {
             data_path::check(store, id, &request.data_path_addr)?;
         }
@@ -402,7 +405,7 @@ impl Dispatcher {
         let progress = store.nodes().map(|node| {
             let (held_index, wanted_index) =
                 self.sessions.progress(&Id::of(&node.id), store.index());
-            NodeProgress { node_id: node.id.clone(), held_index, wanted_index, kernel: None }
+            NodeProgress { node_id: node.id.clone(), held_index, wanted_index, ..<_>::default() }
         });
         progress.collect()
     }

@@ -19,7 +19,7 @@ use crate::ports::DYNAMIC_PORTS;
 use crate::store::Store;
 
 /// All filters, in the order in which they are applied, which is that of their numbers.
-pub(super) const FILTERS: [Filter; 10] = [
+pub(super) const FILTERS: [Filter; 11] = [
     Filter::Ready,
     Filter::DiskFull,
     Filter::DiskReadOnly,
@@ -30,6 +30,7 @@ pub(super) const FILTERS: [Filter; 10] = [
     Filter::Platform,
     Filter::HostPort,
     Filter::MaxReplicas,
+    Filter::Wireguard,
 ];
 
 /// Log drivers of the native runtime. A Docker Engine may have any.
@@ -52,6 +53,7 @@ pub(super) struct Needs {
     needs_engine: bool,
     /// The image is a directory of the host, which needs no Docker Engine.
     from_directory: bool,
+    needs_wireguard: bool,
     /// Labels whose values the tasks are spread over, the most important first.
     pub(super) spread: Vec<String>,
 }
@@ -96,6 +98,7 @@ impl Needs {
             from_directory: spec
                 .and_then(|spec| spec.container.as_ref())
                 .is_some_and(|container| container.image.starts_with("rootfs:/")),
+            needs_wireguard: task.needs_wireguard(),
             spread: spread.filter(is_label).cloned().collect(),
         }
     }
@@ -131,8 +134,10 @@ impl Needs {
             return Some(Filter::HostPort);
         }
         let limit = self.placement.max_replicas;
-        let full = limit != 0 && u64::from(of_service) >= limit;
-        full.then_some(Filter::MaxReplicas)
+        if limit != 0 && u64::from(of_service) >= limit {
+            return Some(Filter::MaxReplicas);
+        }
+        (self.needs_wireguard && !node.has_wireguard()).then_some(Filter::Wireguard)
     }
 
     /// Whether a node without any task would have too little.

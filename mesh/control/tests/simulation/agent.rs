@@ -278,7 +278,7 @@ impl Agent {
                     assert!(self.secrets.remove(&secret.id), "only what it has is taken away");
                 }
                 Item::Secret(secret) => drop(self.secrets.insert(secret.id)),
-                Item::Config(_) | Item::Addresses(_) | Item::DenyList(_) => {
+                Item::Config(_) | Item::Addresses(_) | Item::DenyList(_) | Item::Encryption(_) => {
                     panic!("nobody made one")
                 }
             }

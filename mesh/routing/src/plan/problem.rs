@@ -3,6 +3,12 @@
 /// What an assignment says that no table can hold.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Problem {
+    /// The assignments say nothing of encryption, which was on.
+    #[error(
+        "the leader does not know that traffic is encrypted, and this node sends nothing in the \
+         clear: upgrade the leader, or after a restore use \"shoal update --encrypt all\""
+    )]
+    Encryption,
     /// The node has no number that the tables can hold, or no address.
     #[error("node {number}: data-path address {address:?} cannot be used")]
     Node {

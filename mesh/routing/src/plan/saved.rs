@@ -20,6 +20,7 @@ impl State {
             .chain(self.services.values().cloned().map(Item::Service))
             .chain(self.backends.values().cloned().map(Item::Backend))
             .chain(self.deny_lists.values().cloned().map(Item::DenyList))
+            .chain(self.encryption.map(Item::Encryption))
             .chain((!self.addresses.is_empty()).then(addresses));
         let ended = self.former.backends().map(|backend| (true, Item::Backend(backend)));
         Assignments {
@@ -42,6 +43,7 @@ impl State {
         let plan = state.plan(node_id);
         let is_held = plan.node != 0
             && (plan.node, &plan.nodes) == (held.node, &held.nodes)
+            && plan.encryption.digest == held.encryption.digest
             && placed(&plan).eq(placed(held))
             && (&plan.allowed, &plan.denied, &plan.limits)
                 == (&held.allowed, &held.denied, &held.limits)

@@ -4,6 +4,7 @@ mod affinity;
 mod allowed;
 mod bound;
 mod connections;
+mod encryption;
 mod errors;
 mod flows;
 mod former_tasks;
@@ -70,7 +71,9 @@ pub fn all() -> Vec<Case> {
     ]
     .concat();
     let twins: Vec<Case> = cases.iter().filter_map(twin::of).collect();
-    [cases, twins, names::cases(), l3::cases(), ipv6_underlay::cases()].concat()
+    let cases = [cases, twins].concat();
+    let encrypted = [encryption::derived(&cases), encryption::cases()].concat();
+    [cases, encrypted, names::cases(), l3::cases(), ipv6_underlay::cases()].concat()
 }
 
 /// A process of this host has a TCP port that a service publishes, at the addresses of these bits.

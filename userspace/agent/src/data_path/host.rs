@@ -7,12 +7,11 @@ use std::net::{IpAddr, SocketAddr, UdpSocket as StdSocket};
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
+use shoal_routing::datagram::checksum;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-
-use super::probe::checksum;
 
 /// The managers' default port, which firewalls that drop pings have open between nodes.
 const TCP_PORT: u16 = 2377;

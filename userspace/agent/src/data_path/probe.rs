@@ -4,7 +4,8 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket as StdSocket};
 use std::os::fd::OwnedFd;
 
-use shoal_routing::lower::probe::{MAGIC, REQUEST_PORT, RESPONSE_PORT};
+use shoal_routing::datagram::{Datagram, IPV4_HEADER, IPV6_HEADER, SHORT, octets};
+use shoal_routing::lower::probe::MAGIC;
 use socket2::{Domain, Protocol, SockFilter, Socket, Type};
 use tokio::net::UdpSocket;
 
@@ -12,13 +13,6 @@ use tokio::net::UdpSocket;
 const LONGEST: usize = 65_515;
 /// Bytes of a packet that are read.
 pub(super) const READ: u16 = 1_280;
-const IPV4_HEADER: usize = 20;
-const IPV6_HEADER: usize = 40;
-const UDP: u8 = 17;
-const HOPS: u8 = 64;
-const UDP_HEADER: usize = 8;
-/// Without padding: the UDP header, the magic, whether it answers, its kind, and the round.
-const SHORT: usize = UDP_HEADER + MAGIC.len() + 2 + 8;
 
 /// What a question tries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -80,70 +74,6 @@ impl Probe {
     }
 }
 
-/// What all datagrams between daemons have, also those of [`crate::peers`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Datagram<'a> {
-    pub(crate) is_response: bool,
-    pub(crate) kind: u8,
-    pub(crate) round: u64,
-    pub(crate) body: &'a [u8],
-}
-
-impl<'a> Datagram<'a> {
-    /// The whole IP packet. With IPv4, the kernel fills in its length and checksum.
-    pub(crate) fn write(self, source: IpAddr, to: SocketAddr) -> Vec<u8> {
-        let length = u16::try_from(SHORT + self.body.len());
-        let length = length.expect("it is no longer than the longest");
-        let mut packet = Vec::with_capacity(IPV6_HEADER + usize::from(length));
-        let [high, low] = length.to_be_bytes();
-        packet.extend_from_slice(match to {
-            SocketAddr::V4(_) => &[0x45, 0, 0, 0, 0, 0, 0, 0, HOPS, UDP, 0, 0],
-            SocketAddr::V6(_) => &[0x60, 0, 0, 0, 0, 0, UDP, HOPS],
-        });
-        packet.extend(octets(source));
-        packet.extend(octets(to.ip()));
-        let from = if self.is_response { RESPONSE_PORT } else { REQUEST_PORT };
-        for word in [from, to.port(), length, 0] {
-            packet.extend_from_slice(&word.to_be_bytes());
-        }
-        packet.extend_from_slice(&MAGIC);
-        packet.extend_from_slice(&[u8::from(self.is_response), self.kind]);
-        packet.extend_from_slice(&self.round.to_be_bytes());
-        packet.extend_from_slice(self.body);
-        if to.is_ipv6() {
-            packet[4..6].copy_from_slice(&[high, low]);
-            // Both addresses lie right before the datagram.
-            let sum = checksum(u32::from(length) + u32::from(UDP), &packet[8..]);
-            packet[IPV6_HEADER + 6..][..2].copy_from_slice(&sum.to_be_bytes());
-        }
-        packet
-    }
-
-    /// * `packet` - as a raw socket gives it: with IPv4 from its IP header on, with IPv6 without.
-    /// * `from` - its sender.
-    pub(crate) fn read(packet: &'a [u8], from: IpAddr) -> Option<Self> {
-        let header = if from.is_ipv4() { usize::from(packet.first()? & 0xf) * 4 } else { 0 };
-        let rest = packet.get(header + UDP_HEADER..)?.strip_prefix(&MAGIC)?;
-        let (&[is_response, kind], rest) = rest.split_first_chunk()?;
-        let (round, body) = rest.split_first_chunk()?;
-        Some(Self { is_response: is_response == 1, kind, round: u64::from_be_bytes(*round), body })
-    }
-}
-
-fn octets(address: IpAddr) -> Vec<u8> {
-    match address {
-        IpAddr::V4(address) => address.octets().into(),
-        IpAddr::V6(address) => address.octets().into(),
-    }
-}
-
-/// The Internet checksum of these bytes and a number; never zero, which to UDP means "none".
-pub(super) fn checksum(start: u32, bytes: &[u8]) -> u16 {
-    let word = |pair: &[u8]| u64::from(pair[0]) << 8 | u64::from(pair.get(1).copied().unwrap_or(0));
-    let sum = bytes.chunks(2).map(word).sum::<u64>() + u64::from(start);
-    u16::try_from(0xffff - sum % 0xffff).expect("it is a remainder")
-}
-
 /// A socket that gets the datagrams of this module and no others.
 pub(super) fn open(own: SocketAddr) -> io::Result<UdpSocket> {
     let socket = Socket::new(Domain::for_address(own), Type::RAW, Some(Protocol::UDP))?;
@@ -182,6 +112,8 @@ fn filter(own: SocketAddr) -> [SockFilter; 7] {
 
 #[cfg(test)]
 mod tests {
+    use shoal_routing::datagram::checksum;
+
     use super::*;
 
     const OWN: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 1));
@@ -192,7 +124,7 @@ mod tests {
         let [own, to]: [IpAddr; 2] = ["fd88::1", "fd88::2"].map(|it| it.parse().unwrap());
         let probe = Probe { is_answer: false, kind: Kind::Foreign { asker: own }, round: 7 };
         let packet = probe.write(own, SocketAddr::new(to, 4_789), 1_500);
-        assert_eq!(packet[4..8], [0, 46, UDP, HOPS]);
+        assert_eq!(packet[4..8], [0, 46, 17, 64]);
         assert_eq!(checksum(46 + 17, &packet[8..]), 0xffff);
         let read = Datagram::read(&packet[IPV6_HEADER..], own);
         assert_eq!(read.and_then(|it| Probe::read(&it)), Some(probe));
@@ -205,7 +137,7 @@ mod tests {
             let written = probe.write(OWN, TO, 1_500);
             let datagram = &written[IPV4_HEADER..];
             assert_eq!(datagram[2..4], TO.port().to_be_bytes());
-            assert_eq!(datagram[UDP_HEADER] & 0x08, 0, "VXLAN's flag for a valid network number");
+            assert_eq!(datagram[8] & 0x08, 0, "VXLAN's flag for a valid network number");
             for words in [5, 15] {
                 let mut packet = vec![0; usize::from(words) * 4];
                 packet[0] = 0x40 | words;

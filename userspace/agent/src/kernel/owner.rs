@@ -5,8 +5,9 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_api::{KernelReport, RouteNode};
+use shoal_api::{EncryptionPhase, KernelReport, RouteNode};
 use shoal_loops::End;
+use shoal_routing::encryption::TaskPaths;
 use shoal_routing::{Lower, Names, State};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
@@ -41,6 +42,7 @@ pub(super) struct Outputs {
     pub(super) report: watch::Sender<KernelReport>,
     pub(super) routes: watch::Sender<Arc<Routes>>,
     pub(super) health: watch::Sender<Health>,
+    pub(super) task_paths: watch::Sender<Option<TaskPaths>>,
 }
 
 /// Who holds the lower half.
@@ -293,12 +295,8 @@ impl<L: Lower> Owner<L> {
                 self.resync_at.get_or_insert_with(|| Instant::now() + self.setup.resync_every);
                 self.backoff.reset();
                 self.outputs.names.send_replace(self.state.names().clone());
-                let others = self.others();
-                self.outputs.nodes.send_if_modified(|nodes| {
-                    let is_news = *nodes != others;
-                    *nodes = others;
-                    is_news
-                });
+                publish(&self.outputs.nodes, self.others());
+                publish(&self.outputs.task_paths, plan.encryption.task_paths());
                 self.refusal = None;
                 // Before the index: whoever hears of that hears of this.
                 self.tell();
@@ -322,6 +320,9 @@ impl<L: Lower> Owner<L> {
     }
 
     fn others(&self) -> Nodes {
+        if self.state.encryption_phase() == EncryptionPhase::Enforce {
+            return Nodes::new();
+        }
         let others = self.state.nodes().filter(|node| node.node_id != self.setup.node_id);
         let by_address =
             |node: &RouteNode| Some((node.data_path_addr.parse().ok()?, node.node_id.clone()));
@@ -346,11 +347,7 @@ impl<L: Lower> Owner<L> {
             floating: self.lower.floating(),
             ..KernelReport::default()
         };
-        self.outputs.report.send_if_modified(|told| {
-            let news = *told != report;
-            *told = report;
-            news
-        });
+        publish(&self.outputs.report, report);
     }
 
     /// Repairs what differs from the plan that is held.
@@ -371,6 +368,11 @@ impl<L: Lower> Owner<L> {
         self.tell();
         self.resync_at = Some(Instant::now() + self.setup.resync_every);
     }
+}
+
+/// Wakes the receivers only for news.
+fn publish<T: PartialEq>(output: &watch::Sender<T>, value: T) {
+    output.send_if_modified(|told| std::mem::replace(told, value) != *told);
 }
 
 fn ring_owners(state: &State) -> RingOwners {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use shoal_api::BackendState;
+use shoal_api::{BackendState, EncryptionPhase};
 use shoal_routing::{Condition, State};
 
 use crate::conditions::ByTask;
@@ -15,6 +15,8 @@ pub(crate) struct Routes {
     pub(crate) index: u64,
     /// This node's number.
     pub(crate) own: u16,
+    /// Whether messages for other nodes go through WireGuard.
+    pub(crate) is_encrypted: bool,
     /// The other nodes whose kernels answer probes, by number.
     pub(crate) peers: BTreeMap<u16, Peer>,
     /// Their numbers, by address.
@@ -34,7 +36,8 @@ pub(crate) struct Peer {
 
 impl Routes {
     pub(super) fn of(state: &State, node_id: &str) -> Self {
-        let mut routes = Self { index: state.routes_index(), ..Self::default() };
+        let is_encrypted = state.encryption_phase() >= EncryptionPhase::Send;
+        let mut routes = Self { index: state.routes_index(), is_encrypted, ..Self::default() };
         for node in state.nodes() {
             let Ok(number) = u16::try_from(node.number) else { continue };
             if node.node_id == node_id {

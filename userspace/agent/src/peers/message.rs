@@ -6,9 +6,8 @@
 use std::net::{IpAddr, SocketAddr};
 
 use shoal_routing::Condition;
+use shoal_routing::datagram::Datagram;
 use shoal_routing::lower::probe::KIND_REACHABILITY;
-
-use crate::data_path::Datagram;
 
 const NOTICE: u8 = 4;
 const BACKENDS: u8 = 5;
@@ -36,6 +35,10 @@ pub(super) enum Message {
 impl Message {
     /// The whole IP packet.
     pub(super) fn write(&self, source: IpAddr, to: SocketAddr) -> Vec<u8> {
+        self.as_datagram(|datagram| datagram.write(source, to))
+    }
+
+    pub(super) fn as_datagram<T>(&self, take: impl FnOnce(Datagram<'_>) -> T) -> T {
         let (is_response, kind, round, body) = match self {
             Self::Probe { round, node } => {
                 (false, KIND_REACHABILITY, *round, node.to_be_bytes().into())
@@ -60,7 +63,7 @@ impl Message {
                 (true, BACKENDS, *round, body)
             }
         };
-        Datagram { is_response, kind, round, body: &body }.write(source, to)
+        take(Datagram { is_response, kind, round, body: &body })
     }
 
     pub(super) fn read(datagram: &Datagram<'_>) -> Option<Self> {

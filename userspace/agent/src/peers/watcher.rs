@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use nix::sys::socket::{setsockopt, sockopt};
 use parking_lot::Mutex;
 use shoal_loops::{End, may_fail};
+use shoal_routing::encryption::Wireguard;
 use shoal_routing::lower::ProbeResponses;
 use shoal_routing::suspicion::{Detector, RETRY};
 use shoal_routing::{Condition, LocalView, Reach, Unhealthy};
@@ -35,6 +36,8 @@ const SEND_BUFFER: usize = 8 << 20;
 #[derive(Debug)]
 pub(super) enum Event {
     Received(IpAddr, Message),
+    /// Out of WireGuard, from the node with this number.
+    Decrypted(u16, Message),
     Wake,
 }
 
@@ -115,11 +118,22 @@ impl Watcher {
             match event {
                 Err(RecvTimeoutError::Disconnected) => return End::Told,
                 Ok(Event::Received(from, message)) => {
-                    self.receive(from, message);
-                    deadline = deadline.min(self.findings.detector.lock().deadline());
+                    self.follow_routes();
+                    let Some(sender) = self.routes.numbers.get(&from).copied() else { continue };
+                    self.receive(sender, message);
                 }
-                Ok(Event::Wake) | Err(RecvTimeoutError::Timeout) => deadline = self.tick(),
+                Ok(Event::Decrypted(sender, message)) => {
+                    self.follow_routes();
+                    if self.routes.peers.contains_key(&sender) {
+                        self.receive(sender, message);
+                    }
+                }
+                Ok(Event::Wake) | Err(RecvTimeoutError::Timeout) => {
+                    deadline = self.tick();
+                    continue;
+                }
             }
+            deadline = deadline.min(self.findings.detector.lock().deadline());
         }
     }
 
@@ -185,9 +199,7 @@ impl Watcher {
         }
     }
 
-    fn receive(&mut self, from: IpAddr, message: Message) {
-        self.follow_routes();
-        let Some(sender) = self.routes.numbers.get(&from).copied() else { return };
+    fn receive(&mut self, sender: u16, message: Message) {
         let response = match message {
             Message::Probe { round, node } if node == self.routes.own => {
                 Message::Alive { round, node }
@@ -289,6 +301,12 @@ impl Watcher {
     /// What the kernel refuses to send is missed like what gets lost.
     fn send(&self, node: u16, message: &Message) -> io::Result<()> {
         let Some(peer) = self.routes.peers.get(&node) else { return Ok(()) };
+        if self.routes.is_encrypted {
+            let send =
+                |it: &Arc<dyn Wireguard>| message.as_datagram(|datagram| it.send(node, datagram));
+            self.wiring.wireguard.iter().for_each(send);
+            return Ok(());
+        }
         let packet = message.write(self.own.ip(), SocketAddr::new(peer.address, self.own.port()));
         self.socket.send_to(&packet, &SocketAddr::new(peer.address, 0).into()).map(drop)
     }

@@ -1,5 +1,6 @@
 //! A session's heartbeats.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_api::dispatcher_client::DispatcherClient;
@@ -51,6 +52,7 @@ impl Heartbeat {
         let mut ticks = every(period);
         let mut certificates = self.credentials.changes();
         let mut restart_notice = self.restart_notice.subscribe();
+        let mut encryption = self.peers.encryption();
         let mut missed = 0;
         loop {
             let changed = tokio::select! {
@@ -60,6 +62,7 @@ impl Heartbeat {
                 changed = certificates.changed() => changed,
                 changed = self.obstacles.changed() => changed,
                 changed = self.paths.changed() => changed,
+                changed = encryption.changed() => changed,
                 changed = restart_notice.changed() => changed,
             };
             if changed.is_err() {
@@ -67,7 +70,15 @@ impl Heartbeat {
             }
             ticks.reset();
             let mut report = reports.borrow_and_update().clone();
+            report.encryption.clone_from(&encryption.borrow_and_update());
             self.paths.borrow_and_update().tell(&mut report);
+            if let Some(encryption) = &mut report.encryption {
+                let (routes, paths) =
+                    (Arc::clone(&self.kernel.routes().borrow()), self.paths.borrow());
+                let peer = |number: u32| routes.peers.get(&number.try_into().ok()?);
+                let is_reached = |number| peer(number).is_some_and(|it| paths.reaches(it.address));
+                encryption.unreached_in_clear.retain(|number| !is_reached(*number));
+            }
             let restarts = *restart_notice.borrow_and_update() == RestartNotice::Due;
             let request = HeartbeatRequest {
                 session_id: start.session_id.clone(),

@@ -4,7 +4,11 @@
 
 use std::time::Duration;
 
-use shoal_api::{InfoRequest, InfoResponse, Way, WayState};
+use shoal_api::constraint::abridged;
+use shoal_api::escape::terminal;
+use shoal_api::{
+    InfoRequest, InfoResponse, PeerState, Way, WayState, WireguardInfo, WireguardPeer,
+};
 use tokio::time::{Instant, sleep};
 
 use crate::client::Client;
@@ -31,12 +35,37 @@ pub async fn check(client: &Client) {
     if let Some(warning) = warning(&info.ways) {
         eprintln!("{warning}");
     }
+    if let Some(warning) = info.wireguard.as_ref().and_then(wireguard_warning) {
+        eprintln!("{warning}");
+    }
 }
 
 /// Whether the node knows the others, and hears them all.
 fn is_settled(info: &InfoResponse) -> bool {
     let is_heard = |way: &Way| !matches!(way.state(), WayState::Unknown | WayState::Closed);
-    info.held_index != 0 && info.ways.iter().all(is_heard)
+    info.held_index != 0
+        && info.ways.iter().all(is_heard)
+        && info.wireguard.iter().all(|it| unreached(it).next().is_none())
+}
+
+fn unreached(wireguard: &WireguardInfo) -> impl Iterator<Item = &WireguardPeer> {
+    let is_due = |state: PeerState| !state.responds() && state != PeerState::NoWireguard;
+    wireguard.peers.iter().filter(move |peer| is_due(peer.state()))
+}
+
+fn wireguard_warning(wireguard: &WireguardInfo) -> Option<String> {
+    if !wireguard.error.is_empty() {
+        return Some(format!("Warning: WireGuard does not work: {}", wireguard.error));
+    }
+    let names: Vec<_> = unreached(wireguard).map(|it| terminal(&it.name).into_owned()).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "Warning: no WireGuard handshake with {}, so no encrypted traffic passes. A node that \
+             is down makes none.\n{}",
+            abridged(names.into_iter()),
+            firewall::advice(wireguard.port, "udp")
+        )
+    })
 }
 
 fn warning(ways: &[Way]) -> Option<String> {

@@ -1,10 +1,10 @@
 //! `shoal init`: starts a cluster with this node as its first manager, or goes on from what this
 //! manager, or a restored backup, holds.
 
-use shoal_api::{ClusterSpec, InitRequest, InitResponse, NodeAvailability, SigningCa};
+use shoal_api::{ClusterSpec, Encrypt, InitRequest, InitResponse, NodeAvailability, SigningCa};
 
 use super::spec::SpecFlags;
-use super::{Availability, addrs, key, pem};
+use super::{Availability, addrs, encryption, key, pem};
 use crate::client::Client;
 use crate::{Usage, say};
 
@@ -57,14 +57,24 @@ pub struct Args {
 /// # Errors
 /// Flags that do not fit, or what the daemon answered.
 pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
+    let encrypt = args.spec.encrypt;
     let request = request(args)?;
     let answer = client.local().await?.init(request).await?.into_inner();
     addrs::tell_of_nat(&answer.addr, &answer.private_addr);
     say(&text(&answer));
+    if encrypt == Some(Encrypt::All) {
+        encryption::confirm(client, encrypt, false).await?;
+    }
     Ok(())
 }
 
 fn request(args: Args) -> Result<InitRequest, Usage> {
+    if args.force_new_cluster && (args.spec.encrypt.is_some() || args.spec.wireguard_port.is_some())
+    {
+        return Err(Usage(
+            "--force-new-cluster keeps the cluster's encryption: change it afterwards with \"shoal update\"".to_owned(),
+        ));
+    }
     let external = !args.spec.ca.external_ca.is_empty();
     let root = root(args.ca_cert, args.ca_key, external)?;
     let mut spec = ClusterSpec { name: "default".to_owned(), ..ClusterSpec::default() };

@@ -8,6 +8,7 @@ pub mod backup;
 pub mod ca;
 mod change;
 mod connectivity;
+mod encryption;
 pub mod init;
 pub mod join;
 pub mod join_token;

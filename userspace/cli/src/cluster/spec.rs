@@ -4,7 +4,8 @@
 
 use std::time::Duration;
 
-use shoal_api::{CaSpec, ClusterSpec, ExternalCa, RaftSpec};
+use shoal_api::Words as _;
+use shoal_api::{CaSpec, ClusterSpec, Encrypt, ExternalCa, RaftSpec};
 
 use super::pem;
 use crate::human::parse_duration;
@@ -19,6 +20,13 @@ pub struct SpecFlags {
     /// traffic; 0 disables it [default: 0].
     #[arg(long, value_name = "PORT")]
     health_port: Option<u16>,
+    /// Traffic between nodes to encrypt with WireGuard: all, or none except on networks with the
+    /// option `encrypted` [default of a new cluster: none].
+    #[arg(long, value_name = "all|none", value_parser = encrypt)]
+    pub encrypt: Option<Encrypt>,
+    /// UDP port of WireGuard on every node; a key rotation also uses the next port [default: 2377].
+    #[arg(long, value_name = "PORT")]
+    pub wireguard_port: Option<u16>,
     /// Agent heartbeat interval. After three missed heartbeats a node is down, or unknown if its
     /// host still responds to other nodes [default: 1s].
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
@@ -66,6 +74,9 @@ impl SpecFlags {
             spec.health_port = port.into();
             set(true);
         }
+        spec.encrypt = self.encrypt.map(i32::from).or(spec.encrypt);
+        spec.wireguard_port = self.wireguard_port.map(u32::from).or(spec.wireguard_port);
+        set(self.encrypt.is_some() || self.wireguard_port.is_some());
         if let Some(period) = self.dispatcher_heartbeat {
             spec.dispatcher_heartbeat_ns = Some(nanos(period));
             set(true);
@@ -89,6 +100,10 @@ impl SpecFlags {
         set(self.ca.merge(spec));
         given
     }
+}
+
+fn encrypt(word: &str) -> Result<Encrypt, String> {
+    Encrypt::from_word(word).ok_or_else(|| "use all or none".to_owned())
 }
 
 impl CaFlags {

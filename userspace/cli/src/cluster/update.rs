@@ -4,7 +4,7 @@ use ipnetwork::IpNetwork;
 use shoal_api::deny_list;
 
 use super::spec::SpecFlags;
-use super::{change, key, unlock_key};
+use super::{change, encryption, key, unlock_key};
 use crate::client::Client;
 use crate::{Usage, deny, say};
 
@@ -21,6 +21,12 @@ pub struct Args {
     /// Remove an entry of the cluster's deny list. Repeatable.
     #[arg(long, value_name = "NETWORK", value_parser = deny_list::network)]
     deny_from_rm: Vec<IpNetwork>,
+    /// Replace every node's WireGuard key.
+    #[arg(long)]
+    rotate_node_keys: bool,
+    /// Exit immediately instead of waiting for --encrypt or --rotate-node-keys to finish.
+    #[arg(short, long)]
+    detach: bool,
     #[command(flatten)]
     spec: SpecFlags,
 }
@@ -30,7 +36,9 @@ pub struct Args {
 /// # Errors
 /// No flag at all, or what the daemon answered.
 pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
-    let any = args.autolock.is_some() || args.spec.merge(&mut shoal_api::ClusterSpec::default());
+    let any = args.autolock.is_some()
+        || args.rotate_node_keys
+        || args.spec.merge(&mut shoal_api::ClusterSpec::default());
     let [add, remove] =
         [&args.deny_from, &args.deny_from_rm].map(|it| it.iter().copied().collect());
     if !(args.deny_from.is_empty() && args.deny_from_rm.is_empty()) {
@@ -45,6 +53,7 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
         return Err(Usage(text.to_owned()).into());
     }
     let before = change::update(client, |_, request| {
+        request.rotate_node_keys = args.rotate_node_keys;
         let spec = change::spec(request);
         args.spec.merge(spec);
         spec.autolock = args.autolock.unwrap_or(spec.autolock);
@@ -55,6 +64,12 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     let was_on = before.spec.is_some_and(|spec| spec.autolock);
     if args.autolock == Some(true) && !was_on {
         say(&key::unlock_text(&unlock_key::fetch(client).await?));
+    }
+    if args.spec.encrypt.is_some() || args.rotate_node_keys {
+        encryption::confirm(client, args.spec.encrypt, args.rotate_node_keys).await?;
+        if !args.detach {
+            encryption::wait(client, args.rotate_node_keys).await?;
+        }
     }
     Ok(())
 }

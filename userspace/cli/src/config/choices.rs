@@ -36,6 +36,17 @@ pub enum Replies {
     Auto,
 }
 
+/// Which implementation of WireGuard encrypts traffic between nodes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub enum Wireguard {
+    /// The kernel's module.
+    #[default]
+    Kernel,
+    /// wireguard-go, which must be installed. Slower; for kernels without the module.
+    Userspace,
+}
+
 /// When a task's image is asked for at its registry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]

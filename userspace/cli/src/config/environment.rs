@@ -9,7 +9,9 @@ use clap::ValueEnum;
 use super::duration::Span;
 use super::flows::Flows;
 use super::size::Size;
-use super::{Advertise, ConfigError, ImagePull, IpOrInterface, LogFormat, Replies, Runtime, Xdp};
+use super::{
+    Advertise, ConfigError, ImagePull, IpOrInterface, LogFormat, Replies, Runtime, Wireguard, Xdp,
+};
 
 /// The `SHOAL_*` variables, by a function so that tests can have their own.
 pub struct Environment<'a>(pub &'a dyn Fn(&str) -> Option<OsString>);
@@ -43,6 +45,8 @@ from_text! {
         .map_err(|_| "expected auto, boot, native, generic or off".to_owned());
     Replies => |text| <Replies as ValueEnum>::from_str(text, false)
         .map_err(|_| "expected tunnel, dsr or auto".to_owned());
+    Wireguard => |text| <Wireguard as ValueEnum>::from_str(text, false)
+        .map_err(|_| "expected kernel or userspace".to_owned());
     ImagePull => |text| <ImagePull as ValueEnum>::from_str(text, false)
         .map_err(|_| "expected always or missing".to_owned());
     Flows => str::parse;

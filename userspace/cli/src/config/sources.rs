@@ -7,7 +7,7 @@ use clap::Args;
 use serde::Deserialize;
 
 use super::address::{Advertise, IpOrInterface};
-use super::choices::{ImagePull, LogFormat, Replies, Runtime, Xdp};
+use super::choices::{ImagePull, LogFormat, Replies, Runtime, Wireguard, Xdp};
 use super::duration::Span;
 use super::environment::Environment;
 use super::error::ConfigError;
@@ -147,6 +147,11 @@ settings! {{
     /// Return path for responses from this node's tasks to clients that connected to another node,
     /// the ingress node.
     replies: Replies, "SHOAL_REPLIES", "MODE", "tunnel";
+    /// WireGuard implementation, used if the cluster or a network is encrypted.
+    wireguard: Wireguard, "SHOAL_WIREGUARD", "IMPLEMENTATION", "kernel";
+    /// Address and UDP port at which other nodes reach this node's WireGuard, such as a forwarded
+    /// port of a NAT gateway. A key rotation also uses the next port.
+    wireguard_endpoint: SocketAddr, "SHOAL_WIREGUARD_ENDPOINT", "IP:PORT", "the data path address";
     /// Image pull policy: when the registry is queried for a task's image.
     image_pull: ImagePull, "SHOAL_IMAGE_PULL", "WHEN", "always";
     /// Maximum unpacked size of one image.

@@ -169,6 +169,7 @@ fn the_file_of_the_package_names_every_setting_with_its_default() {
         metrics_token_file: said.metrics_token_file.clone(),
         metrics_tls: said.metrics_tls.clone(),
         flows_max: said.flows_max,
+        wireguard_endpoint: said.wireguard_endpoint,
         ..default
     };
     assert_eq!(said, examples);
@@ -187,6 +188,7 @@ fn the_defaults_that_help_and_reference_tell_hold() {
         "api_group",
         "uplink",
         "publish_on",
+        "wireguard_endpoint",
     ];
     let told = |variable: &str| {
         let setting = SETTINGS.iter().find(|setting| setting.variable == variable)?;

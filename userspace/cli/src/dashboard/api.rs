@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use shoal_api::{
-    LogMessage, LogOptions, LogSelector, LogStream, OverviewRequest, Page, SortKey,
+    InfoRequest, LogMessage, LogOptions, LogSelector, LogStream, OverviewRequest, Page, SortKey,
     SubscribeLogsRequest, Words as _, escape,
 };
 use tokio::sync::{Mutex, watch};
@@ -92,7 +92,16 @@ impl Api {
         findings.sort_by_cached_key(|it| (it["State"] == "ok", it["Node"].to_string()));
         let all = findings.len();
         findings.truncate(ROWS_MAX as usize);
-        Ok(kept.insert((Instant::now(), json!({ "Count": all, "Findings": findings }))).1.clone())
+        let info = self.client.local().await?.info(InfoRequest {}).await?.into_inner();
+        let encryption = info.wireguard.map(|mut wireguard| {
+            wireguard
+                .peers
+                .sort_by_cached_key(|it| (it.state().problem().is_none(), it.name.clone()));
+            wireguard.peers.truncate(ROWS_MAX as usize);
+            crate::info::wireguard::document(&wireguard)
+        });
+        let document = json!({ "Count": all, "Findings": findings, "Encryption": encryption });
+        Ok(kept.insert((Instant::now(), document)).1.clone())
     }
 
     /// The last lines of the tasks in `tasks=ID,ID`.

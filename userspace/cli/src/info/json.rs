@@ -116,6 +116,9 @@ fn swarm(view: &View) -> Value {
     if !info.unreachable_nodes.is_empty() {
         swarm["UnreachableNodes"] = info.unreachable_nodes.clone().into();
     }
+    if let Some(wireguard) = &info.wireguard {
+        swarm["Encryption"] = super::wireguard::document(wireguard);
+    }
     if info.health_port != 0 {
         let (port, why) = (info.health_port, &info.unhealthy);
         swarm["Health"] = json!({ "Port": port, "Healthy": why.is_empty(), "Reason": why });

@@ -63,6 +63,9 @@ fn write(out: &mut String, view: &View) -> std::fmt::Result {
             (port, why) => writeln!(out, " Health Port: {port}, unhealthy: {why}")?,
         }
     }
+    if let Some(wireguard) = &info.wireguard {
+        super::wireguard::write(out, wireguard)?;
+    }
     if !info.dataplane.is_empty() {
         writeln!(out, "Data plane:")?;
         for choice in &info.dataplane {

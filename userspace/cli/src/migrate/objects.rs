@@ -72,8 +72,7 @@ fn owner<'s>(swarm: &Swarm, object: &'s Value, uses: impl Fn(&Value) -> bool) ->
     (!own.is_empty() && users.peek().is_some() && users.all(|it| it == own)).then_some(own)
 }
 
-/// A driver or an option that Shoal lacks is kept, so that the network is refused. Without
-/// `encrypted`, for example, it would work and protect nothing.
+/// A driver that Shoal lacks is kept, so that the network is refused.
 fn network(mut it: Fields<'_>) -> Value {
     it.state(&["Id", "Created", "Scope", "Containers", "Peers", "Services", "Status"]);
     it.skip("Ingress", false);

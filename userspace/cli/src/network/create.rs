@@ -33,8 +33,9 @@ pub struct Create {
         value_name = "true|false", default_value = "false", hide_default_value = true,
         value_parser = parse::truth, action = clap::ArgAction::Set)]
     ipv6: bool,
-    /// Set a driver option. com.docker.network.driver.mtu=1400 sets the MTU of the path between
-    /// nodes; the tasks' MTU is 50 bytes less.
+    /// Set a driver option. `encrypted` sends the network's traffic through WireGuard.
+    /// com.docker.network.driver.mtu=1400 sets the MTU of the path between nodes; the tasks' MTU is
+    /// 50 bytes less, or 110 with encryption.
     #[arg(short, long, value_name = "KEY=VALUE", value_parser = parse::option)]
     opt: Vec<(String, String)>,
     /// Block egress for tasks that are attached only to internal networks.

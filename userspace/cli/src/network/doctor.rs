@@ -4,6 +4,8 @@
 //! with its plan twice a minute. So one question to any manager tells of the whole cluster, also of
 //! nodes that cannot be asked any more.
 
+mod encryption;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -11,8 +13,8 @@ use anyhow::bail;
 use ipnetwork::Ipv4Network;
 use serde_json::{Value, json};
 use shoal_api::{
-    KernelReport, ListNodesResponse, Network, Node, NodeProgress, NodeState, Obstacle, Task,
-    TaskState,
+    Encryption, KernelReport, ListNodesResponse, Network, Node, NodeProgress, NodeState, Obstacle,
+    Task, TaskState,
 };
 use tokio::time::{Instant, sleep};
 
@@ -111,7 +113,8 @@ async fn settled(client: &Client) -> anyhow::Result<(Vec<Node>, Vec<Vec<Finding>
         let nodes = listed.nodes.clone();
         let mut progress = client.kernels().await?;
         hold_to_first(&mut goals, &mut progress);
-        let mut findings = examine(&nodes, &progress);
+        let now = client.cluster().await?.encryption.unwrap_or_default();
+        let mut findings = examine(&nodes, &progress, &now);
         examine_managers(&listed, &mut findings);
         examine_tasks(&nodes, &client.tasks().await?, &mut findings);
         examine_subnets(&nodes, &client.networks().await?, &mut findings);
@@ -140,13 +143,15 @@ fn may_pass(findings: &[Vec<Finding>]) -> bool {
 }
 
 /// What there is to say of each node.
-fn examine(nodes: &[Node], progress: &[NodeProgress]) -> Vec<Vec<Finding>> {
+fn examine(nodes: &[Node], progress: &[NodeProgress], now: &Encryption) -> Vec<Vec<Finding>> {
     let progress: BTreeMap<&str, &NodeProgress> =
         progress.iter().map(|it| (it.node_id.as_str(), it)).collect();
     let usual = usual_mtu(progress.values().filter_map(|it| mtu(it.kernel.as_ref()?)));
+    let usual = (!encryption::spans_the_internet(nodes, now)).then_some(usual);
     let of = |node: &Node| examine_node(node, progress.get(node.id.as_str()).copied(), usual);
     let mut all: Vec<_> = nodes.iter().map(of).collect();
     examine_paths(nodes, &progress, &mut all);
+    encryption::examine(nodes, &progress, now, &mut all);
     for (node, findings) in nodes.iter().zip(&mut all).filter(|(_, it)| it.is_empty()) {
         let kernel = progress.get(node.id.as_str()).and_then(|it| it.kernel.as_ref());
         let of = |key| kernel.and_then(|kernel| value(kernel, key));
@@ -154,6 +159,7 @@ fn examine(nodes: &[Node], progress: &[NodeProgress]) -> Vec<Vec<Finding>> {
             of("uplink").map(|names| format!("; serves on {}", names.replace(',', ", "))),
             of("not_served").map(|why| format!("; not on {why}")),
             of("without_xdp").map(|why| format!("; uses TC, not XDP ({why})")),
+            encryption::note(node, now),
         ];
         let note: String = notes.into_iter().flatten().collect();
         findings.push((State::Ok, format!("holds what the managers say{note}")));
@@ -279,7 +285,7 @@ fn examine_paths(
     }
 }
 
-fn examine_node(node: &Node, progress: Option<&NodeProgress>, usual: u32) -> Vec<Finding> {
+fn examine_node(node: &Node, progress: Option<&NodeProgress>, usual: Option<u32>) -> Vec<Finding> {
     let state = node.state();
     if state != NodeState::Ready {
         let message = node.status.as_ref().map_or("", |status| &status.message);
@@ -314,7 +320,7 @@ fn examine_node(node: &Node, progress: Option<&NodeProgress>, usual: u32) -> Vec
     if value(kernel, "tc").is_some_and(|hook| hook.starts_with("not ")) {
         findings.push((State::Late, "its programs are not attached".to_owned()));
     }
-    if let Some(mtu) = mtu(kernel).filter(|mtu| *mtu != usual) {
+    if let Some((mtu, usual)) = mtu(kernel).zip(usual).filter(|(mtu, usual)| mtu != usual) {
         let finding = format!(
             "its uplink carries packets of {mtu} bytes, those of most nodes {usual}: large ones \
              are lost between them"
@@ -370,7 +376,13 @@ mod tests {
         let dataplane = vec!["tc=tcx".to_owned(), format!("mtu={mtu}")];
         let kernel = KernelReport { dataplane, answers_probes: true, ..KernelReport::default() };
         let kernel = Some(kernel);
-        NodeProgress { node_id: id.into(), held_index: 7, wanted_index: 7, kernel }
+        NodeProgress {
+            node_id: id.into(),
+            held_index: 7,
+            wanted_index: 7,
+            kernel,
+            ..<_>::default()
+        }
     }
 
     /// The states and words of `n1`, beside two nodes that are well.
@@ -378,7 +390,7 @@ mod tests {
         let mut nodes = ["n1", "n2", "n3"].map(|id| node(id, NodeState::Ready));
         let mut all = ["n1", "n2", "n3"].map(|id| progress(id, 1500));
         edit(&mut nodes[0], &mut all[0]);
-        let findings = examine(&nodes, &all);
+        let findings = examine(&nodes, &all, &Encryption::default());
         for well in &findings[1..] {
             assert_eq!(*well, [(State::Ok, "holds what the managers say".to_owned())]);
         }
@@ -448,7 +460,8 @@ mod tests {
     #[test]
     fn a_task_that_does_not_listen_is_a_finding_of_its_node() {
         let nodes = ["n1", "n2"].map(|id| node(id, NodeState::Ready));
-        let mut findings = examine(&nodes, &["n1", "n2"].map(|id| progress(id, 1500)));
+        let mut findings =
+            examine(&nodes, &["n1", "n2"].map(|id| progress(id, 1500)), &Encryption::default());
         let status = TaskStatus {
             state: TaskState::Running.into(),
             err: "nothing listens on port 80".into(),
@@ -473,7 +486,8 @@ mod tests {
         for (node, subnet) in nodes.iter_mut().zip(["10.0.0.0/16", "10.1.0.0/24"]) {
             node.description.as_mut().unwrap().subnets = vec![subnet.into()];
         }
-        let mut findings = examine(&nodes, &["n1", "n2"].map(|id| progress(id, 1500)));
+        let mut findings =
+            examine(&nodes, &["n1", "n2"].map(|id| progress(id, 1500)), &Encryption::default());
         let network = Network { subnet: "10.0.1.0/24".into(), ..Network::default() };
         examine_subnets(&nodes, &[network, Network::default()], &mut findings);
         let [told] = &findings[0][..] else { panic!("{findings:?}") };
@@ -532,11 +546,22 @@ mod tests {
         let mut all = ["n1", "n2"].map(|id| progress(id, 1500));
         all[0].kernel.as_mut().unwrap().silent_nodes = vec!["n2".into()];
         all[1].kernel.as_mut().unwrap().answers_probes = false;
-        assert_eq!(examine(&nodes, &all)[0][0].0, State::Ok, "of an older release");
+        assert_eq!(
+            examine(&nodes, &all, &Encryption::default())[0][0].0,
+            State::Ok,
+            "of an older release"
+        );
         all[1].kernel.as_mut().unwrap().answers_probes = true;
-        assert_eq!(examine(&nodes, &all)[0][0].0, State::Closed(4789, "udp"));
+        assert_eq!(
+            examine(&nodes, &all, &Encryption::default())[0][0].0,
+            State::Closed(4789, "udp")
+        );
         nodes[1] = node("n2", NodeState::Down);
-        assert_eq!(examine(&nodes, &all)[0][0].0, State::Ok, "that it is down is said of it");
+        assert_eq!(
+            examine(&nodes, &all, &Encryption::default())[0][0].0,
+            State::Ok,
+            "that it is down is said of it"
+        );
     }
 
     #[test]
@@ -545,7 +570,10 @@ mod tests {
         let mut look = |held_index, wanted_index| {
             let mut all = [NodeProgress { held_index, wanted_index, ..progress("n1", 1500) }];
             hold_to_first(&mut goals, &mut all);
-            examine(&[node("n1", NodeState::Ready)], &all).remove(0).remove(0).0
+            examine(&[node("n1", NodeState::Ready)], &all, &Encryption::default())
+                .remove(0)
+                .remove(0)
+                .0
         };
         assert_eq!([look(5, 7), look(6, 9), look(7, 12)], [State::Late, State::Late, State::Ok]);
         assert_eq!(look(6, 6), State::Ok, "the first one did not concern it");

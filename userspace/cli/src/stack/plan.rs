@@ -96,6 +96,12 @@ impl Plan {
                     "network {called} is there and not of this stack: let it be `external`, or give \
                      this one another name"
                 ))),
+                Some(spec) if network.spec.is_encrypted() && !spec.is_encrypted() => {
+                    bail!(network.at.error(format!(
+                        "network {called} exists and is not encrypted, and networks do not change: \
+                         remove the stack first, or give this network another name"
+                    )))
+                }
                 Some(spec) if *spec != network.spec => plan.stays.push(format!(
                     "network {called} keeps its settings: networks do not change, so remove the stack \
                      before, or give this one another name"

@@ -1,11 +1,9 @@
 //! Packet sockets for ARP and NDP, on all interfaces. The host's firewall does not see them.
 
-#![allow(unsafe_code, reason = "no crate builds a sockaddr_ll safely")]
-
 use std::io;
 use std::os::fd::AsRawFd as _;
 
-use nix::sys::socket::{LinkAddr, MsgFlags, SockaddrLike as _, recvfrom, sendto};
+use nix::sys::socket::{LinkAddr, MsgFlags, recvfrom, sendto};
 use shoal_datapath::abi::Mac;
 use shoal_routing::floating::frames::{self, ADVERTISEMENT, Claim, ETHERTYPE_IPV6, Frame, ICMPV6};
 use socket2::{Domain, SockFilter, Socket, Type};
@@ -73,19 +71,7 @@ impl LinkSocket {
 
     /// * `interface` - its index.
     pub(super) fn send(&self, interface: u32, frame: &Frame) -> io::Result<()> {
-        let [a, b, c, d, e, f] = frame.to;
-        let raw = libc::sockaddr_ll {
-            sll_family: u16::try_from(libc::AF_PACKET).expect("a small constant"),
-            sll_protocol: frame.ethertype.to_be(),
-            sll_ifindex: interface.cast_signed(),
-            sll_hatype: 0,
-            sll_pkttype: 0,
-            sll_halen: 6,
-            sll_addr: [a, b, c, d, e, f, 0, 0],
-        };
-        // SAFETY: it points to a whole `sockaddr_ll`, which is copied.
-        let to = unsafe { LinkAddr::from_raw((&raw const raw).cast(), None) };
-        let to = to.ok_or(io::ErrorKind::InvalidInput)?;
+        let to = crate::sys::link_address(interface, frame.ethertype, frame.to)?;
         sendto(self.socket.as_raw_fd(), &frame.payload, &to, MsgFlags::empty())?;
         Ok(())
     }

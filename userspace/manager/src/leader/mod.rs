@@ -53,6 +53,8 @@ mod supervisor;
 /// Commands that one step takes in, so that their changes share a batch. A report counts as many
 /// as it has tasks, a write as one for every KiB: the batch must fit in a message.
 const TAKEN: usize = 400;
+/// Bytes of a node's report on encryption: two keys, and four lists of all nodes.
+const ENCRYPTION_BYTES: usize = 40 << 10;
 /// Messages that may wait for one agent. One that is further behind gets a full set anew.
 pub const SESSION_QUEUE: usize = 1024;
 /// Between two tries to propose while the leader's lease is in doubt.
@@ -233,6 +235,13 @@ impl<P: Platform> Leader<P> {
                     if restarts {
                         let (session_id, caller) = (session_id.clone(), caller.clone());
                         self.inputs.push(Input::Restarts { session_id, caller });
+                    }
+                    let encryption = kernel.as_ref().and_then(|kernel| kernel.encryption.as_ref());
+                    if let Some(report) =
+                        encryption.filter(|it| it.encoded_len() <= ENCRYPTION_BYTES)
+                    {
+                        let (caller, report) = (caller.clone(), report.clone());
+                        self.inputs.push(Input::Encryption { caller, report });
                     }
                     kernel.into_iter().for_each(|kernel| self.kernels.heard(&caller, kernel));
                     let beat = Input::Heartbeat { session_id, caller, held_index, issuer_digest };

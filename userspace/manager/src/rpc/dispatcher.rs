@@ -15,6 +15,7 @@ use shoal_api::{
     NodeSample, ReportUsageResponse, SessionMessage, SessionRequest, UpdateTaskStatusRequest,
     UpdateTaskStatusResponse, Write,
 };
+use shoal_transport::Peer;
 use tokio::sync::{mpsc, oneshot};
 use tonic::{Request, Response, Status};
 
@@ -48,7 +49,9 @@ impl Dispatcher for DispatcherRpc {
         request: Request<SessionRequest>,
     ) -> Result<Response<Self::SessionStream>, Status> {
         let Caller { node_id: caller, .. } = caller::member(&self.0, &request)?;
-        let request = request.into_inner();
+        let source = request.extensions().get::<Peer>().map(|peer| peer.addr.ip().to_canonical());
+        let source_addr = source.map(|source| source.to_string()).unwrap_or_default();
+        let request = SessionRequest { source_addr, ..request.into_inner() };
         if request.node_id != caller {
             return Err(status::another_node(&caller, &request.node_id));
         }

@@ -9,7 +9,8 @@ use nix::sched::{CloneFlags, unshare};
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteType};
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 use shoal_api::NodeDescription;
-use shoal_cli::config::Config;
+use shoal_cli::config::{Config, Wireguard};
+use shoal_dataplane::WireguardDriver;
 
 use super::netlink;
 
@@ -31,6 +32,8 @@ pub fn description(config: &Config) -> NodeDescription {
         generic: config.offers.generic.clone(),
         no_ipv6: !gives_ipv6(),
         runtime: String::new(),
+        wireguard: available_wireguard(config).to_owned(),
+        wireguard_endpoint: config.wireguard_endpoint.map(|it| it.to_string()).unwrap_or_default(),
         feature_level: shoal_api::features::LEVEL,
         metrics_addr: config.metrics_addr.map(|addr| addr.to_string()).unwrap_or_default(),
         subnets: subnets(&routes().unwrap_or_else(|error| {
@@ -38,6 +41,20 @@ pub fn description(config: &Config) -> NodeDescription {
             BTreeSet::new()
         })),
     }
+}
+
+/// The implementation of WireGuard that the settings name.
+pub fn wireguard(config: &Config) -> WireguardDriver {
+    match config.wireguard {
+        Wireguard::Kernel => WireguardDriver::Kernel,
+        Wireguard::Userspace => WireguardDriver::Userspace(config.state_dir.join("wireguard")),
+    }
+}
+
+/// Its name, or nothing if this host lacks it.
+pub fn available_wireguard(config: &Config) -> &'static str {
+    let driver = wireguard(config);
+    if driver.is_available() { driver.word() } else { "" }
 }
 
 /// Whether the kernel gives IPv6 to a new network namespace, such as every task has.

@@ -336,6 +336,7 @@ impl Service for Local {
         if let Some(kernel) = kernel {
             // Before the ways: whoever sees an index sees the nodes that it brought.
             info.held_index = kernel.held_index();
+            info.wireguard = kernel.wireguard();
             let health = kernel.health();
             info.health_port = health.port.unwrap_or_default().into();
             info.unhealthy = health.unhealthy.map(|why| why.to_string()).unwrap_or_default();

@@ -10,7 +10,7 @@ use shoal_agent::meter::{ConnectionEvent, HANDSHAKE_BOUNDS};
 use shoal_agent::{Figures, ServiceFigures, Total};
 use shoal_api::control_client::ControlClient;
 use shoal_api::control_server::ControlServer;
-use shoal_api::{ScrapeTarget, SummaryRequest, SummaryResponse, UpdateState};
+use shoal_api::{ScrapeTarget, SummaryRequest, SummaryResponse, UpdateState, WireguardInfo};
 use shoal_metrics::{self as family, Scrape};
 use tokio::sync::Mutex;
 use tonic::Status;
@@ -78,6 +78,7 @@ fn add_node(scrape: &mut Scrape, view: &MembershipView) {
     scrape.add(family::CONNECTED, &[], is_connected);
     if let Some(kernel) = &view.kernel {
         scrape.add(family::HEALTHY, &[], kernel.health().unhealthy.is_none());
+        add_wireguard(scrape, &kernel.wireguard().unwrap_or_default());
     }
     if let Some(peers) = &view.peers {
         scrape.add(family::SUSPECTED, &[], peers.unreachable().len() as u64);
@@ -87,6 +88,18 @@ fn add_node(scrape: &mut Scrape, view: &MembershipView) {
         let lifetime = certificate.not_after.since(certificate.not_before);
         scrape.add(family::CERTIFICATE, &[], certificate.not_after.nanos() / 1_000_000_000);
         scrape.add(family::CERTIFICATE_LIFETIME, &[], lifetime.as_secs());
+    }
+}
+
+fn add_wireguard(scrape: &mut Scrape, wireguard: &WireguardInfo) {
+    scrape.add(family::ENCRYPTION, &[wireguard.phase().word()], true);
+    for peer in &wireguard.peers {
+        scrape.add(family::WIREGUARD_PEER, &[&peer.name, peer.state().word()], true);
+        scrape.add(
+            family::WIREGUARD_HANDSHAKE,
+            &[&peer.name],
+            peer.last_handshake_ns / 1_000_000_000,
+        );
     }
 }
 

@@ -169,8 +169,8 @@ fn objects_beside_services_are_checked() {
         "b.yml:2: network n: ipam configuration: invalid subnet x",
     );
     with(
-        "networks:\n  n: {driver_opts: {encrypted: ''}}\n",
-        "b.yml:2: network n: network option encrypted is not supported",
+        "networks:\n  n: {driver_opts: {com.docker.network.driver.mtu: big}}\n",
+        "b.yml:2: network n: invalid value of com.docker.network.driver.mtu",
     );
     with(
         "secrets:\n  s: {}\n",

@@ -151,6 +151,16 @@ export function findings(all) {
     all.Count > all.Findings.length && empty(code('shoal network doctor'), ` lists all ${show.whole(all.Count)}.`)];
 }
 
+export function peers({ Phase, Error: error, Peers }) {
+  const scope = { off: 'Only encrypted networks are encrypted.', enforce: 'All traffic between nodes is encrypted.' };
+  const handshake = (it) => (it.LastHandshake ? `last handshake ${show.clock(it.LastHandshake)}` : 'no handshake');
+  const row = (it) =>
+    h('li', badge(it.State, it.Problem ? 'bad' : it.State === 'connected' ? 'good' : 'warn'),
+      h('span.what', h('a.name', { href: link({ node: it.NodeID }) }, it.Name),
+        h('span.note', [it.Endpoint, handshake(it), it.Problem].filter(Boolean).join(' · '))));
+  return [empty(error || (scope[Phase] ?? `Encryption is in phase ${Phase}.`)), h('ul.rows', Peers.map(row))];
+}
+
 export function logs(all, tasks) {
   if (!all) return empty('Reading the logs…');
   if (all.Message) return empty(all.Message);

@@ -168,7 +168,8 @@ const health = {
   extra: () => 'findings',
   draw: (_, data, findings) => h('div.pair',
     panel('Findings', code('shoal network doctor'), part.findings(findings)),
-    panel('Dropped packets', null, part.drops(data.Drops))),
+    panel('Dropped packets', null, part.drops(data.Drops)),
+    findings?.Encryption && panel('WireGuard peers of this node', code('shoal info'), part.peers(findings.Encryption))),
 };
 
 export const TABS = new Map([['overview', overview], ['events', events], ['health', health]]);

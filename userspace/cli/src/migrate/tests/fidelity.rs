@@ -122,10 +122,9 @@ fn a_network_is_not_created_without_its_encryption_or_its_driver() {
     assert_eq!(moved.calls()[0][2], "--driver=macvlan");
     assert!(fs::read_to_string(moved.out().join("shop.yml")).unwrap().contains("encrypted"));
     let notes = moved.notes();
-    for word in ["macvlan", "encrypted"] {
-        let is_refusal = |it: &String| it.contains(word) && it.contains("before you run");
-        assert!(notes.iter().any(is_refusal), "{notes:?}");
-    }
+    let is_refusal = |it: &String| it.contains("macvlan") && it.contains("before you run");
+    assert!(notes.iter().any(is_refusal), "{notes:?}");
+    assert!(!notes.iter().any(|it| it.contains("encrypted")), "{notes:?}");
 }
 
 #[test]

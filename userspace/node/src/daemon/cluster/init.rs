@@ -79,6 +79,12 @@ impl Cluster {
         };
         // Before anything is touched: what can be wrong with the request.
         let spec = request.spec.unwrap_or_default();
+        anyhow::ensure!(
+            !spec.encrypts_all() || self.description().has_wireguard(),
+            "--encrypt all needs WireGuard, which this node lacks: use a kernel that has it, or \
+             install wireguard-go and set wireguard = \"userspace\" in shoal.toml, then restart the \
+             daemon"
+        );
         let root = request.root.filter(|root| !root.cert_pem.is_empty());
         let new = NewCluster {
             node: self.join_request(&record),

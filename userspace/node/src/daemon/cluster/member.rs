@@ -61,6 +61,7 @@ impl Cluster {
             flows_max: config.flows_max,
             dsr_uplinks: config.dsr_uplinks.clone(),
             data_path_allow: config.data_path_allow.clone(),
+            wireguard: host::wireguard(config),
             publish_on: config.publish_on.clone(),
             ..Options::new(
                 &config.pin_dir,
