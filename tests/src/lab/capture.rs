@@ -30,7 +30,9 @@ impl Lab {
         let mut command = Command::new("tcpdump");
         // Every packet passes the bridge once; it is taken and written (-U) at once, so that none
         // is missing at the end. -Z keeps root's file access.
-        command.args(["-i", "br0", "-p", "--immediate-mode", "-U", "-s", "0"]);
+        command.args(["-i", "br0", "-p", "--immediate-mode", "-U", "-s", "66000"]);
+        // Each packet takes that many bytes of the buffer, and a busy machine empties it late.
+        command.args(["-B", "262144"]);
         command.args(["-Z", "root", "-w"]).arg(&file);
         command.args(filter.split(' ')).stdin(Stdio::null()).stdout(Stdio::null()).stderr(stderr);
         // The bridge hands packets to listeners only while it may hear those for others.
@@ -49,12 +51,25 @@ impl Lab {
 }
 
 impl Capture {
+    /// Waits until the file has a packet, and with it all that came before.
+    ///
+    /// # Errors
+    /// It does not come.
+    pub fn wait_for(&self, mut is_there: impl FnMut(&[u8]) -> bool) -> Result<()> {
+        wait_for("a packet in the capture", Duration::from_secs(20), || {
+            ensure!(is_there(&fs::read(&self.file)?), "it is not there");
+            Ok(())
+        })
+    }
+
     /// Ends it and gives the captured bytes, with the file's own headers.
     ///
     /// # Errors
-    /// The file cannot be read.
+    /// The file cannot be read, or lacks packets.
     pub fn finish(mut self) -> Result<Vec<u8>> {
         self.end();
+        let said = fs::read_to_string(self.file.with_extension("log"))?;
+        ensure!(said.contains("\n0 packets dropped by kernel"), "tcpdump says: {said}");
         fs::read(&self.file).with_context(|| format!("cannot read {}", self.file.display()))
     }
 

@@ -78,6 +78,9 @@ fn captured(cluster: &Cluster, act: impl FnOnce()) -> String {
     let capture =
         cluster.must(cluster.lab.capture(&format!("not host {ipv4} and not host {ipv6}")));
     act();
+    let last = || UdpSocket::bind("0.0.0.0:0")?.send_to(b"<end>", (cluster.lab.addr("n2"), CLOSED));
+    cluster.must(cluster.lab.inside("n3", last)).unwrap();
+    cluster.must(capture.wait_for(|pcap| String::from_utf8_lossy(pcap).contains("<end>")));
     String::from_utf8_lossy(&cluster.must(capture.finish())).into_owned()
 }
 
@@ -139,7 +142,7 @@ fn no_payload_is_seen_between_nodes_also_without_the_device_or_a_route() {
         markers.chain(["[previous-owner]", "\"task\":"].map(String::from)).collect();
     let seen = |wire: &str| markers.iter().filter(|it| wire.contains(*it)).collect::<Vec<_>>();
 
-    assert_eq!(seen(&captured(&cluster, || works(8081))).len(), markers.len(), "in the clear");
+    assert_eq!(seen(&captured(&cluster, || works(8081))), Vec::from_iter(&markers), "in the clear");
 
     cluster.shoal(&["update", "--encrypt", "all"]);
     has_mtu(&cluster, &asker, 1_390);
@@ -192,7 +195,7 @@ impl Sink {
 
 /// The UDP payloads in a capture of IPv4 frames.
 fn payloads(pcap: &[u8]) -> Vec<&[u8]> {
-    let (mut rest, mut all) = (&pcap[24..], Vec::new());
+    let (mut rest, mut all) = (pcap.get(24..).unwrap_or_default(), Vec::new());
     while let Some((header, behind)) = rest.split_first_chunk::<16>() {
         let (frame, next) =
             behind.split_at(u32::from_ne_bytes(header[8..12].try_into().unwrap()) as usize);
@@ -238,12 +241,9 @@ fn an_encrypted_network_takes_no_cleartext_and_no_replay_from_anyone() {
     let socket = cluster.must(source.inside(|| socket_to((secret.address, 7_000).into(), TIMEOUT)));
     socket.send(&marked("<secret>", 500)).unwrap();
     assert!(secret.gets());
-    let file = lab.dir().join("capture.pcap");
     // WireGuard pads to 16 bytes.
     let is_it = |payload: &&[u8]| payload.len() == (500 + 28 + 50_usize).next_multiple_of(16) + 32;
-    cluster.wait("the packet in the capture", 10, || {
-        payloads(&std::fs::read(&file)?).into_iter().find(is_it).map(drop).context("not yet")
-    });
+    cluster.must(capture.wait_for(|pcap| payloads(pcap).iter().any(is_it)));
     let pcap = cluster.must(capture.finish());
     assert!(!String::from_utf8_lossy(&pcap).contains("<secret>"));
     let replayed = payloads(&pcap).into_iter().find(is_it).unwrap();
