@@ -35,7 +35,7 @@ type Tool = (&'static str, &'static str);
 const LAB: [Tool; 3] = [("ip", "iproute2"), ("ethtool", "ethtool"), ("setsid", "util-linux")];
 /// What a lab's partitions, latency and NAT router are made with.
 const NFT: Tool = ("nft", "nftables");
-/// And its VPN, which needs no kernel module.
+/// WireGuard without a kernel module: for its VPN, for benchmarks, and for virtual machines.
 const WIREGUARD: [Tool; 2] = [("wireguard-go", "wireguard-go"), ("wg", "wireguard-tools")];
 /// What tests ask and listen with, beside a lab's tools.
 const TEST: [Tool; 17] = [
@@ -230,7 +230,7 @@ pub(crate) fn debian_root() -> Result<()> {
 
 /// What virtual machines need.
 pub fn for_machines() -> Result<()> {
-    packages(&[LAB.as_slice(), &QEMU].concat())?;
+    packages(&[LAB.as_slice(), &QEMU, &WIREGUARD].concat())?;
     emulator::fetch()?;
     debian_root()
 }
@@ -247,7 +247,7 @@ fn apt_source() -> Result<(String, String)> {
 
 /// What benchmarks need.
 pub fn for_bench() -> Result<()> {
-    packages(&[LAB.as_slice(), &BENCH].concat())
+    packages(&[LAB.as_slice(), &BENCH, &WIREGUARD].concat())
 }
 
 /// What `bench failover` compares with.
