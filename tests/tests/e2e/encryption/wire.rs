@@ -8,6 +8,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use shoal_datapath::abi::{Mac, NO_PREVIOUS_OWNERS};
 use shoal_tests::cluster::Cluster;
 use shoal_tests::lab::asker::TIMEOUT;
+use shoal_tests::lab::netns::Netns;
 use shoal_tests::lab::tasks::Task;
 use shoal_tests::lab::{CLIENT, http};
 use shoal_tests::needs_root;
@@ -179,8 +180,9 @@ impl Sink {
         let task = shell(cluster, &format!("{network}-sink"), "n1", &["--network", network]);
         let socket = cluster.must(task.inside(|| Ok(UdpSocket::bind("0.0.0.0:7000")?)));
         socket.set_read_timeout(Some(TIMEOUT)).unwrap();
-        let shown =
-            cluster.must(cluster.lab.run_in(&task, &["ip", "-json", "address", "show", "eth0"]));
+        // This machine's `ip`: that of a container's image may have no JSON.
+        let netns = cluster.must(Netns::open(&task.netns()));
+        let shown = cluster.must(netns.try_sh("ip -json address show eth0"));
         let shown: serde_json::Value = serde_json::from_str(&shown).unwrap();
         let mac = shown[0]["address"].as_str().unwrap().split(':');
         let mac: Vec<u8> = mac.map(|byte| u8::from_str_radix(byte, 16).unwrap()).collect();
