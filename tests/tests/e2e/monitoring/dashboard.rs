@@ -110,6 +110,33 @@ fn the_page_shows_traffic_a_killed_node_and_markup_as_text() {
 }
 
 #[test]
+fn the_page_shows_the_state_of_each_wireguard_peer() {
+    needs_root!();
+    let mut cluster = Cluster::hosts("dw", 3);
+    cluster.lab.set("SHOAL_WIREGUARD", "userspace");
+    let cluster = &cluster;
+    cluster.must(cluster.lab.form_with(1, 2));
+    cluster.shoal(&["update", "--encrypt", "all"]);
+    let ((_dashboard, url), browser) =
+        (serve(cluster), &cluster.must(Browser::start(&cluster.lab)));
+    cluster.must(browser.open(&url));
+    sees(cluster, browser, ".empty", containing("No services yet"));
+    cluster.must(browser.evaluate("location.hash = 'view=health'"));
+    sees(cluster, browser, ".empty", containing("All traffic between nodes is encrypted."));
+    let shows = |peer: &str, parts: &[&str]| {
+        sees(cluster, browser, "[aria-label^=WireGuard] li", |rows| {
+            let row = rows.iter().find(|row| row.contains(peer));
+            row.is_some_and(|row| parts.iter().all(|part| row.to_lowercase().contains(part)))
+        });
+    };
+    shows("n3", &["connected", "10.88.0.3:2377", "last handshake"]);
+    cluster.must(cluster.lab.cut("n3"));
+    shows("n3", &["silent", "udp port is blocked"]);
+    shows("n2", &["connected"]);
+    assert_eq!(cluster.must(browser.errors()), json!([]));
+}
+
+#[test]
 fn the_page_opens_within_two_seconds_with_100_000_tasks() {
     needs_root!();
     let cluster = &Cluster::up("dl", 1);
