@@ -4,6 +4,10 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket as StdSocket};
 use std::os::fd::OwnedFd;
 
+use shoal_routing::classic_bpf::{
+    JUMP_IF_EQUAL, LOAD_INDEXED_HALF_WORD, LOAD_INDEXED_WORD, RETURN, SET_INDEX,
+    SET_INDEX_TO_HEADER_LENGTH,
+};
 use shoal_routing::datagram::{Datagram, IPV4_HEADER, IPV6_HEADER, SHORT, octets};
 use shoal_routing::lower::probe::MAGIC;
 use socket2::{Domain, Protocol, SockFilter, Socket, Type};
@@ -90,20 +94,15 @@ pub(super) fn open(own: SocketAddr) -> io::Result<UdpSocket> {
 
 /// Takes the beginning of what goes to the port and has the magic.
 fn filter(own: SocketAddr) -> [SockFilter; 7] {
-    const LENGTH_OF_IP_HEADER: u16 = 0xb1;
-    const CONSTANT_OFFSET: u16 = 0x01;
-    const HALF_WORD_BEHIND: u16 = 0x48;
-    const WORD_BEHIND: u16 = 0x40;
-    const JUMP_IF_EQUAL: u16 = 0x15;
-    const RETURN: u16 = 0x06;
     /// Behind the UDP header and the eight bytes of VXLAN's.
     const MAGIC_AT: u32 = 16;
     let magic = u32::from_be_bytes([MAGIC[8], MAGIC[9], MAGIC[10], MAGIC[11]]);
+    let skip_header = if own.is_ipv4() { SET_INDEX_TO_HEADER_LENGTH } else { SET_INDEX };
     [
-        SockFilter::new(if own.is_ipv4() { LENGTH_OF_IP_HEADER } else { CONSTANT_OFFSET }, 0, 0, 0),
-        SockFilter::new(HALF_WORD_BEHIND, 0, 0, 2),
+        SockFilter::new(skip_header, 0, 0, 0),
+        SockFilter::new(LOAD_INDEXED_HALF_WORD, 0, 0, 2),
         SockFilter::new(JUMP_IF_EQUAL, 0, 3, own.port().into()),
-        SockFilter::new(WORD_BEHIND, 0, 0, MAGIC_AT),
+        SockFilter::new(LOAD_INDEXED_WORD, 0, 0, MAGIC_AT),
         SockFilter::new(JUMP_IF_EQUAL, 0, 1, magic),
         SockFilter::new(RETURN, 0, 0, READ.into()),
         SockFilter::new(RETURN, 0, 0, 0),

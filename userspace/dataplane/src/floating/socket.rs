@@ -5,6 +5,7 @@ use std::os::fd::AsRawFd as _;
 
 use nix::sys::socket::{LinkAddr, MsgFlags, recvfrom, sendto};
 use shoal_datapath::abi::Mac;
+use shoal_routing::classic_bpf::{JUMP_IF_EQUAL, LOAD_BYTE, RETURN};
 use shoal_routing::floating::frames::{self, ADVERTISEMENT, Claim, ETHERTYPE_IPV6, Frame, ICMPV6};
 use socket2::{Domain, SockFilter, Socket, Type};
 use tokio::io::Interest;
@@ -79,9 +80,6 @@ impl LinkSocket {
 
 /// A filter for IPv6 packets.
 fn only_advertisements() -> [SockFilter; 6] {
-    const LOAD_BYTE: u16 = 0x30;
-    const JUMP_IF_EQUAL: u16 = 0x15;
-    const RETURN: u16 = 0x06;
     [
         SockFilter::new(LOAD_BYTE, 0, 0, 6),
         SockFilter::new(JUMP_IF_EQUAL, 0, 3, ICMPV6.into()),

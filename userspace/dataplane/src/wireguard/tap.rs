@@ -9,6 +9,7 @@ use nix::sys::socket::{MsgFlags, bind, recv, sendto, setsockopt, sockopt};
 use shoal_datapath::abi::{INNER_PORT, wireguard_address, wireguard_node};
 use shoal_datapath::ip::ETHERTYPE_IPV4;
 use shoal_datapath::probe::KIND_REACHABILITY;
+use shoal_routing::classic_bpf::{JUMP_IF_EQUAL, LOAD_BYTE, LOAD_HALF_WORD, RETURN};
 use shoal_routing::datagram::Datagram;
 use socket2::{Domain, SockFilter, Socket, Type};
 use tokio::io::Interest;
@@ -91,10 +92,6 @@ fn message(packet: &[u8]) -> Option<(u16, Datagram<'_>)> {
 
 /// Passes neither VXLAN nor the probes that the kernel handles.
 fn only_messages() -> [SockFilter; 6] {
-    const LOAD_HALF_WORD: u16 = 0x28;
-    const LOAD_BYTE: u16 = 0x30;
-    const JUMP_IF_EQUAL: u16 = 0x15;
-    const RETURN: u16 = 0x06;
     const SOURCE_PORT_AT: u32 = 20;
     const KIND_AT: u32 = 41;
     [
