@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use crate::encryption::OPTION;
 use crate::{MTU_OPTION, NetworkSpec, Node, ServiceSpec, constraint, generic_resource};
 
 /// A setting that does not do what its author probably expects.
@@ -73,13 +74,35 @@ pub fn service_warnings(spec: &ServiceSpec) -> Vec<Warning> {
 /// The warnings about a network's spec.
 #[must_use]
 pub fn network_warnings(spec: &NetworkSpec) -> Vec<Warning> {
-    let idle = spec
-        .options
-        .keys()
-        .filter(|name| ![MTU_OPTION, crate::encryption::OPTION].contains(&name.as_str()));
-    let warning = |name| Warning {
-        keys: &["driver_opts"],
-        text: format!("the network option {name:?} has no effect"),
+    let idle = spec.options.keys().filter(|name| ![MTU_OPTION, OPTION].contains(&name.as_str()));
+    let warning = |name: &String| {
+        let mut text = format!("the network option {name:?} has no effect");
+        // `secure` is Docker's former name for it.
+        let lowercase = name.to_lowercase();
+        if !spec.is_encrypted() && (lowercase.contains("crypt") || lowercase == "secure") {
+            text += &format!(", so the network is not encrypted: the option is {OPTION:?}");
+        }
+        Warning { keys: &["driver_opts"], text }
     };
     idle.map(warning).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_misspelled_option_for_encryption_is_said_to_leave_the_network_in_the_clear() {
+        let warnings = |names: &[&str]| {
+            let options = names.iter().map(|&name| (name.to_owned(), String::new())).collect();
+            let warnings = network_warnings(&NetworkSpec { options, ..NetworkSpec::default() });
+            warnings.into_iter().map(|warning| warning.text).collect::<String>()
+        };
+        for name in ["encrypt", "Encrypted", "encryption", "secure"] {
+            assert!(warnings(&[name]).ends_with("not encrypted: the option is \"encrypted\""));
+            assert!(warnings(&[name, OPTION]).ends_with("has no effect"));
+        }
+        assert!(warnings(&["mtu"]).ends_with("has no effect"));
+        assert_eq!(warnings(&[OPTION]), "");
+    }
 }
