@@ -61,7 +61,8 @@ pub mod v1 {
 pub use cluster::{ADDRESS_POOL, REMOVED_NODE, SUBNET_SIZE, TASK_HISTORY};
 pub use files::FileKind;
 pub use network::{
-    BRIDGE, HOST_GATEWAY, MTU_OPTION, OTHER_FAMILY, Predefined, VNI_MAX, VNI_MIN, ipv4_of, ipv6_of,
+    ADDRESS_IN_USE, BRIDGE, HOST_GATEWAY, MTU_OPTION, OTHER_FAMILY, Predefined, VNI_MAX, VNI_MIN,
+    ipv4_of, ipv6_of,
 };
 pub use network_members::Everybody;
 pub use objects::DATA_PATH_PORT;

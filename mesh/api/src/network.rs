@@ -21,6 +21,8 @@ pub const BRIDGE: &str = "bridge";
 
 /// How managers begin to refuse a node whose data-path address is of the other IP family.
 pub const OTHER_FAMILY: &str = "all nodes need data path addresses of one IP family";
+/// How managers end the refusal of a node whose data-path address another node has.
+pub const ADDRESS_IN_USE: &str = "choose another with --data-path-addr, or stop that node first";
 
 /// First number (VNI) of an overlay network in the data plane, as in Docker.
 pub const VNI_MIN: u32 = 4_096;

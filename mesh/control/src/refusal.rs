@@ -131,8 +131,8 @@ pub enum Refusal {
     },
     /// A data-path address identifies a node, so two nodes cannot have the same.
     #[error(
-        "data path address {addr} belongs to node {name} ({id}), which is up: choose another with \
-         --data-path-addr, or stop that node first"
+        "data path address {addr} belongs to node {name} ({id}), which is up: {}",
+        shoal_api::ADDRESS_IN_USE
     )]
     DataPathTaken {
         addr: String,

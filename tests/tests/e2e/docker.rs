@@ -154,7 +154,10 @@ fn a_container_of_a_user_is_on_the_clusters_networks_each_time_it_starts() {
         }
     }
     let refused = cluster.lab.shoal("n1", &["network", "rm", "back"]).unwrap_err().to_string();
-    assert!(refused.contains("network back is in use"), "{refused}");
+    assert!(
+        refused.contains("network back is in use") && !refused.contains("Waiting"),
+        "{refused}"
+    );
 
     // Its next start finds its network, too, with a daemon that has been restarted.
     cluster.must(cluster.lab.kill("n1"));

@@ -250,6 +250,8 @@ fn nodes_leave_and_are_removed_and_a_removed_one_is_refused_at_once() {
     for host in ["n2", "n3"] {
         cluster.must(lab.join(host, "worker"));
     }
+    // The managers still count its former node as up.
+    cluster.must(lab.shoal("n3", &["leave"]).and_then(|_| lab.join("n3", "worker")));
     cluster.wait("all to be ready again", 30, || {
         let nodes = nodes(&cluster, "n1")?;
         let ready = nodes.iter().filter(|node| node["Status"] == "Ready").count();

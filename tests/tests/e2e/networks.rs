@@ -294,7 +294,5 @@ fn a_network_is_closed_to_others_and_its_names_follow_the_tasks() {
     let found = cluster.must(answering(&cluster, &outside[0], "db", 2));
     assert_eq!(found, names("db", 1));
     cluster.shoal(&["service", "rm", "db", "inside"]);
-    cluster.wait("the network to be free", 20, || {
-        cluster.lab.shoal("n1", &["network", "rm", "back"]).map(drop)
-    });
+    assert_eq!(cluster.shoal(&["network", "rm", "back"]).trim(), "back");
 }

@@ -1,19 +1,18 @@
 //! `shoal network create|ls|inspect|doctor|stats|rm`.
 
 use clap::Subcommand;
-use shoal_api::{Network, RemoveNetworkRequest};
+use shoal_api::Network;
 
 use crate::client::Client;
-use crate::each::each;
 use crate::filter::{Filter, Filters};
 use crate::human::rfc3339;
 use crate::listing::{Listing, Output, short};
-use crate::resolve::resolve;
 use crate::say;
 
 mod create;
 pub mod doctor;
 mod inspect;
+pub(crate) mod rm;
 mod stats;
 
 /// Verbs of `shoal network`.
@@ -85,19 +84,8 @@ pub async fn run(client: &Client, verb: Verb) -> anyhow::Result<()> {
         Verb::Inspect(args) => inspect::run(client, args).await,
         Verb::Doctor(output) => doctor::run(client, &output).await,
         Verb::Stats(args) => stats::run(client, args).await,
-        Verb::Rm { networks } => rm(client, &networks).await,
+        Verb::Rm { networks } => rm::run(client, &networks).await,
     }
-}
-
-async fn rm(client: &Client, words: &[String]) -> anyhow::Result<()> {
-    let networks = client.networks().await?;
-    let control = client.control().await?;
-    each(words, async |word| {
-        let network_id = resolve(word, &networks)?.id.clone();
-        control.clone().remove_network(RemoveNetworkRequest { network_id }).await?;
-        Ok(())
-    })
-    .await
 }
 
 async fn ls(client: &Client, args: &Ls) -> anyhow::Result<()> {
@@ -118,6 +106,7 @@ async fn ls(client: &Client, args: &Ls) -> anyhow::Result<()> {
         let spec = network.spec.clone().unwrap_or_default();
         let created = network.meta.as_ref().map_or(0, |meta| meta.created_at_ns);
         let subnet = network.cidr().map(|subnet| subnet.to_string()).unwrap_or_default();
+        let is_encrypted = spec.is_encrypted();
         listing.push(
             &short(&network.id),
             vec![short(&network.id), spec.name, network.driver().into(), network.scope().into()],
@@ -127,6 +116,7 @@ async fn ls(client: &Client, args: &Ls) -> anyhow::Result<()> {
                 ("IPv6", spec.ipv6.to_string().into()),
                 ("Internal", spec.internal.to_string().into()),
                 ("Ingress", spec.ingress.to_string().into()),
+                ("Encrypted", is_encrypted.to_string().into()),
             ],
         );
     }

@@ -3,13 +3,12 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use shoal_api::{
-    FileKind, RemoveConfigRequest, RemoveNetworkRequest, RemoveSecretRequest, RemoveServiceRequest,
-};
+use shoal_api::{FileKind, RemoveConfigRequest, RemoveSecretRequest, RemoveServiceRequest};
 
 use super::load;
 use super::present::{Present, is_of};
 use crate::client::Client;
+use crate::network::rm;
 use crate::{parse, say, sentence};
 
 /// Flags and arguments of `shoal stack rm`.
@@ -25,12 +24,6 @@ pub struct Args {
     #[arg(required = true, value_name = "STACK", value_parser = load::name)]
     stacks: Vec<String>,
 }
-
-/// Between two looks whether a network is free.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Beside the time that tasks may take to stop: a node that is lost takes some seconds to be
-/// noticed.
-const NODE_LOSS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Removes all that belongs to the stacks; goes on after an error.
 ///
@@ -54,10 +47,10 @@ async fn remove(
     let present = Present::read(client).await?;
     let mut control = client.control().await?;
     let mut found = false;
-    let mut note = |what: &str, name: &str, outcome: Result<(), tonic::Status>| {
+    let mut note = |what: &str, name: &str, outcome: Result<()>| {
         found = true;
-        if let Err(status) = outcome {
-            failed.push(format!("{what} {name} stays: {}", sentence(&status.into())));
+        if let Err(error) = outcome {
+            failed.push(format!("{what} {name} stays: {}", sentence(&error)));
         }
     };
     let mut grace = Duration::ZERO;
@@ -66,7 +59,8 @@ async fn remove(
         let stop = service.spec.as_ref().and_then(|spec| spec.task.as_ref());
         grace = stop.map_or(grace, |task| grace.max(task.stop_grace_period()));
         let request = RemoveServiceRequest { service_id: service.id.clone() };
-        note("service", service.name(), control.remove_service(request).await.map(drop));
+        let removed = control.remove_service(request).await.map(drop);
+        note("service", service.name(), removed.map_err(Into::into));
     }
     for kind in [FileKind::Secret, FileKind::Config] {
         for stored in present.files(kind).iter().filter(|it| is_of(stack, &it.spec.labels)) {
@@ -80,33 +74,19 @@ async fn remove(
                     control.remove_config(RemoveConfigRequest { config_id: id }).await.map(drop)
                 }
             };
-            note(kind.word(), name, removed);
+            note(kind.word(), name, removed.map_err(Into::into));
         }
     }
-    let until = Instant::now() + if detach { Duration::ZERO } else { grace + NODE_LOSS_TIMEOUT };
+    let deadline = if detach { Instant::now() } else { rm::deadline(grace) };
     for network in &present.networks {
         if !network.spec.as_ref().is_some_and(|spec| is_of(stack, &spec.labels)) {
             continue;
         }
         say(&format!("Removing network {}\n", network.name()));
-        let removed = loop {
-            let request = RemoveNetworkRequest { network_id: network.id.clone() };
-            match control.remove_network(request).await {
-                // Tasks end in their own time.
-                Err(status) if by_task(&status) && Instant::now() < until => {
-                    tokio::time::sleep(POLL_INTERVAL).await;
-                }
-                outcome => break outcome.map(drop),
-            }
-        };
-        note("network", network.name(), removed);
+        note("network", network.name(), rm::remove(client, &network.id, deadline).await);
     }
     if !found {
         eprintln!("Nothing found in stack: {stack}");
     }
     Ok(())
-}
-
-fn by_task(status: &tonic::Status) -> bool {
-    status.message().contains("is in use by task")
 }

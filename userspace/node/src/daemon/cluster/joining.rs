@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use shoal_api::JoinRequest;
+use shoal_api::{ADDRESS_IN_USE, JoinRequest};
 use shoal_cli::sentence::sentence;
 use shoal_dataplane::Dataplane;
 use shoal_identity::{JoinToken, Key};
@@ -17,7 +17,7 @@ use shoal_loops::{End, supervise};
 use shoal_manager::{Manager, Vault};
 use tokio::net::{TcpListener, lookup_host};
 use tokio::sync::oneshot;
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use super::addresses::AddressRequest;
 use super::{Cluster, own_role};
@@ -214,6 +214,12 @@ impl Cluster {
             let late = limit.is_some_and(|limit| started.elapsed() >= limit);
             match membership::join(&record.managers, token, &request).await {
                 Ok(answer) => break answer,
+                // After `shoal leave`, this host's former node is up for a few more heartbeats.
+                Err(AskError::Refused { reason })
+                    if started.elapsed() < REACH && reason.ends_with(ADDRESS_IN_USE) =>
+                {
+                    debug!(reason, "waits for the data path address");
+                }
                 Err(error @ (AskError::Refused { .. } | AskError::Wrong { .. })) => {
                     return Err(error.into());
                 }
