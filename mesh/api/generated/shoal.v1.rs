@@ -9189,6 +9189,9 @@ pub struct Candidate {
     /// What sets its share apart, such as `canary`.
     #[prost(string, repeated, tag = "8")]
     pub traits: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The packet goes through WireGuard. `interface` is then its device, and there is no next hop.
+    #[prost(bool, tag = "9")]
+    pub encrypted: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TrafficRequest {}

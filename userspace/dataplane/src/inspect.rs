@@ -12,8 +12,8 @@ use aya::maps::{Array, ArrayOfMaps, HashMap, MapData, MapError, PerCpuArray};
 use shoal_datapath::abi::{
     Address, BACKENDS_MAX, BIG_RING_SIZE, Backend, BoundKey, Client, Config, Counter, Endpoint,
     FRONTENDS_MAX, Flow, FlowKey, FragmentKey, Frontend, LEFT_TO_HOST, Mark, NODES_MAX, Node, Peer,
-    PeerKey, RING_SIZE, Rejection, Request, Ring, SERVES, Slot, SnatEntry, SnatFlow, SnatKey,
-    Uplink, maps,
+    PeerKey, RING_SIZE, Rejection, Request, Ring, SENDS_ENCRYPTED, SERVES, Slot, SnatEntry,
+    SnatFlow, SnatKey, Uplink, maps,
 };
 use shoal_datapath::connection::Transition;
 use shoal_datapath::hash::{ALTERNATE_PORTS, alternate_port, slot};
@@ -107,6 +107,8 @@ pub struct Explanation {
     pub is_local_ring: bool,
     /// The slot's task, then its earlier owners, which may know connections from before.
     pub candidates: Vec<Candidate>,
+    /// Where packets to other nodes are encrypted: the WireGuard device's index, 0 if it is gone.
+    pub wireguard: Option<u32>,
 }
 
 /// What a task's interface carried, as the kernel counts inside of the task: packets and bytes.
@@ -240,6 +242,8 @@ impl MapReader {
             slot: has_ring.then(|| slot(hash, live.ring_size(ring))),
             is_local_ring: ring != u32::from(service),
             candidates: candidates.collect(),
+            wireguard: (live.config.encryption & SENDS_ENCRYPTED != 0)
+                .then_some(live.config.wireguard),
         }))
     }
 

@@ -1,7 +1,7 @@
 //! Nodes that come and go, lack WireGuard, or are behind NAT.
 
 use std::io::Write as _;
-use std::net::Shutdown;
+use std::net::{Shutdown, SocketAddr};
 use std::os::unix::net::UnixStream;
 
 use anyhow::ensure;
@@ -35,6 +35,8 @@ fn a_node_without_wireguard_gets_nothing_encrypted_and_a_removed_one_is_no_peer(
     assert!(refusal(&cluster, "n1", &["update", "--rotate-node-keys"]).contains("no node keys"));
 
     cluster.shoal(&["network", "create", "--opt", "encrypted", "secret"]);
+    let networks = cluster.shoal(&["network", "ls", "--format", "{{.Name}} {{.Encrypted}}"]);
+    assert!(networks.contains("ingress false\n") && networks.contains("secret true"), "{networks}");
     let tasks = cluster.shells("db", &["--network", "secret", "--replicas", "4"]);
     assert!(tasks.iter().all(|task| task.host != "n3"), "{tasks:?}");
     has_peers(&cluster, "n1", &[("n2", "connected"), ("n3", "no-wireguard")]);
@@ -127,4 +129,9 @@ fn nodes_with_only_ipv6_encrypt_with_a_smaller_mtu() {
     has_mtu(&cluster, &tasks[0], 1_370);
     assert_eq!(cluster.answering("n1", 8080, 40).len(), 2);
     assert_eq!(cluster.must(info(&cluster, "n1"))["Peers"][0]["Endpoint"], "[fd88::2]:51820");
+    let to = SocketAddr::from((cluster.lab.addr6("n1"), 8080)).to_string();
+    let explain = |port| cluster.shoal(&["trace", "--explain", &format!("[fd88::64]:{port}"), &to]);
+    let ways: String = (1_000..1_020).map(explain).collect();
+    assert!(ways.contains("on n2, encrypted by shoal-wg0 to fd88::2;"), "{ways}");
+    assert!(!ways.contains("next hop"), "{ways}");
 }

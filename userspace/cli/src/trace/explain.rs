@@ -95,6 +95,12 @@ fn place(candidate: &Candidate, nodes: &Nodes) -> String {
         return text;
     }
     text += &match (candidate.interface.as_str(), candidate.next_hop.as_str()) {
+        ("", _) if candidate.encrypted => {
+            return text + "; the packet is dropped, since the WireGuard device is missing";
+        }
+        (device, _) if candidate.encrypted => {
+            format!(", encrypted by {device} to {}", candidate.address)
+        }
         (interface, hop) if !interface.is_empty() && !hop.is_empty() => {
             format!(", by {interface} to {} (next hop {hop})", candidate.address)
         }
@@ -123,6 +129,7 @@ fn document(way: &ExplainResponse, nodes: &Nodes, lacks: Option<&str>) -> Value 
             object["Address"] = candidate.address.clone().into();
             object["Interface"] = candidate.interface.clone().into();
             object["NextHop"] = candidate.next_hop.clone().into();
+            object["Encrypted"] = candidate.encrypted.into();
         }
         object
     };
@@ -182,5 +189,16 @@ mod tests {
         let deaf = Task { status, ..Task::default() };
         assert_eq!(lacks(&way, &[deaf]), Some("nothing listens"));
         assert_eq!(lacks(&way, &[Task::default()]), None);
+    }
+
+    #[test]
+    fn an_encrypted_packet_needs_its_device_and_no_next_hop() {
+        let by = |device: &str| {
+            let (address, interface) = ("10.0.0.2".into(), device.into());
+            let candidate = Candidate { address, interface, encrypted: true, ..<_>::default() };
+            place(&candidate, &Nodes::default())
+        };
+        assert!(by("shoal-wg0").contains(", encrypted by shoal-wg0 to 10.0.0.2;"));
+        assert!(by("").ends_with("dropped, since the WireGuard device is missing"));
     }
 }

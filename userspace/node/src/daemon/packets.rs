@@ -225,8 +225,9 @@ pub async fn explain(
         if let Some(hop) = candidate.hop {
             let address = std::net::Ipv6Addr::from(hop.address).to_canonical();
             told.address = address.to_string();
-            told.interface = interface(hop.ifindex);
-            if hop.ifindex != 0 {
+            told.encrypted = way.wireguard.is_some();
+            told.interface = interface(way.wireguard.unwrap_or(hop.ifindex));
+            if hop.ifindex != 0 && !told.encrypted {
                 told.next_hop = hop.next_hop.map(|byte| format!("{byte:02x}")).join(":");
             }
         }
