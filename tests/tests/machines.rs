@@ -428,8 +428,12 @@ fn trace_once(machines: &Machines, host: &str) -> Result<()> {
             Ok(())
         })
     };
-    machines.run(host, "setsid shoal trace >/dev/null 2>&1 & echo $! >/run/trace")?;
-    told("programs tell what they do")?;
+    machines.run(host, "setsid shoal trace >/dev/null 2>/run/trace.err & echo $! >/run/trace")?;
+    told("programs tell what they do").with_context(|| {
+        let state = "cat /run/trace.err; test -d /proc/$(cat /run/trace) && echo it still runs; \
+             journalctl --unit shoal --output cat --lines 20";
+        format!("the trace: {}", machines.run(host, state).unwrap_or_else(|it| it.to_string()))
+    })?;
     machines.run(host, "kill $(cat /run/trace)")?;
     told("programs tell nothing any more")
 }
