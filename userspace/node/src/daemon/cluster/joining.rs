@@ -28,7 +28,7 @@ use crate::daemon::membership::{self, AskError};
 use crate::daemon::sockets::{self, DoorError};
 use crate::daemon::state::{Phase, Record, Role, Token};
 
-/// How long `shoal join` tries to reach a manager that may be starting too.
+/// How long `shoal join` waits for a manager that may be starting too, or for a data path address.
 const REACH: Duration = Duration::from_secs(10);
 /// How long `shoal join` waits to be let in, as long as Docker does.
 const JOIN: Duration = Duration::from_secs(20);
