@@ -52,7 +52,9 @@ fn what_has_no_effect_gets_one_note_with_its_line() {
         assert!(matches!(&notes[..], [note] if note.starts_with(&expected)), "{more}: {notes:?}");
     }
     let stack = with("networks: [n]\nnetworks:\n  n:\n    driver_opts: {secure: 1}");
-    assert_eq!(notes(&stack), ["a.yml:7: network n: the network option \"secure\" has no effect"]);
+    let expected = "a.yml:7: network n: the network option \"secure\" has no effect, so the \
+        network is not encrypted: the option is \"encrypted\"";
+    assert_eq!(notes(&stack), [expected]);
 }
 
 #[test]
