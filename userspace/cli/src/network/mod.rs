@@ -35,6 +35,8 @@ pub enum Verb {
     /// its tasks run. For each task on this node: the traffic on its interfaces.
     Stats(stats::Args),
     /// Remove networks that no service uses.
+    ///
+    /// Waits for tasks that are still stopping, up to their stop grace period plus 30 seconds.
     #[command(visible_alias = "remove")]
     Rm {
         /// IDs or names.
