@@ -172,6 +172,12 @@ pub trait Lower: Send + 'static {
         Vec::new()
     }
 
+    /// Begins the slow part of [`trace`](Self::trace), so that the caller can apply plans until the
+    /// future is ready. The next call of `trace` uses the result or discards it, and reports errors.
+    fn prepare_trace(&mut self) -> impl Future<Output = ()> + Send + 'static {
+        async {}
+    }
+
     /// Reports each packet that matches the filter. `None` ends tracing. Forwarding continues
     /// meanwhile. If the process crashes, the next one ends tracing.
     ///

@@ -300,15 +300,22 @@ impl Kernel {
 mod tests {
     use std::os::fd::BorrowedFd;
 
-    use shoal_routing::{Plan, TaskPort};
-    use tokio::time::Instant;
+    use shoal_routing::{Plan, TaskPort, Teller};
+    use tokio::time::{Instant, timeout};
 
     use super::*;
 
-    /// A kernel that only counts how often it was asked to repair itself.
-    struct Drifting(watch::Sender<usize>);
+    /// A kernel that only records what it was asked.
+    #[derive(Clone, Default)]
+    struct Recorder {
+        repairs: watch::Sender<usize>,
+        /// Traces are prepared once this is true.
+        is_verified: watch::Sender<bool>,
+        /// For each call of `trace`, whether it had a filter.
+        traces: watch::Sender<Vec<bool>>,
+    }
 
-    impl Lower for Drifting {
+    impl Lower for Recorder {
         type Error = std::convert::Infallible;
 
         async fn apply(&mut self, _: &Plan) -> Result<usize, Self::Error> {
@@ -316,7 +323,7 @@ mod tests {
         }
 
         async fn resync(&mut self) -> Result<usize, Self::Error> {
-            self.0.send_modify(|asked| *asked += 1);
+            self.repairs.send_modify(|asked| *asked += 1);
             Ok(1)
         }
 
@@ -336,20 +343,61 @@ mod tests {
             Ok(Counters::new())
         }
 
+        fn prepare_trace(&mut self) -> impl Future<Output = ()> + Send + 'static {
+            let mut is_verified = self.is_verified.subscribe();
+            async move { drop(is_verified.wait_for(|is| *is).await) }
+        }
+
+        async fn trace(&mut self, filter: Option<Filter>, _: &Teller) -> Result<(), Self::Error> {
+            self.traces.send_modify(|traces| traces.push(filter.is_some()));
+            Ok(())
+        }
+
         fn choices(&self) -> Vec<(String, String)> {
             Vec::new()
         }
     }
 
+    /// Far longer than a command takes.
+    const BRIEFLY: Duration = Duration::from_millis(50);
+
+    #[tokio::test]
+    async fn plans_are_applied_while_traces_wait_for_the_verifier() {
+        let (lower, dir) = (Recorder::default(), tempfile::tempdir().unwrap());
+        let kernel = Kernel::start(lower.clone(), Setup::new("n1", dir.path()));
+        let mut both =
+            Box::pin(async { tokio::join!(kernel.trace(Filter::ALL), kernel.trace(Filter::ALL)) });
+        timeout(BRIEFLY, &mut both).await.unwrap_err();
+        let assign = kernel.assign(Arc::new(Assignments::default()));
+        timeout(Duration::from_secs(10), assign).await.unwrap().unwrap();
+        assert!(lower.traces.borrow().is_empty());
+
+        lower.is_verified.send_replace(true);
+        let (first, second) = both.await;
+        assert!(first.is_ok() && second.is_ok());
+        assert_eq!(*lower.traces.borrow(), [true]);
+    }
+
+    #[tokio::test]
+    async fn a_trace_that_is_cancelled_in_the_verifier_never_starts() {
+        let (lower, dir) = (Recorder::default(), tempfile::tempdir().unwrap());
+        let kernel = Kernel::start(lower.clone(), Setup::new("n1", dir.path()));
+        timeout(BRIEFLY, kernel.trace(Filter::ALL)).await.unwrap_err();
+        lower.is_verified.send_replace(true);
+        let mut traces = lower.traces.subscribe();
+        assert!(!traces.wait_for(|traces| !traces.is_empty()).await.unwrap().contains(&true));
+    }
+
     #[tokio::test]
     async fn a_kernel_that_holds_a_plan_is_repaired_in_turn_and_not_before() {
-        let (asked, mut seen) = watch::channel(0);
+        let lower = Recorder::default();
+        let mut seen = lower.repairs.subscribe();
         let every = Duration::from_millis(20);
         let dir = tempfile::tempdir().unwrap();
         let setup = Setup { resync_every: every, ..Setup::new("n1", dir.path()) };
-        let kernel = Kernel::start(Drifting(asked), setup);
+        let kernel = Kernel::start(lower, setup);
         // Longer than some turns, and nothing is held.
-        tokio::time::timeout(every * 5, seen.changed()).await.unwrap_err();
+        timeout(every * 5, seen.changed()).await.unwrap_err();
         let start = Instant::now();
         kernel.assign(Arc::new(Assignments::default())).await.unwrap();
         seen.wait_for(|asked| *asked == 3).await.unwrap();

@@ -41,7 +41,7 @@ use crate::ports::Ports;
 use crate::routes::OtherRoutes;
 use crate::tables::Tables;
 use crate::takeover::{Before, make_room, put_back, undo};
-use crate::traced::Tracing;
+use crate::traced::{Loading, Tracing};
 use crate::uplinks::{OF_UPLINKS, Uplinks};
 use crate::wireguard::{self, Devices};
 use crate::xdp_trial;
@@ -78,6 +78,8 @@ pub struct Dataplane {
     pub(crate) changing_over: bool,
     vxlan: Interface,
     pub(crate) pins: Pins,
+    /// The programs for a trace that is about to start.
+    pub(crate) loading: Option<Loading>,
     /// While somebody looks at packets.
     pub(crate) tracing: Option<Tracing>,
     /// The trial of XDP, which ends with this.
@@ -171,6 +173,7 @@ impl Dataplane {
             changing_over,
             vxlan,
             pins: pins.clone(),
+            loading: None,
             tracing: None,
             trial: JoinSet::new(),
         };

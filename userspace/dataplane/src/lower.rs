@@ -18,6 +18,7 @@ use tracing::warn;
 use crate::error::{Error, LoadError};
 use crate::load::Dataplane;
 use crate::options::ReplyMode;
+use crate::traced::Loading;
 use crate::{own_ports, xdp_trial};
 
 /// Of so many comparisons with the kernel, one takes the whole of the big maps. It costs tens of
@@ -95,6 +96,17 @@ impl Lower for Dataplane {
 
     fn counters(&self) -> Result<BTreeMap<String, (u64, u64)>, Error> {
         self.tables.counters()
+    }
+
+    fn prepare_trace(&mut self) -> impl Future<Output = ()> + Send + 'static {
+        let is_needed = self.tracing.is_none() && !self.changing_over;
+        let load = || Loading::start(self.pins.clone(), self.options.clone());
+        let finished = is_needed.then(|| self.loading.get_or_insert_with(load).finished());
+        async {
+            if let Some(finished) = finished {
+                finished.await;
+            }
+        }
     }
 
     async fn trace(&mut self, filter: Option<Filter>, teller: &Teller) -> Result<(), Error> {

@@ -14,9 +14,8 @@ use crate::error::Error;
 use crate::load::Dataplane;
 use crate::lower::plain;
 use crate::maps::{failed, take};
-use crate::object;
 use crate::sys;
-use crate::traced::{Tracing, listen, read};
+use crate::traced::{Loading, Tracing, listen, read};
 
 impl Dataplane {
     pub(crate) async fn trace_with(
@@ -24,27 +23,28 @@ impl Dataplane {
         filter: Option<Filter>,
         teller: &Teller,
     ) -> Result<(), Error> {
+        let loading = self.loading.take();
         match (filter, &mut self.tracing) {
             (Some(filter), Some(tracing)) => {
                 tracing.filter.set(0, filter, 0).map_err(failed(maps::FILTER))
             }
-            (Some(filter), None) => self.start_tracing(filter, teller).await,
+            (Some(filter), None) => self.start_tracing(loading, filter, teller).await,
             (None, Some(_)) => self.stop_tracing().await,
             (None, None) => Ok(()),
         }
     }
 
-    async fn start_tracing(&mut self, filter: Filter, teller: &Teller) -> Result<(), Error> {
+    async fn start_tracing(
+        &mut self,
+        loading: Option<Loading>,
+        filter: Filter,
+        teller: &Teller,
+    ) -> Result<(), Error> {
         if self.changing_over {
             return Err(Error::ChangingOver);
         }
-        // The verifier takes its time, which is not this thread's.
-        let (pins, options) = (self.pins.clone(), self.options.clone());
-        let loaded =
-            tokio::task::spawn_blocking(move || object::load_traced(&pins, &options)).await;
-        let loaded = loaded.map_err(|error| Error::io("load traced programs")(error.into()))?;
-        let refused = |cause| Error::io("load traced programs")(std::io::Error::other(cause));
-        let mut traced = loaded.map_err(refused)?;
+        let load = || Loading::start(self.pins.clone(), self.options.clone());
+        let mut traced = loading.unwrap_or_else(load).programs().await?;
         let mut map: Array<MapData, Filter> = take(&mut traced, maps::FILTER)?;
         map.set(0, filter, 0).map_err(failed(maps::FILTER))?;
         let events: RingBuf<MapData> = take(&mut traced, maps::EVENTS)?;

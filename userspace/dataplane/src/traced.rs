@@ -1,4 +1,4 @@
-//! The state of a running trace, and its subscribers.
+//! The state of a trace that starts or runs, and its subscribers.
 
 use aya::Ebpf;
 use aya::maps::{Array, MapData, PerCpuArray, RingBuf};
@@ -7,10 +7,46 @@ use log::Log;
 use shoal_datapath::trace::{Event, Filter};
 use shoal_routing::{Teller, Told};
 use tokio::io::unix::AsyncFd;
-use tokio::task::JoinHandle;
+use tokio::sync::watch;
+use tokio::task::{JoinHandle, spawn_blocking};
+
+use crate::error::{Error, LoadError};
+use crate::object;
+use crate::options::Options;
+use crate::pins::Pins;
 
 /// Events that are read before this thread's other work has its turn.
 const AT_ONCE: usize = 1_024;
+
+/// Traced programs in the verifier, which takes seconds.
+pub(crate) struct Loading {
+    thread: JoinHandle<Result<Ebpf, LoadError>>,
+    /// Closes when the thread ends.
+    running: watch::Receiver<()>,
+}
+
+impl Loading {
+    pub(crate) fn start(pins: Pins, options: Options) -> Self {
+        let (guard, running) = watch::channel(());
+        let thread = spawn_blocking(move || {
+            let _guard = guard;
+            object::load_traced(&pins, &options)
+        });
+        Self { thread, running }
+    }
+
+    /// Ready once the verifier has accepted or rejected the programs.
+    pub(crate) fn finished(&self) -> impl Future<Output = ()> + use<> {
+        let mut running = self.running.clone();
+        async move { while running.changed().await.is_ok() {} }
+    }
+
+    pub(crate) async fn programs(self) -> Result<Ebpf, Error> {
+        let loaded = self.thread.await.map_err(std::io::Error::from);
+        let loaded = loaded.and_then(|loaded| loaded.map_err(std::io::Error::other));
+        loaded.map_err(Error::io("load traced programs"))
+    }
+}
 
 /// What there is while programs tell what they do.
 pub(crate) struct Tracing {

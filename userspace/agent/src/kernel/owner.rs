@@ -2,6 +2,7 @@
 //! applies them, and serves the commands of [`Kernel`](super::Kernel).
 
 use std::os::fd::AsFd;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::routes::Routes;
 use super::saved::Saved;
-use super::{Command, Health, KernelError, Nodes, RingOwners, Setup};
+use super::{Answer, Command, Health, KernelError, Nodes, RingOwners, Setup};
 use crate::backoff::Backoff;
 use crate::traces::Traces;
 
@@ -45,6 +46,12 @@ pub(super) struct Outputs {
     pub(super) task_paths: watch::Sender<Option<TaskPaths>>,
 }
 
+/// Traces that wait for the lower half to prepare them. Plans are applied meanwhile.
+struct StartingTraces {
+    prepared: Pin<Box<dyn Future<Output = ()> + Send>>,
+    waiting: Vec<Answer<()>>,
+}
+
 /// Who holds the lower half.
 pub(super) struct Owner<L> {
     lower: L,
@@ -70,6 +77,7 @@ pub(super) struct Owner<L> {
     /// When the kernel is compared with the plan next; not before a plan was applied.
     resync_at: Option<Instant>,
     traces: Traces,
+    starting: Option<StartingTraces>,
 }
 
 impl<L: Lower> Owner<L> {
@@ -90,6 +98,7 @@ impl<L: Lower> Owner<L> {
             retry_at: None,
             resync_at: None,
             traces: Traces::default(),
+            starting: None,
         }
     }
 
@@ -126,11 +135,12 @@ impl<L: Lower> Owner<L> {
                     self.tell();
                     look_at = Instant::now() + CHECK_INTERVAL;
                 }
+                Some(()) = prepared(self.starting.as_mut()) => self.start_traces().await,
                 command = inbox.recv() => match command {
                     Some(Command::Stop(done)) => {
-                        if self.traces.filter().is_some() {
-                            self.stop_tracing().await;
-                        }
+                        // The preparation uses pins, which the caller may remove next.
+                        prepared(self.starting.as_mut()).await;
+                        self.stop_tracing().await;
                         self.saved.flush(&self.state).await;
                         drop(self.lower);
                         // Nobody may be waiting any more.
@@ -196,10 +206,14 @@ impl<L: Lower> Owner<L> {
             }
             Command::Trace(filter, to, done) => {
                 self.traces.add(filter, to);
-                let teller = self.traces.teller();
-                let result = self.lower.trace(self.traces.filter(), &teller).await;
-                let _ = done.send(result.map_err(lower_error));
+                let starting = self.starting.get_or_insert_with(|| StartingTraces {
+                    prepared: Box::pin(self.lower.prepare_trace()),
+                    waiting: Vec::new(),
+                });
+                starting.waiting.push(done);
             }
+            // `start_traces` will leave it out.
+            Command::Untrace if self.starting.is_some() => {}
             Command::Untrace => {
                 self.traces.sweep();
                 match self.traces.filter() {
@@ -263,6 +277,16 @@ impl<L: Lower> Owner<L> {
             _ if health.port.is_none() || health == before => {}
             Some(why) => tracing::warn!("this node fails health checks: {why}"),
             None => tracing::info!("this node passes health checks"),
+        }
+    }
+
+    /// Starts the traces that are still wanted.
+    async fn start_traces(&mut self) {
+        self.traces.sweep();
+        let result = self.lower.trace(self.traces.filter(), &self.traces.teller()).await;
+        let result = result.map_err(lower_error);
+        for done in self.starting.take().into_iter().flat_map(|starting| starting.waiting) {
+            let _ = done.send(result.clone());
         }
     }
 
@@ -368,6 +392,12 @@ impl<L: Lower> Owner<L> {
         self.tell();
         self.resync_at = Some(Instant::now() + self.setup.resync_every);
     }
+}
+
+/// Waits for the preparation of traces; `None` at once if there is none.
+async fn prepared(starting: Option<&mut StartingTraces>) -> Option<()> {
+    starting?.prepared.as_mut().await;
+    Some(())
 }
 
 /// Wakes the receivers only for news.
