@@ -18,6 +18,8 @@ const SERVICE: &str = "shoal service create --name web --replicas 3 -p 8080:80 r
      /usr/bin/shoal responder --port 80";
 /// Everything emulated waits for everything else.
 const EMULATED_TIMEOUT: Duration = Duration::from_secs(120);
+/// An emulated CPU verifies the traced programs for 90 s on Linux 6.1, if it has a core to itself.
+const VERIFIER_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long the NICs' links are watched, all of them at once.
 const WATCHED: Duration = Duration::from_secs(600);
 
@@ -162,8 +164,7 @@ fn an_igb_gets_xdp_at_boot_and_keeps_its_link_through_an_upgrade_and_a_trace() {
     trace_once(machines, "n1").unwrap();
     serves().unwrap();
     assert_eq!(driver(), root);
-    let seen = links(machines, "n1").unwrap();
-    assert!(!seen.contains("NO-CARRIER") && !seen.contains("state DOWN"), "{seen}");
+    no_link_went_down(machines, &["n1"]).unwrap();
     assert_ne!(run("shoal info --format json | grep -c xdp_local"), "0");
     wait_for("the list for the next boot", EMULATED_TIMEOUT, || {
         machines.run("n1", "grep '52:54:00:00:01:01 igb' /var/lib/shoal/xdp-at-boot")
@@ -247,7 +248,7 @@ fn the_tour_runs_on_machines_whose_cards_keep_their_link() {
         // Before the tour kills one.
         if line.contains("curl") {
             an_address_without_a_wire_serves(machines, &HOSTS).unwrap();
-            the_cards_keep_their_link(machines, &HOSTS).unwrap();
+            no_link_went_down(machines, &HOSTS).unwrap();
         }
     }
     wait_for("the killed host's task to run on another", EMULATED_TIMEOUT, || {
@@ -428,12 +429,15 @@ fn trace_once(machines: &Machines, host: &str) -> Result<()> {
             Ok(())
         })
     };
-    machines.run(host, "setsid shoal trace >/dev/null 2>/run/trace.err & echo $! >/run/trace")?;
-    told("programs tell what they do").with_context(|| {
-        let state = "cat /run/trace.err; test -d /proc/$(cat /run/trace) && echo it still runs; \
-             journalctl --unit shoal --output cat --lines 20";
-        format!("the trace: {}", machines.run(host, state).unwrap_or_else(|it| it.to_string()))
+    let start = ": >/run/trace.out; setsid shoal trace >/run/trace.out 2>&1 & echo $! >/run/trace";
+    machines.run(host, start)?;
+    // A shell builtin: polling the journal would take a quarter of the CPU from the verifier.
+    wait_for("the trace's header", VERIFIER_TIMEOUT, || {
+        machines.run(host, "test -s /run/trace.out")
     })?;
+    let header = machines.run(host, "head -n 1 /run/trace.out")?;
+    ensure!(header.starts_with("TIME"), "{host}: {header}");
+    told("programs tell what they do")?;
     machines.run(host, "kill $(cat /run/trace)")?;
     told("programs tell nothing any more")
 }
@@ -450,6 +454,10 @@ fn the_cards_keep_their_link(machines: &Machines, hosts: &[&str]) -> Result<()> 
         })?;
         trace_once(machines, host)?;
     }
+    no_link_went_down(machines, hosts)
+}
+
+fn no_link_went_down(machines: &Machines, hosts: &[&str]) -> Result<()> {
     for host in hosts {
         let seen = links(machines, host)?;
         ensure!(!seen.contains("NO-CARRIER") && !seen.contains("state DOWN"), "{host}: {seen}");

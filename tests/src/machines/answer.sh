@@ -9,7 +9,7 @@ while :; do
     fi
     head -c "$length" <&3 >/run/told
     # Ended a little before the host gives up, so that it hears what was said until then.
-    timeout 220 sh /run/told >/run/said 2>&1 </dev/null
+    timeout 460 sh /run/told >/run/said 2>&1 </dev/null
     printf '%s %s\n' "$?" "$(wc -c </run/said)" >&3
     cat /run/said >&3
 done

@@ -34,8 +34,9 @@ const NETWORK: &str = "192.168.56";
 
 /// How long emulated machines may take to boot, several at a time.
 const BOOT: Duration = Duration::from_secs(400);
-/// How long a command may take; `answer.sh` ends it a little earlier.
-const COMMAND: Duration = Duration::from_secs(240);
+/// How long a command may take; `answer.sh` ends it a little earlier. With three busy machines on
+/// two cores, `dpkg` has taken four minutes.
+const COMMAND: Duration = Duration::from_secs(480);
 /// Between two tries, at most.
 const REST: Duration = Duration::from_secs(5);
 /// Room on a disk.
