@@ -173,7 +173,7 @@ pub trait Lower: Send + 'static {
     }
 
     /// Begins the slow part of [`trace`](Self::trace), so that the caller can apply plans until the
-    /// future is ready. The next call of `trace` uses the result or discards it, and reports errors.
+    /// future is ready. The next call of `trace` uses or discards the result, and reports errors.
     fn prepare_trace(&mut self) -> impl Future<Output = ()> + Send + 'static {
         async {}
     }
