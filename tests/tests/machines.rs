@@ -327,9 +327,9 @@ fn tasks(machines: &Machines) -> Result<String> {
     })
 }
 
-/// What became of the tasks, and what each daemon said last.
+/// What became of the tasks, what each daemon said last, and its packet counters.
 fn story(machines: &Machines) -> String {
-    let log = "journalctl --unit shoal --output cat --lines 40";
+    let log = "journalctl --unit shoal --output cat --lines 40; shoal network stats --reasons";
     let asked = HOSTS.iter().map(|host| (*host, log)).chain([("n1", "shoal service ps web")]);
     let said = asked.map(|(host, command)| match machines.run(host, command) {
         Ok(said) => format!("{host}:\n{said}\n"),
@@ -351,7 +351,10 @@ fn asked_meanwhile(machines: &Machines, act: impl FnOnce() -> Result<()>) -> Res
             let mut asked = 0;
             while !over.load(Ordering::Relaxed) {
                 let host = HOSTS[asked % HOSTS.len()];
-                ask(machines, &Machines::addr(host)).with_context(|| format!("asked {host}"))?;
+                ask(machines, &Machines::addr(host)).with_context(|| {
+                    let now = machines.run(CLIENT, "date --utc +%T.%3N").unwrap_or_default();
+                    format!("request {asked}, to {host}, failed at {now}")
+                })?;
                 asked += 1;
             }
             Ok(asked)
