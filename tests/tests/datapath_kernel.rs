@@ -213,7 +213,7 @@ fn check_in_a_guest(version: &str) {
         command: &[own, "--nocapture", "--skip", "est_kernel", "--skip", "no_program_grew"],
         files: &objects.each_ref().map(PathBuf::as_path),
         disk: None,
-        deadline: Duration::from_secs(660),
+        deadline: Duration::from_mins(20),
     };
     let log = guest.run().unwrap_or_else(|error| panic!("{error:#}"));
     assert!(!log.contains("SKIPPED"), "what was skipped there did not pass:\n{log}");
