@@ -254,6 +254,7 @@ impl Control {
             self.forget_at = membership::next_forgotten(&draft);
         }
         step.log.extend(log::of_changes(&draft));
+        step.log.extend(self.roles.dispatcher().drain_timeouts(store));
         (step.batch, self.staged) = draft.finish();
         self.in_flight = step.batch.is_some();
         step

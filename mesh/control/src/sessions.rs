@@ -188,6 +188,11 @@ impl Sessions {
         }
     }
 
+    /// The ready nodes whose kernels do not hold this index yet, the slowest first.
+    pub(crate) fn behind(&self, index: u64) -> impl Iterator<Item = Id> {
+        self.laggards.iter().take_while(move |(held, _)| *held < index).map(|(_, node)| *node)
+    }
+
     /// The index that the node's kernel holds, and the one that it should hold.
     ///
     /// * `index` - of the store.

@@ -40,6 +40,16 @@ impl Drains {
         Some(task)
     }
 
+    /// The tasks whose wait is over although not all nodes hold their index, with that index.
+    pub(super) fn timed_out(
+        &self,
+        held_by_all: u64,
+        now: Timestamp,
+    ) -> impl Iterator<Item = (Id, u64)> {
+        let late = self.by_time.iter().take_while(move |(until, _)| *until <= now);
+        late.map(|(_, id)| (*id, self.tasks[id].0)).filter(move |(_, index)| *index > held_by_all)
+    }
+
     pub(super) fn deadline(&self) -> Option<Timestamp> {
         self.by_time.first().map(|(until, _)| *until)
     }
@@ -58,6 +68,8 @@ mod tests {
         drains.insert(c, 6, Timestamp(60));
         drains.insert(c, 8, Timestamp(80));
         assert_eq!(drains.deadline(), Some(Timestamp(50)));
+        assert_eq!(Vec::from_iter(drains.timed_out(7, Timestamp(80))), [(c, 8)]);
+        assert_eq!(Vec::from_iter(drains.timed_out(4, Timestamp(79))), [(b, 7)]);
         assert_eq!(drains.pop_over(4, Timestamp(49)), None);
         assert_eq!(drains.pop_over(5, Timestamp(49)), Some(a));
         assert_eq!(drains.pop_over(5, Timestamp(50)), Some(b));

@@ -17,6 +17,7 @@ mod slow_start;
 mod table;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::fmt::Display;
 use std::time::Duration;
 
 use shoal_api::time::Timestamp;
@@ -26,6 +27,7 @@ use shoal_api::{
 
 use crate::draft::Touched;
 use crate::id::{Hasher, Id};
+use crate::log::LogLine;
 use crate::ports::health_port;
 use crate::sessions::Sessions;
 use crate::store::Store;
@@ -132,6 +134,27 @@ impl AssignmentSets {
 
     pub(crate) fn deadline(&self) -> Option<Timestamp> {
         self.drains.deadline().into_iter().chain(self.routes.slow_starts.deadline()).min()
+    }
+
+    /// Names the tasks that the next look stops although a node may still route to them. One line
+    /// for all of them, however many tasks and nodes there are.
+    pub(crate) fn drain_timeouts(
+        &self,
+        store: &Store,
+        sessions: &Sessions,
+        now: Timestamp,
+    ) -> Option<LogLine> {
+        let late = || self.drains.timed_out(sessions.held_by_all(store.index()), now);
+        let index = late().map(|(_, index)| index).max()?;
+        let tasks = late().filter_map(|(id, _)| store.task(&id)).map(|task| task.name());
+        let nodes = sessions.behind(index).filter_map(|id| store.node(&id));
+        Some(LogLine::warning(format!(
+            "node {} did not apply new routes within {} s: task {} is stopped regardless, and \
+             connections through that node may fail",
+            first_and_count(nodes.map(|node| node.hostname()))?,
+            DRAIN_TIMEOUT.as_secs(),
+            first_and_count(tasks)?,
+        )))
     }
 
     /// What to send on each session now.
@@ -323,6 +346,15 @@ impl StorePass<'_> {
         }
         told
     }
+}
+
+/// `n2`, or `n2 (and 3 more)`.
+fn first_and_count(mut names: impl Iterator<Item = impl Display>) -> Option<String> {
+    let first = names.next()?;
+    Some(match names.count() {
+        0 => first.to_string(),
+        more => format!("{first} (and {more} more)"),
+    })
 }
 
 fn telling(task: &Task, told: ToldTask) -> AssignmentChange {

@@ -26,6 +26,7 @@ use crate::draft::{Draft, Touched};
 use crate::encryption;
 use crate::id::Id;
 use crate::instances::Instances;
+use crate::log::LogLine;
 use crate::membership::check_addr;
 use crate::node_failure::FailureClassifier;
 use crate::node_input;
@@ -373,6 +374,10 @@ impl Dispatcher {
     /// The batch that touched these objects is committed.
     pub(crate) fn committed(&mut self, index: u64, journal: &[Touched]) {
         self.assignment_sets.committed(index, journal);
+    }
+
+    pub(crate) fn drain_timeouts(&self, store: &Store) -> Option<LogLine> {
+        self.assignment_sets.drain_timeouts(store, &self.sessions, self.now)
     }
 
     pub(crate) fn assignments(&mut self, store: &Store) -> Vec<(String, Assignments)> {

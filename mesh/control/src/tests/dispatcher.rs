@@ -303,6 +303,31 @@ fn a_drain_does_not_wait_for_a_slow_node_for_ever() {
 }
 
 #[test]
+fn the_log_names_the_nodes_that_a_drain_gave_up_on_once() {
+    let log_after_scaling = |replicas, slow: &[&str]| {
+        let mut bed = running(3, 3);
+        bed.update("web", |spec| spec.replicas = replicas).unwrap();
+        bed.log.clear();
+        let quick = ["n1", "n2", "n3"].into_iter().filter(|node| !slow.contains(node));
+        let quick: Vec<String> = quick.map(str::to_owned).collect();
+        for _ in 0..20 {
+            bed.now = bed.now + Duration::from_millis(500);
+            bed.step(slow.iter().map(|node| beat(node, 1)).collect());
+            bed.acknowledge(&quick);
+        }
+        bed.log
+    };
+    assert_eq!(log_after_scaling(2, &[]), [""; 0]);
+    let expected = "node n2 did not apply new routes within 5 s: task web.3 is stopped \
+        regardless, and connections through that node may fail";
+    assert_eq!(log_after_scaling(2, &["n2"]), [expected]);
+    let log = log_after_scaling(0, &["n2", "n3"]);
+    let [line] = &log[..] else { panic!("{log:?}") };
+    assert!(line.starts_with("node n2 (and 1 more) did not"), "{line}");
+    assert!(line.contains(" (and 2 more) is stopped"), "{line}");
+}
+
+#[test]
 fn progress_tells_who_lags() {
     let mut bed = running(2, 1);
     bed.create(spec("other", 1, &[(9090, 90)])).unwrap();
