@@ -172,8 +172,9 @@ pub trait Lower: Send + 'static {
         Vec::new()
     }
 
-    /// Begins the slow part of [`trace`](Self::trace), so that the caller can apply plans until the
-    /// future is ready. The next call of `trace` uses or discards the result, and reports errors.
+    /// The slow first step of a [`trace`](Self::trace). The caller can apply plans until the future
+    /// is ready. The next call of `trace` uses the result and reports its errors or, without a
+    /// filter, discards it.
     fn prepare_trace(&mut self) -> impl Future<Output = ()> + Send + 'static {
         async {}
     }

@@ -389,6 +389,17 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_stop_discards_a_trace_in_the_verifier_and_does_not_wait_for_it() {
+        let (lower, dir) = (Recorder::default(), tempfile::tempdir().unwrap());
+        let kernel = Kernel::start(lower.clone(), Setup::new("n1", dir.path()));
+        let mut trace = Box::pin(kernel.trace(Filter::ALL));
+        timeout(BRIEFLY, &mut trace).await.unwrap_err();
+        timeout(Duration::from_secs(10), kernel.stop()).await.unwrap();
+        assert!(matches!(trace.await, Err(KernelError::Stopped)));
+        assert_eq!(*lower.traces.borrow(), [false]);
+    }
+
+    #[tokio::test]
     async fn a_kernel_that_holds_a_plan_is_repaired_in_turn_and_not_before() {
         let lower = Recorder::default();
         let mut seen = lower.repairs.subscribe();

@@ -61,6 +61,11 @@ impl Traces {
         self.0.lock().retain(|session| !session.to.is_closed());
     }
 
+    /// Forgets all of them.
+    pub(crate) fn clear(&self) {
+        self.0.lock().clear();
+    }
+
     /// What takes all that anybody wants; `None` while nobody looks.
     pub(crate) fn filter(&self) -> Option<Filter> {
         self.0.lock().iter().map(|session| session.filter).reduce(Filter::join)

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::{fs, thread};
+use std::{fs, io, thread};
 
 use aya::maps::MapInfo;
 use aya::pin::PinError;
@@ -52,10 +52,19 @@ pub(crate) fn load(pins: &Pins, options: &Options) -> Result<Ebpf, LoadError> {
     Ok(ebpf)
 }
 
-/// Loads the programs that tell what they do, with the maps that are pinned. Nobody else gets them.
-pub(crate) fn load_traced(pins: &Pins, options: &Options) -> Result<Ebpf, LoadError> {
-    let mut ebpf = open(pins, options, TRACED)?;
-    put_all(&mut ebpf, None)?;
+/// Opens the traced object with the maps that are pinned.
+pub(crate) fn open_traced(pins: &Pins, options: &Options) -> io::Result<Ebpf> {
+    // Its programs would get a new, empty map in place of the one that the daemon writes.
+    let missing = maps::ALL.iter().map(|name| pins.maps().join(name)).find(|pin| !pin.exists());
+    if let Some(pin) = missing {
+        return Err(io::Error::other(format!("{} was removed: restart the daemon", pin.display())));
+    }
+    open(pins, options, TRACED).map_err(io::Error::other)
+}
+
+/// Loads the programs of the traced object. It needs no pin, and makes none.
+pub(crate) fn load_traced(mut ebpf: Ebpf) -> io::Result<Ebpf> {
+    put_all(&mut ebpf, None).map_err(io::Error::other)?;
     Ok(ebpf)
 }
 
@@ -90,7 +99,7 @@ fn lru_entries(wanted: u32, processors: usize) -> u32 {
 }
 
 /// Makes the directory for this build's programs, and forgets those of others.
-fn make_only(all: &Path, own: &Path) -> std::io::Result<()> {
+fn make_only(all: &Path, own: &Path) -> io::Result<()> {
     fs::create_dir_all(own)?;
     for entry in fs::read_dir(all)? {
         let path = entry?.path();

@@ -15,7 +15,7 @@ use crate::load::Dataplane;
 use crate::lower::plain;
 use crate::maps::{failed, take};
 use crate::sys;
-use crate::traced::{Loading, Tracing, listen, read};
+use crate::traced::{Tracing, listen, read};
 
 impl Dataplane {
     pub(crate) async fn trace_with(
@@ -23,28 +23,18 @@ impl Dataplane {
         filter: Option<Filter>,
         teller: &Teller,
     ) -> Result<(), Error> {
-        let loading = self.loading.take();
         match (filter, &mut self.tracing) {
             (Some(filter), Some(tracing)) => {
                 tracing.filter.set(0, filter, 0).map_err(failed(maps::FILTER))
             }
-            (Some(filter), None) => self.start_tracing(loading, filter, teller).await,
-            (None, Some(_)) => self.stop_tracing().await,
-            (None, None) => Ok(()),
+            (Some(filter), None) => self.start_tracing(filter, teller).await,
+            (None, _) => self.stop_tracing().await,
         }
     }
 
-    async fn start_tracing(
-        &mut self,
-        loading: Option<Loading>,
-        filter: Filter,
-        teller: &Teller,
-    ) -> Result<(), Error> {
-        if self.changing_over {
-            return Err(Error::ChangingOver);
-        }
-        let load = || Loading::start(self.pins.clone(), self.options.clone());
-        let mut traced = loading.unwrap_or_else(load).programs().await?;
+    async fn start_tracing(&mut self, filter: Filter, teller: &Teller) -> Result<(), Error> {
+        // `prepare_trace` loads nothing during a changeover.
+        let mut traced = self.loading.take().ok_or(Error::ChangingOver)?.programs().await?;
         let mut map: Array<MapData, Filter> = take(&mut traced, maps::FILTER)?;
         map.set(0, filter, 0).map_err(failed(maps::FILTER))?;
         let events: RingBuf<MapData> = take(&mut traced, maps::EVENTS)?;
@@ -71,6 +61,9 @@ impl Dataplane {
     }
 
     async fn stop_tracing(&mut self) -> Result<(), Error> {
+        if let Some(loading) = self.loading.take() {
+            loading.discard().await;
+        }
         let Some(mut tracing) = self.tracing.take() else { return Ok(()) };
         self.links.lock().exchange(&mut tracing.plain);
         self.attach_all().await.map_err(plain)?;

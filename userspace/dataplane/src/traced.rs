@@ -1,5 +1,7 @@
 //! The state of a trace that starts or runs, and its subscribers.
 
+use std::io;
+
 use aya::Ebpf;
 use aya::maps::{Array, MapData, PerCpuArray, RingBuf};
 use aya_log::EbpfLogger;
@@ -10,7 +12,7 @@ use tokio::io::unix::AsyncFd;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
 
-use crate::error::{Error, LoadError};
+use crate::error::Error;
 use crate::object;
 use crate::options::Options;
 use crate::pins::Pins;
@@ -20,31 +22,37 @@ const AT_ONCE: usize = 1_024;
 
 /// Traced programs in the verifier, which takes seconds.
 pub(crate) struct Loading {
-    thread: JoinHandle<Result<Ebpf, LoadError>>,
-    /// Closes when the thread ends.
-    running: watch::Receiver<()>,
+    thread: JoinHandle<io::Result<Ebpf>>,
+    /// Whether the thread still needs the pins. Closes when it ends.
+    needs_pins: watch::Receiver<bool>,
 }
 
 impl Loading {
     pub(crate) fn start(pins: Pins, options: Options) -> Self {
-        let (guard, running) = watch::channel(());
+        let (progress, needs_pins) = watch::channel(true);
         let thread = spawn_blocking(move || {
-            let _guard = guard;
-            object::load_traced(&pins, &options)
+            let opened = object::open_traced(&pins, &options)?;
+            progress.send_replace(false);
+            object::load_traced(opened)
         });
-        Self { thread, running }
+        Self { thread, needs_pins }
     }
 
     /// Ready once the verifier has accepted or rejected the programs.
     pub(crate) fn finished(&self) -> impl Future<Output = ()> + use<> {
-        let mut running = self.running.clone();
-        async move { while running.changed().await.is_ok() {} }
+        let mut progress = self.needs_pins.clone();
+        async move { while progress.changed().await.is_ok() {} }
     }
 
     pub(crate) async fn programs(self) -> Result<Ebpf, Error> {
-        let loaded = self.thread.await.map_err(std::io::Error::from);
-        let loaded = loaded.and_then(|loaded| loaded.map_err(std::io::Error::other));
+        let loaded = self.thread.await.map_err(io::Error::from).flatten();
         loaded.map_err(Error::io("load traced programs"))
+    }
+
+    /// Returns once the pins may be removed, without waiting for the verifier.
+    pub(crate) async fn discard(mut self) {
+        // A thread that has ended needs none either.
+        let _ = self.needs_pins.wait_for(|needs| !needs).await;
     }
 }
 

@@ -138,8 +138,6 @@ impl<L: Lower> Owner<L> {
                 Some(()) = prepared(self.starting.as_mut()) => self.start_traces().await,
                 command = inbox.recv() => match command {
                     Some(Command::Stop(done)) => {
-                        // The preparation uses pins, which the caller may remove next.
-                        prepared(self.starting.as_mut()).await;
                         self.stop_tracing().await;
                         self.saved.flush(&self.state).await;
                         drop(self.lower);
@@ -285,6 +283,9 @@ impl<L: Lower> Owner<L> {
         self.traces.sweep();
         let result = self.lower.trace(self.traces.filter(), &self.traces.teller()).await;
         let result = result.map_err(lower_error);
+        if result.is_err() {
+            self.traces.clear();
+        }
         for done in self.starting.take().into_iter().flat_map(|starting| starting.waiting) {
             let _ = done.send(result.clone());
         }

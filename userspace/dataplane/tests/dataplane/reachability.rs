@@ -53,6 +53,7 @@ fn kernels_answer_and_store_probes_without_a_daemon() {
             };
             assert_eq!([responses(2), responses(u16::MAX)], [0, 0]);
             let teller: Teller = Arc::new(|_| {});
+            dataplane.prepare_trace().await;
             dataplane.trace(Some(Filter::ALL), &teller).await.unwrap();
             check(u64::MAX).await;
             dataplane.trace(None, &teller).await.unwrap();

@@ -7,13 +7,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use crate::common::cluster::{CLIENT, Cluster, Command, asked_while, bulk, connect, line, node};
-use crate::common::{BlockOn as _, Host, PORT, TASK_PORT, task, until};
+use crate::common::{BlockOn as _, Host, PORT, TASK_PORT, load, task, until};
 use aya::maps::loaded_maps;
 use aya::programs::{SchedClassifier, TcAttachType};
+use shoal_datapath::abi::maps;
 use shoal_dataplane::inspect::{MapReader, Protocol, Refusal};
 use shoal_dataplane::trace_event::{Event, Filter, Hook, Reason, TracedPacket, Verdict};
 use shoal_dataplane::{TcMode, XdpMode};
-use shoal_routing::{Teller, Told};
+use shoal_routing::{Lower as _, Teller, Told};
 
 /// Who keeps what is told.
 #[derive(Clone, Default)]
@@ -212,4 +213,22 @@ fn a_clients_way_is_told_without_a_packet_and_is_the_one_that_packets_take() {
     let connections = connections.expect("the task's interface counts what it carries");
     let (packets, bytes) = maps.services(&[crate::common::SERVICE]).unwrap()[0];
     assert!(packets > 20 && bytes > connections * size, "{packets} packets, {bytes} bytes");
+}
+
+#[test]
+fn a_trace_is_refused_when_its_programs_would_get_another_map() {
+    needs_root!();
+    let host = Host::alone();
+    host.ns.block_on(|| async {
+        let mut dataplane = load(&host.options).await;
+        let pin = host.pin_dir().join("maps").join(maps::FRONTENDS);
+        std::fs::remove_file(&pin).unwrap();
+        dataplane.prepare_trace().await;
+        let error = dataplane.trace(Some(Filter::ALL), &Ear::default().teller()).await.unwrap_err();
+        assert!(
+            error.to_string().ends_with("FRONTENDS was removed: restart the daemon"),
+            "{error}"
+        );
+        assert!(!pin.exists());
+    });
 }

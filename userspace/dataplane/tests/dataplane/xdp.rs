@@ -42,6 +42,7 @@ fn the_driver_keeps_its_program_through_restart_upgrade_and_trace() {
         let upgraded = called(&host);
         assert_ne!(upgraded, first);
         let teller: shoal_routing::Teller = Arc::new(|_| {});
+        dataplane.prepare_trace().await;
         dataplane.trace(Some(Filter::ALL), &teller).await.unwrap();
         assert_ne!(called(&host), upgraded);
         assert_eq!(in_driver(&host).unwrap(), root);

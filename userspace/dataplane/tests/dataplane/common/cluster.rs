@@ -90,6 +90,9 @@ impl Daemon {
                         }
                         Command::Detach(task_id) => dataplane.detach(&task_id, &[]).await.unwrap(),
                         Command::Trace(filter, teller) => {
+                            if filter.is_some() {
+                                dataplane.prepare_trace().await;
+                            }
                             dataplane.trace(filter, &teller).await.unwrap();
                         }
                     }
