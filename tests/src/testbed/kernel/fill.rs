@@ -1,0 +1,182 @@
+//! Writes the world of a case into the kernel's maps.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv6Addr;
+
+use anyhow::{Context as _, Result, anyhow, bail};
+use aya::maps::lpm_trie::{Key, LpmTrie};
+use aya::maps::{Array, ArrayOfMaps, MapData, PerCpuArray, PerCpuValues};
+use aya::util::nr_cpus;
+use shoal_datapath::Reason;
+use shoal_datapath::abi::{
+    BIG_RING_SIZE, BoundKey, Client, Config, Counter, EndpointKey, Frontend, Mac, RING_SIZE, Ring,
+    Slot, maps, node_hint,
+};
+use shoal_datapath::protocol::frontend_index;
+
+use super::{Loaded, services};
+use crate::testbed::world::{World, bytes};
+use crate::testbed::{clients, connections, flow_maps, rates};
+
+impl Loaded {
+    /// Makes all tables hold this world and nothing else, and all counters zero.
+    ///
+    /// Rings are written where they differ from the world before, because each costs the kernel a
+    /// grace period.
+    ///
+    /// # Errors
+    /// The kernel's; a ring that is not there any more, which no case needs.
+    pub fn fill(&mut self, world: &World) -> Result<()> {
+        let old = self.world.replace(world.clone()).unwrap_or_else(World::empty);
+        let mut config = world.config;
+        let address = Ipv6Addr::from(config.address).to_canonical();
+        config.set_address_flags(world.own_address(address).unwrap_or_default());
+        self.array::<Config>(maps::CONFIG)?.set(0, config, 0)?;
+        let frontends = |world: &World| {
+            let by_index = |(key, value): (&(_, _), &_)| (frontend_index(key.0, key.1), *value);
+            world.frontends.iter().map(by_index).collect::<BTreeMap<u32, Frontend>>()
+        };
+        self.fill_array(maps::FRONTENDS, &frontends(&old), &frontends(world))?;
+        self.fill_array(maps::BACKENDS, &old.backends, &world.backends)?;
+        self.fill_array(maps::NODES, &wide(&old.nodes), &wide(&world.nodes))?;
+
+        let own = world.addresses.iter().chain(&world.silent).chain(world.floating.keys());
+        let own = own.filter_map(|it| Some((bytes(*it), world.own_address(*it)?)));
+        self.fill_hash(maps::ADDRESSES, own)?;
+        let uplinks = world.uplinks.iter().map(|(interface, uplink)| (*interface, *uplink));
+        self.fill_hash(maps::UPLINKS, uplinks)?;
+        let numbers = world.node_numbers.iter().map(|(address, number)| (*address, *number));
+        self.fill_hash(maps::NODE_NUMBERS, numbers)?;
+        // Of addresses that share a place, the highest has it.
+        let hints = |world: &World| {
+            let numbers = world.node_numbers.iter();
+            numbers.map(|(address, number)| (node_hint(address), *number)).collect()
+        };
+        self.fill_array(maps::NODE_HINTS, &hints(&old), &hints(world))?;
+        self.fill_array(maps::SLOW_PATHS, &old.slow_paths, &world.slow_paths)?;
+        let key = |mac: &Mac| EndpointKey { mac: *mac, pad: [0; 2] };
+        let endpoints = world.endpoints.iter().map(|(mac, endpoint)| (key(mac), *endpoint));
+        self.fill_hash(maps::ENDPOINTS, endpoints)?;
+        self.fill_hash(maps::PEERS, world.peers.iter().map(|(key, peer)| (*key, *peer)))?;
+        flow_maps::fill(&mut self.ebpf, &world.flows, self.placement)?;
+        let fragments = world.fragments.iter().map(|(key, ports)| (*key, *ports));
+        self.fill_hash(maps::FRAGMENTS, fragments)?;
+        let snat = || world.snat.iter().map(|(key, flow)| (*key, *flow));
+        self.fill_hash(maps::SNAT, snat().filter(|(_, flow)| flow.answered != 0))?;
+        self.fill_hash(maps::SNAT_UNANSWERED, snat().filter(|(_, flow)| flow.answered == 0))?;
+        self.fill_hash(maps::SNAT_PORTS, world.snat_ports.clone().into_iter())?;
+        self.fill_hash(maps::PUBLISHED, world.published.clone().into_iter())?;
+        self.fill_array(maps::PORT_MARKS, &marks(&old), &marks(world))?;
+
+        world.watched.iter().try_for_each(|watched| connections::fill(&mut self.ebpf, watched))?;
+        self.fill_trie(maps::ALLOWED, &old.allowed, &world.allowed)?;
+        self.fill_trie(maps::DENIED, &old.denied, &world.denied)?;
+        let key = |(index, ip)| BoundKey { index, pad: 0, address: bytes(ip) };
+        self.fill_hash(maps::BOUND, world.bound.iter().map(|(at, it)| (key(*at), *it)))?;
+        self.fill_hash(maps::LIMITS, wide(&world.limits).into_iter())?;
+        rates::fill_cells(&mut self.ebpf, world)?;
+        clients::fill(&mut self.ebpf, world)?;
+        self.fill_rings::<RING_SIZE>(maps::RINGS, &old, world)?;
+        self.fill_rings::<BIG_RING_SIZE>(maps::BIG_RINGS, &old, world)?;
+        let reasons = Reason::ALL.iter().map(|reason| reason.index());
+        self.clear_counters(maps::COUNTERS, reasons)?;
+        self.clear_counters(maps::SERVICES, services(&old).chain(services(world)))
+    }
+
+    fn fill_trie(
+        &mut self,
+        name: &str,
+        old: &BTreeSet<(u32, Client)>,
+        new: &BTreeSet<(u32, Client)>,
+    ) -> Result<()> {
+        let map = self.ebpf.map_mut(name).context("no list of clients")?;
+        let mut trie = LpmTrie::<_, Client, u32>::try_from(map)?;
+        for (bits, client) in old {
+            trie.remove(&Key::new(*bits, *client))?;
+        }
+        for (bits, client) in new {
+            trie.insert(&Key::new(*bits, *client), 1, 0)?;
+        }
+        Ok(())
+    }
+
+    fn fill_rings<const SIZE: usize>(
+        &mut self,
+        name: &str,
+        old: &World,
+        world: &World,
+    ) -> Result<()> {
+        let map = self.ebpf.map_mut(name).context("no rings")?;
+        let mut rings: ArrayOfMaps<_, Array<MapData, Ring<SIZE>>> = ArrayOfMaps::try_from(map)?;
+        let held = old.all_rings();
+        for (key, slots) in world.all_rings() {
+            if slots.len() == SIZE && held.get(&key) != Some(&slots) {
+                let ring = Ring::of(slots).context("a ring has a fixed size")?;
+                let mut inner = Array::<MapData, Ring<SIZE>>::create(1, 0)?;
+                inner.set(0, ring, 0)?;
+                rings.set(key, &inner, 0)?;
+            }
+        }
+        let stays = |(service, slots): &(&u16, &Vec<Slot>)| {
+            world.rings.get(service).is_some_and(|ring| ring.len() == slots.len())
+        };
+        let gone = old.rings.iter().find(|ring| !stays(ring)).map(|(service, _)| service);
+        gone.map_or(Ok(()), |service| bail!("the ring of service {service} cannot go"))
+    }
+
+    fn fill_array<V: aya::Pod + Default>(
+        &mut self,
+        name: &str,
+        old: &BTreeMap<u32, V>,
+        new: &BTreeMap<u32, V>,
+    ) -> Result<()> {
+        let mut map = self.array::<V>(name)?;
+        for gone in old.keys().filter(|key| !new.contains_key(key)) {
+            map.set(*gone, V::default(), 0)?;
+        }
+        for (key, value) in new {
+            map.set(*key, *value, 0)?;
+        }
+        Ok(())
+    }
+
+    fn fill_hash<K: aya::Pod, V: aya::Pod>(
+        &mut self,
+        name: &str,
+        new: impl Iterator<Item = (K, V)>,
+    ) -> Result<()> {
+        let mut map = self.hash::<K, V>(name)?;
+        let old: Vec<K> = map.keys().collect::<Result<_, _>>()?;
+        for key in old {
+            map.remove(&key)?;
+        }
+        for (key, value) in new {
+            map.insert(key, value, 0)?;
+        }
+        Ok(())
+    }
+
+    fn clear_counters(&mut self, name: &str, keys: impl Iterator<Item = u32>) -> Result<()> {
+        let cpus = nr_cpus().map_err(|(path, error)| anyhow!("{path}: {error}"))?;
+        let map = self.ebpf.map_mut(name).with_context(|| format!("no map {name}"))?;
+        let mut counters = PerCpuArray::<_, Counter>::try_from(map)?;
+        for key in keys {
+            counters.set(key, PerCpuValues::try_from(vec![Counter::default(); cpus])?, 0)?;
+        }
+        Ok(())
+    }
+}
+
+/// The entries of `PORT_MARKS` that are not zero.
+fn marks(world: &World) -> BTreeMap<u32, [u8; 8]> {
+    let mut entries = BTreeMap::<u32, [u8; 8]>::new();
+    for (entry, byte) in world.marks.iter().map(|(mark, port)| mark.place(*port)) {
+        entries.entry(entry).or_default()[byte] = 1;
+    }
+    entries
+}
+
+/// A table by the numbers that its map takes.
+fn wide<V: Copy>(table: &BTreeMap<u16, V>) -> BTreeMap<u32, V> {
+    table.iter().map(|(number, value)| (u32::from(*number), *value)).collect()
+}

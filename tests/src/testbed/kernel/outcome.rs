@@ -1,0 +1,128 @@
+//! Reads from the kernel's maps what a case has left in them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context as _, Result, ensure};
+use aya::maps::PerCpuArray;
+use shoal_datapath::Reason;
+use shoal_datapath::abi::{Counter, FragmentKey, Mark, SLOW_PATHS_MAX, SnatEntry, SnatKey, maps};
+
+use super::Loaded;
+use super::test_run::Run;
+use crate::testbed::{Case, Outcome, clients, connections, flow_maps, rates};
+
+impl Loaded {
+    /// The packets that were counted for a reason.
+    pub(in crate::testbed) fn packets(&self, reason: Reason) -> Result<u64> {
+        Ok(self.counter(maps::COUNTERS, reason.index())?.unwrap_or_default().packets)
+    }
+
+    /// Sum of a counter over all CPUs; `None` when it is zero.
+    fn counter(&self, map: &str, index: u32) -> Result<Option<Counter>> {
+        let map = self.ebpf.map(map).with_context(|| format!("no map {map}"))?;
+        let counters = PerCpuArray::<_, Counter>::try_from(map)?;
+        let mut sum = Counter::default();
+        for counter in counters.get(&index, 0)?.iter() {
+            sum.packets += counter.packets;
+            sum.bytes += counter.bytes;
+        }
+        Ok((sum != Counter::default()).then_some(sum))
+    }
+
+    pub(super) fn outcome(&mut self, case: &Case, run: Run) -> Result<Outcome> {
+        let mut reasons = BTreeMap::new();
+        for reason in Reason::ALL {
+            if let Some(counter) = self.counter(maps::COUNTERS, reason.index())? {
+                reasons.insert(*reason, counter);
+            }
+        }
+        let mut services = BTreeMap::new();
+        for service in super::services(&case.world) {
+            if let Some(counter) = self.counter(maps::SERVICES, service)? {
+                services.insert(u16::try_from(service)?, counter);
+            }
+        }
+        let flows = flow_maps::read(&mut self.ebpf, self.placement)?;
+        let fragments = self.hash::<FragmentKey, u32>(maps::FRAGMENTS)?;
+        let fragments = fragments.iter().collect::<Result<BTreeMap<_, _>, _>>()?;
+        let snat = self.hash::<SnatKey, SnatEntry>(maps::SNAT)?;
+        let mut snat = snat.iter().collect::<Result<BTreeMap<_, _>, _>>()?;
+        for entry in self.hash::<SnatKey, SnatEntry>(maps::SNAT_UNANSWERED)?.iter() {
+            let (key, flow) = entry?;
+            ensure!(flow.answered == 0 || snat.contains_key(&key), "{flow:?} is still apart");
+            snat.entry(key).or_insert(flow);
+        }
+        let Run { verdict, packet, tunnel, verified, decap_refused } = run;
+        let slow_paths = self.take_slow_paths(case)?;
+        Ok(Outcome {
+            verdict,
+            packet,
+            tunnel,
+            verified,
+            decap_refused,
+            reasons,
+            services,
+            flows,
+            fragments,
+            slow_paths,
+            snat,
+            snat_ports: self.hash(maps::SNAT_PORTS)?.iter().collect::<Result<_, _>>()?,
+            marks: self.take_marks(case)?,
+            probes: self.take_probes(case)?,
+            charged: rates::read(&self.ebpf, &case.world)?,
+            kept: clients::read(&self.ebpf, &case.world)?,
+            observed: case
+                .world
+                .watched
+                .map(|it| connections::take(&mut self.ebpf, &mut self.flow_log, &it))
+                .transpose()?,
+        })
+    }
+
+    /// Reads and clears the marks that a case expects: all would take too long, and the run on the
+    /// host shows that there are no others.
+    fn take_marks(&mut self, case: &Case) -> Result<BTreeSet<(Mark, u16)>> {
+        let mut map = self.array::<[u8; 8]>(maps::PORT_MARKS)?;
+        let mut marks = case.expected.marks.clone();
+        marks.retain(|(mark, port)| {
+            let (entry, byte) = mark.place(*port);
+            map.get(&entry, 0).is_ok_and(|bytes| bytes[byte] != 0)
+        });
+        for (mark, port) in &marks {
+            map.set(mark.place(*port).0, [0; 8], 0)?;
+        }
+        Ok(marks)
+    }
+
+    /// Reads and clears the rounds of a case's nodes.
+    fn take_probes(&mut self, case: &Case) -> Result<BTreeMap<u16, u64>> {
+        let mut map = self.array::<u64>(maps::PROBES)?;
+        let mut probes = BTreeMap::new();
+        for node in case.world.nodes.keys() {
+            let round = map.get(&u32::from(*node), 0)?;
+            if round != 0 {
+                probes.insert(*node, round);
+                map.set(u32::from(*node), 0, 0)?;
+            }
+        }
+        Ok(probes)
+    }
+
+    /// Reads and clears the slow paths that a case can have touched: all would take too long.
+    fn take_slow_paths(&mut self, case: &Case) -> Result<BTreeMap<u32, u32>> {
+        let port = case.packet.get(34..36).map(|port| u16::from_be_bytes([port[0], port[1]]));
+        let own = port.map(|port| u32::from(port) * 2 % SLOW_PATHS_MAX);
+        // That of a reply, and that of all others.
+        let own = own.into_iter().flat_map(|index| [index, index + 1]);
+        let mut map = self.array::<u32>(maps::SLOW_PATHS)?;
+        let mut slow_paths = BTreeMap::new();
+        for index in case.world.slow_paths.keys().copied().chain(own) {
+            let until = map.get(&index, 0)?;
+            if until != 0 {
+                slow_paths.insert(index, until);
+                map.set(index, 0, 0)?;
+            }
+        }
+        Ok(slow_paths)
+    }
+}
