@@ -173,13 +173,13 @@ fn all_programs_load_as_the_daemon_loads_them() {
     }
     for object in ["shoal", "traced"] {
         let mut loaded = kernel::Loaded::as_by_daemon(object).expect("the maps can be created");
-        let refused: Vec<String> = Hook::ALL
-            .into_iter()
-            .filter_map(|hook| {
-                let error = sizes::of(&mut loaded, hook).err()?;
-                Some(format!("{object}.o, {}: {error:#}", hook.program()))
-            })
-            .collect();
+        let mut refused = Vec::new();
+        for hook in Hook::ALL {
+            match sizes::of(&mut loaded, hook) {
+                Ok(_) => tell_size(&mut loaded, hook, object),
+                Err(error) => refused.push(format!("{object}.o, {}: {error:#}", hook.program())),
+            }
+        }
         assert!(refused.is_empty(), "{}", refused.join("\n\n"));
     }
 }
@@ -198,9 +198,13 @@ fn no_program_grew_by_more_than_a_fifth() {
     assert_eq!(sizes::growth(&committed, &here), Vec::<String>::new());
 }
 
-/// Runs this very program in QEMU, but for the tests that do so, and for the sizes, which are of
-/// another kernel.
-fn check_in_a_guest(version: &str) {
+/// All tests but those that start a guest, and the sizes, which are of another kernel.
+const ALL_TESTS: [&str; 4] = ["--skip", "est_kernel", "--skip", "no_program_grew"];
+
+/// Runs this very program in QEMU.
+///
+/// * `tests` - arguments that select its tests.
+fn check_in_a_guest(version: &str, tests: &[&str]) {
     if let Some(why) = kernel::not_built().or_else(|| qemu::why_not(version)) {
         eprintln!("SKIPPED: {why}");
         return;
@@ -210,22 +214,28 @@ fn check_in_a_guest(version: &str) {
     let own = own.to_str().expect("a path of ours is text");
     let guest = Guest {
         kernel: version,
-        command: &[own, "--nocapture", "--skip", "est_kernel", "--skip", "no_program_grew"],
+        command: &[&[own, "--nocapture"], tests].concat(),
         files: &objects.each_ref().map(PathBuf::as_path),
         disk: None,
         deadline: Duration::from_mins(20),
     };
     let log = guest.run().unwrap_or_else(|error| panic!("{error:#}"));
     assert!(!log.contains("SKIPPED"), "what was skipped there did not pass:\n{log}");
+    assert!(!log.contains("running 0 tests"), "{tests:?} selects no test:\n{log}");
     eprintln!("{log}");
 }
 
 #[test]
-fn the_oldest_kernel_loads_every_program_and_does_the_same() {
-    check_in_a_guest(qemu::OLDEST);
+fn the_oldest_kernel_loads_every_program() {
+    check_in_a_guest(qemu::OLDEST, &["all_programs_load_as_the_daemon_loads_them"]);
+}
+
+#[test]
+fn the_oldest_kernel_passes_the_packet_cases() {
+    check_in_a_guest(qemu::OLDEST, &[&ALL_TESTS[..], &["--skip", "all_programs_load"]].concat());
 }
 
 #[test]
 fn the_newest_kernel_loads_every_program_and_does_the_same() {
-    check_in_a_guest(qemu::NEWEST);
+    check_in_a_guest(qemu::NEWEST, &ALL_TESTS);
 }

@@ -56,7 +56,7 @@ pub enum Needs {
 }
 
 /// In the order from fast to slow.
-pub const SUITES: [Suite; 16] = [
+pub const SUITES: [Suite; 17] = [
     Suite {
         name: "unit",
         tests: "not (binary(=datapath_kernel) | binary(=kernels) | binary(/^e2e/) \
@@ -140,7 +140,7 @@ pub const SUITES: [Suite; 16] = [
     Suite {
         name: "kernels",
         tests: "binary(=kernels) - test(/^the_newest_kernel/) \
-                | binary(=datapath_kernel) & test(/^the_oldest_kernel/) \
+                | binary(=datapath_kernel) & test(/^the_oldest_kernel_loads/) \
                 | binary(=dataplane) & test(/est_kernel/)",
         when: When::Changed(&[
             "ebpf/objects",
@@ -199,6 +199,15 @@ pub const SUITES: [Suite; 16] = [
         needs_root: true,
         tests_per_cpu: 1,
         budget: 400,
+    },
+    Suite {
+        name: "oldest-kernel",
+        tests: "binary(=datapath_kernel) & test(/^the_oldest_kernel_passes/)",
+        when: When::OnRequest,
+        needs: Needs::Kernels,
+        needs_root: false,
+        tests_per_cpu: 1,
+        budget: 720,
     },
     Suite {
         name: "latest-kernel",
