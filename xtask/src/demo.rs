@@ -145,6 +145,9 @@ impl Demo {
         let victim = self.victim(victim)?;
         let rest: Vec<String> =
             self.lab.nodes().into_iter().filter(|host| *host != victim).collect();
+        // Source ports that were not used yet: a retransmitted SYN that meets a task's TIME_WAIT
+        // socket takes another second, which is not the failover's (docs/limits.md).
+        self.lab.sh(CLIENT, "echo 1024 32767 >/proc/sys/net/ipv4/ip_local_port_range")?;
         let asker = Asker::patient(&self.lab, &rest, PORT, EVERY);
         std::thread::sleep(QUIET);
 
@@ -168,7 +171,15 @@ impl Demo {
         let last = last_lost_syn(&window, since).unwrap_or_default();
         let text = format!("{when}, the last SYN goes to it within {} ms", HOST_BOUND.as_millis());
         self.promise(&text, &format!("{} ms", last.as_millis()), last < HOST_BOUND);
-        let failed = window.iter().filter(|ask| ask.connected.is_none()).count();
+        let mut failed = 0;
+        for ask in window.iter().filter(|ask| ask.connected.is_none()) {
+            failed += 1;
+            let (sent, took) = ((ask.sent - since).as_millis(), ask.took.as_millis());
+            let (host, why) = (&ask.host, ask.outcome.as_ref().err().map_or("", String::as_str));
+            self.say(&format!(
+                "{when}: sent to {host} after {sent} ms, failed in {took} ms: {why}"
+            ));
+        }
         let text =
             format!("{when}, no client that waits {} s fails to connect", RETRY_TIMEOUT.as_secs());
         let kept = failed == 0 && !window.is_empty();
