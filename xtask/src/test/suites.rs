@@ -56,7 +56,7 @@ pub enum Needs {
 }
 
 /// In the order from fast to slow.
-pub const SUITES: [Suite; 17] = [
+pub const SUITES: [Suite; 18] = [
     Suite {
         name: "unit",
         tests: "not (binary(=datapath_kernel) | binary(=kernels) | binary(/^e2e/) \
@@ -155,7 +155,7 @@ pub const SUITES: [Suite; 17] = [
     },
     Suite {
         name: "vm",
-        tests: "binary(=machines) - test(/^the_(tour|kernels_wireguard)/)",
+        tests: "binary(=machines) - test(/^(the_tour|the_kernels_wireguard|an_igb)/)",
         when: When::Changed(&[
             "packaging",
             "xtask/src/dist",
@@ -164,7 +164,6 @@ pub const SUITES: [Suite; 17] = [
             "userspace/dataplane/src/drivers.rs",
             "userspace/dataplane/src/uplinks.rs",
             "userspace/dataplane/src/xdp.rs",
-            "userspace/dataplane/src/xdp_boot.rs",
             "userspace/dataplane/src/xdp_root.rs",
             "userspace/dataplane/src/xdp_trial.rs",
         ]),
@@ -226,6 +225,15 @@ pub const SUITES: [Suite; 17] = [
         needs_root: true,
         tests_per_cpu: 2,
         budget: 1_080,
+    },
+    Suite {
+        name: "xdp-boot",
+        tests: "binary(=machines) & test(/^an_igb/)",
+        when: When::OnRequest,
+        needs: Needs::Machines { release: false },
+        needs_root: true,
+        tests_per_cpu: 1,
+        budget: 600,
     },
     Suite {
         name: "wireguard",
