@@ -38,7 +38,7 @@ const NFT: Tool = ("nft", "nftables");
 /// WireGuard without a kernel module: for its VPN, for benchmarks, and for virtual machines.
 const WIREGUARD: [Tool; 2] = [("wireguard-go", "wireguard-go"), ("wg", "wireguard-tools")];
 /// What tests ask and listen with, beside a lab's tools.
-const TEST: [Tool; 17] = [
+const TEST: [Tool; 18] = [
     NFT,
     WIREGUARD[0],
     WIREGUARD[1],
@@ -58,6 +58,8 @@ const TEST: [Tool; 17] = [
     ("fusermount", "fuse3"),
     // Brings docker-py.
     ("pip3", "python3-pip"),
+    // A load balancer in front of the nodes.
+    ("haproxy", "haproxy"),
     // A BGP speaker.
     ("bird", "bird2"),
     // A Docker Engine.
