@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 use crate::{Affinity, ClusterSpec, NetworkAttachmentConfig, Node, ServiceSpec, constraint};
 
 /// The level of this release.
-pub const LEVEL: u32 = 4;
+pub const LEVEL: u32 = 5;
 
 /// The level from which a node's kernel answers reachability probes.
 const PROBES: u32 = 1;

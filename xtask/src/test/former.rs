@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result};
 use crate::shell::{free, git, root, run, target};
 
 /// The commits that count as released.
-pub const RELEASES: [&str; 2] = ["11ac39a", "96fedba"];
+pub const RELEASES: [&str; 3] = ["11ac39a", "96fedba", "96fa67bd"];
 
 /// The binary of a release. It is built once, by that release's own chore, and kept.
 ///
