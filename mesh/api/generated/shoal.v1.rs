@@ -13603,7 +13603,7 @@ pub struct Volume {
     /// Directory of the host. Empty if a plugin decides.
     #[prost(string, tag = "6")]
     pub mountpoint: ::prost::alloc::string::String,
-    /// A task or container has it mounted.
+    /// A task or container has it mounted, or has ended and is still in the node's history.
     #[prost(bool, tag = "7")]
     pub in_use: bool,
     /// No user has named it.
@@ -13612,6 +13612,12 @@ pub struct Volume {
     /// Disk usage, if requested. Only for local volumes without options that no Docker Engine manages.
     #[prost(uint64, optional, tag = "9")]
     pub bytes: ::core::option::Option<u64>,
+    /// It is in use, but not mounted.
+    #[prost(bool, tag = "10")]
+    pub idle: bool,
+    /// Why its metadata cannot be read. Driver, labels and options are then unknown.
+    #[prost(string, tag = "11")]
+    pub error: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListVolumesRequest {
@@ -13653,9 +13659,58 @@ pub struct CreateVolumeResponse {
 pub struct RemoveVolumeRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
+    /// Remove an idle volume too. A Docker Engine loses the containers of the ended tasks that had it.
+    #[prost(bool, tag = "2")]
+    pub even_if_idle: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveVolumeResponse {}
+/// A local volume without options, as the source or target of an archive.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumeRef {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// On a node with a Docker Engine: whether the native runtime's volume is meant. Unset means the
+    /// one that exists, or else the engine's.
+    #[prost(bool, optional, tag = "2")]
+    pub native: ::core::option::Option<bool>,
+}
+/// Part of a tar archive. A stream that ends without a last piece has failed.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumePiece {
+    /// May be empty, to show that the sender is alive.
+    #[prost(bytes = "vec", tag = "1")]
+    pub data: ::prost::alloc::vec::Vec<u8>,
+    #[prost(bool, tag = "2")]
+    pub last: bool,
+    /// Estimated size of the archive, or 0.
+    #[prost(uint64, tag = "3")]
+    pub total_bytes: u64,
+    /// Why the archive ends here, incomplete.
+    #[prost(string, tag = "4")]
+    pub error: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExportVolumeRequest {
+    #[prost(message, optional, tag = "1")]
+    pub volume: ::core::option::Option<VolumeRef>,
+    /// Go on although the volume is mounted or changes.
+    #[prost(bool, tag = "2")]
+    pub force: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImportVolumeRequest {
+    /// Only in the first message, like `replace`.
+    #[prost(message, optional, tag = "1")]
+    pub volume: ::core::option::Option<VolumeRef>,
+    /// Replace the files of a volume that is not empty.
+    #[prost(bool, tag = "2")]
+    pub replace: bool,
+    #[prost(message, optional, tag = "3")]
+    pub piece: ::core::option::Option<VolumePiece>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImportVolumeResponse {}
 /// Something that a node would not do for a task.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Finding {
@@ -13692,6 +13747,8 @@ pub enum Subject {
     Device = 2,
     Logging = 3,
     Privileges = 4,
+    /// A mount that bypasses `shoal.api=read-only`.
+    ApiAccess = 5,
 }
 impl Subject {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -13705,6 +13762,7 @@ impl Subject {
             Self::Device => "SUBJECT_DEVICE",
             Self::Logging => "SUBJECT_LOGGING",
             Self::Privileges => "SUBJECT_PRIVILEGES",
+            Self::ApiAccess => "SUBJECT_API_ACCESS",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -13715,6 +13773,7 @@ impl Subject {
             "SUBJECT_DEVICE" => Some(Self::Device),
             "SUBJECT_LOGGING" => Some(Self::Logging),
             "SUBJECT_PRIVILEGES" => Some(Self::Privileges),
+            "SUBJECT_API_ACCESS" => Some(Self::ApiAccess),
             _ => None,
         }
     }
@@ -13883,6 +13942,57 @@ pub mod runtime_client {
                 .insert(GrpcMethod::new("shoal.v1.Runtime", "RemoveVolume"));
             self.inner.unary(req, path, codec).await
         }
+        pub async fn export_volume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ExportVolumeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::VolumePiece>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Runtime/ExportVolume",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Runtime", "ExportVolume"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+        /// Creates or replaces a volume atomically, after the whole archive is verified and on disk.
+        pub async fn import_volume(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<
+                Message = super::ImportVolumeRequest,
+            >,
+        ) -> std::result::Result<
+            tonic::Response<super::ImportVolumeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Runtime/ImportVolume",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Runtime", "ImportVolume"));
+            self.inner.client_streaming(req, path, codec).await
+        }
         /// Reports what this node would reject of these specs. Changes nothing.
         pub async fn check_tasks(
             &mut self,
@@ -13943,6 +14053,27 @@ pub mod runtime_server {
             request: tonic::Request<super::RemoveVolumeRequest>,
         ) -> std::result::Result<
             tonic::Response<super::RemoveVolumeResponse>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the ExportVolume method.
+        type ExportVolumeStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::VolumePiece, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        async fn export_volume(
+            &self,
+            request: tonic::Request<super::ExportVolumeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<Self::ExportVolumeStream>,
+            tonic::Status,
+        >;
+        /// Creates or replaces a volume atomically, after the whole archive is verified and on disk.
+        async fn import_volume(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::ImportVolumeRequest>>,
+        ) -> std::result::Result<
+            tonic::Response<super::ImportVolumeResponse>,
             tonic::Status,
         >;
         /// Reports what this node would reject of these specs. Changes nothing.
@@ -14161,6 +14292,99 @@ pub mod runtime_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Runtime/ExportVolume" => {
+                    #[allow(non_camel_case_types)]
+                    struct ExportVolumeSvc<T: Runtime>(pub Arc<T>);
+                    impl<
+                        T: Runtime,
+                    > tonic::server::ServerStreamingService<super::ExportVolumeRequest>
+                    for ExportVolumeSvc<T> {
+                        type Response = super::VolumePiece;
+                        type ResponseStream = T::ExportVolumeStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ExportVolumeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Runtime>::export_volume(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ExportVolumeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Runtime/ImportVolume" => {
+                    #[allow(non_camel_case_types)]
+                    struct ImportVolumeSvc<T: Runtime>(pub Arc<T>);
+                    impl<
+                        T: Runtime,
+                    > tonic::server::ClientStreamingService<super::ImportVolumeRequest>
+                    for ImportVolumeSvc<T> {
+                        type Response = super::ImportVolumeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                tonic::Streaming<super::ImportVolumeRequest>,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Runtime>::import_volume(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ImportVolumeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.client_streaming(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

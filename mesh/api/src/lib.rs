@@ -43,6 +43,7 @@ mod unschedulable;
 mod usage;
 pub mod validate;
 mod volume;
+pub mod volume_use;
 mod words;
 
 /// The messages and services of `proto/shoal/v1`, as `cargo xtask build-protos` writes them.

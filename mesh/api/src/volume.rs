@@ -3,10 +3,11 @@
 use crate::Volume;
 
 impl Volume {
-    /// Whether a prune may remove it. As in Docker, volumes of plugins and those with options stay.
+    /// Whether a prune removes it if it is unused. As in Docker, volumes of plugins and those with
+    /// options stay.
     #[must_use]
     pub fn is_prunable(&self, named_too: bool) -> bool {
         let is_plain = self.driver == "local" && self.options.is_empty();
-        is_plain && !self.in_use && (self.anonymous || named_too)
+        is_plain && (self.anonymous || named_too)
     }
 }

@@ -39,6 +39,12 @@ fn containers_keep_their_api_socket_through_restarts_of_the_daemon() {
 }
 
 #[test]
+fn a_volume_is_copied_from_the_native_runtime_to_an_engine_and_back() {
+    needs_root!();
+    crate::volume_archives::check(&cluster("dx", 2, 2), IMAGE);
+}
+
+#[test]
 fn the_engines_volumes_and_devices_are_checked_and_managed_like_the_nodes_own() {
     needs_root!();
     crate::volumes::check(&cluster("dv", 2, 2), IMAGE);

@@ -38,4 +38,5 @@ mod stack;
 mod trace;
 mod underlays;
 mod update;
+mod volume_archives;
 mod volumes;

@@ -43,18 +43,40 @@ fn a_dry_run_names_what_is_missing_and_volumes_are_managed_from_a_manager() {
     let prune = ["curl", "-sSf", "-X", "POST", "http://api/v1.41/volumes/prune", "--unix-socket"];
     let prune = || cluster.lab.run("n1", &[&prune[..], &[socket.to_str().unwrap()]].concat());
     cluster.wait("the job to release its volume", 30, || {
-        // An engine counts the container of a completed task as a user.
-        let status = if cluster.lab.has_engines() { "in use" } else { "unused" };
-        let listed = cluster.lab.shoal("n1", &["volume", "ls"])?;
-        ensure!(listed.lines().any(|it| it.contains("dumps") && it.contains(status)), "{listed}");
+        let refusal = cluster.lab.shoal("n1", &["volume", "rm", "dumps"]).unwrap_err().to_string();
+        ensure!(refusal.contains("service dump names it"), "{refusal}");
         Ok(())
     });
+    for client in ["shoal", "/usr/bin/docker"] {
+        let run = |args: &[&str]| cluster.lab.command("n1", client).args(args).output().unwrap();
+        assert_eq!(run(&["volume", "ls", "-qf", "dangling=true"]).stdout, b"", "{client}");
+        assert_eq!(run(&["volume", "ls", "-qf", "dangling=false"]).stdout, b"dumps\n", "{client}");
+        assert!(!run(&["volume", "rm", "dumps"]).status.success(), "{client}");
+    }
     assert!(!cluster.must(prune()).contains("dumps"), "the job's next run needs it");
     cluster.shoal(&["service", "rm", "dump"]);
     cluster.wait("the volume to be pruned", 30, || {
         ensure!(prune()?.contains("dumps"));
         Ok(())
     });
+}
+
+#[test]
+fn a_plugins_volume_stays_while_another_node_has_it_mounted() {
+    needs_root!();
+    let cluster = Cluster::up_with("vp", 1, 1);
+    let create = ["service", "create", "-q", "--name", "db", "--update-monitor", "0s"];
+    let flags = ["--constraint", "node.hostname==n2", "--mount", "source=shared,target=/var/opt"];
+    cluster.shoal(&[&create[..], &flags, &["rootfs:/", "sleep", "1d"]].concat());
+    // The refusal comes before any call to the plugin, so none needs to run.
+    for node in ["n1", "n2"] {
+        let dir = cluster.lab.state_dir(node).join("volumes/shared");
+        fs::create_dir_all(&dir).unwrap();
+        fs::write(dir.join("volume.json"), r#"{"driver": "shoal-test-absent"}"#).unwrap();
+    }
+    let removed = cluster.lab.shoal("n1", &["volume", "rm", "--force", "--node", "n1", "shared"]);
+    let refusal = removed.unwrap_err().to_string();
+    assert!(refusal.contains("in use on n2, and its plugin may share it"), "{refusal}");
 }
 
 /// The same for both runtimes.
@@ -117,6 +139,7 @@ pub fn check(cluster: &Cluster, image: &str) {
     refused(&["volume", "rm", "s_data"], "exists on n1, n2: choose with --node");
     refused(&["volume", "rm", "--node", "n2", "s_data"], "volume is in use on n2");
     refused(&["volume", "inspect", "other"], "get other: no such volume");
+    refused(&["volume", "export", "--node", "n2", "s_share"], "has driver options");
 
     // A service without tasks still needs its data.
     cluster.shoal(&["service", "update", "-d", "--constraint-add", "node.hostname==n1", "s_db"]);

@@ -206,6 +206,13 @@ fn below(mut directories: Vec<PathBuf>, disk: u64) -> Usage {
     taken
 }
 
+/// Bytes that can be written to a directory's disk, with a margin before it comes under pressure.
+pub(crate) fn room_bytes(directory: &Path) -> std::io::Result<u64> {
+    let disk = statvfs(directory)?;
+    let threshold = (disk.f_blocks * disk.f_frsize / THRESHOLD_DIVISOR).min(THRESHOLD_MAX.bytes);
+    Ok((disk.f_bavail * disk.f_frsize).saturating_sub(2 * threshold))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

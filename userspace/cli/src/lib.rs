@@ -42,6 +42,7 @@ mod node_api;
 mod node_runtime;
 mod overview;
 mod parse;
+mod partial_file;
 mod preflight;
 mod publish;
 mod reference;

@@ -1,18 +1,18 @@
 //! The Engine API of another node, proxied through the managers.
 //!
 //! The node may be compromised, so no response leaves this file unread, but a command's streams
-//! and the flow log, which is read message by message.
+//! and those of flows and volumes, which are read message by message.
 
-use std::future::ready;
+use std::future::{pending, ready};
 use std::io;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use bytes::Bytes;
-use futures::{Stream, TryStreamExt as _, stream};
+use futures::{Stream, StreamExt as _};
 use http_body_util::combinators::BoxBody;
-use http_body_util::{BodyExt as _, Full};
-use hyper::body::Incoming;
+use http_body_util::{BodyExt as _, Full, StreamBody};
+use hyper::body::{Frame, Incoming};
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper::header::{CONTENT_TYPE, HOST, HeaderValue};
 use hyper::upgrade::Upgraded;
@@ -21,10 +21,9 @@ use hyper_util::rt::TokioIo;
 use prost::Message;
 use serde_json::Value;
 use shoal_api::{FlowsRequest, FlowsResponse, escape};
-use shoal_proxy::Connection;
 use shoal_proxy::response::{self, ResponseError, deadline};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
-use tokio_util::io::StreamReader;
+use shoal_proxy::{Connection, frames};
+use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::client::Client;
 
@@ -95,25 +94,45 @@ impl NodeApi {
     /// # Errors
     /// As [`call`](Self::call).
     pub async fn flows(
-        mut self,
+        self,
         request: &FlowsRequest,
     ) -> Result<impl Stream<Item = Result<FlowsResponse>> + use<>> {
-        /// Several times what a node sends at once.
-        const MESSAGE_MAX: u32 = 1 << 20;
-        let request = Request::post("/shoal.v1.Local/Flows").body(body(request.encode_to_vec()))?;
-        let response = self.send(request).await?;
+        self.download("/shoal.v1.Local/Flows", request.encode_to_vec()).await
+    }
+
+    /// Calls a method that responds with a stream. The caller limits how long that may take.
+    ///
+    /// # Errors
+    /// As [`call`](Self::call).
+    pub async fn download<R: Message + Default>(
+        mut self,
+        path: &str,
+        request: Vec<u8>,
+    ) -> Result<impl Stream<Item = Result<R>> + use<R>> {
+        let response = self.send(Request::post(path).body(body(request))?).await?;
         if !response.status().is_success() {
             return Err(unserved(&response::read(ready(Ok(response)), deadline(TIMEOUT)).await?));
         }
-        let bytes =
-            StreamReader::new(response.into_body().into_data_stream().map_err(io::Error::other));
-        Ok(stream::try_unfold((bytes, self), |(mut bytes, connection)| async {
-            let length = bytes.read_u32().await.ok().context("the connection broke off")?;
-            ensure!(length <= MESSAGE_MAX, "the response is larger than 1 MiB");
-            let mut message = vec![0; length as usize];
-            bytes.read_exact(&mut message).await?;
-            Ok(Some((FlowsResponse::decode(&message[..])?, (bytes, connection))))
+        Ok(frames::decode(response.into_body()).map(move |message| {
+            let _connection = &self;
+            Ok(message?)
         }))
+    }
+
+    /// Calls a method that takes a stream. The caller limits how long that may take.
+    ///
+    /// # Errors
+    /// As [`call`](Self::call).
+    pub async fn upload(
+        mut self,
+        path: &str,
+        messages: impl Stream<Item: Message> + Send + Sync + 'static,
+    ) -> Result<()> {
+        let frames = messages.map(|message| Ok(Frame::data(frames::encode(&message))));
+        let request = Request::post(path).body(Body::new(StreamBody::new(frames)))?;
+        let response = response::read(self.send(request), pending()).await?;
+        ensure!(response.status().is_success(), unserved(&response));
+        Ok(())
     }
 
     /// Reads an object.
@@ -194,7 +213,7 @@ pub mod tests {
             theirs.read_u8().await.unwrap();
             // The client hangs up on too much.
             let _ = theirs.write_all(reply.as_bytes()).await;
-            std::future::pending::<()>().await;
+            pending::<()>().await;
         });
         NodeApi::over(ours).await.unwrap()
     }

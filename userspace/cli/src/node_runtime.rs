@@ -3,14 +3,18 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, bail};
-use futures::{FutureExt as _, StreamExt as _, stream};
+use futures::stream::BoxStream;
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
+use prost::Message as _;
 use shoal_api::runtime_client::RuntimeClient;
 use shoal_api::{
-    CheckTasksRequest, CheckTasksResponse, Finding, ListVolumesRequest, ListVolumesResponse, Node,
-    NodeState, RemoveVolumeRequest, RemoveVolumeResponse, TaskSpec, Volume, escape,
+    CheckTasksRequest, CheckTasksResponse, ExportVolumeRequest, Finding, ImportVolumeRequest,
+    ListVolumesRequest, ListVolumesResponse, Node, NodeState, RemoveVolumeRequest,
+    RemoveVolumeResponse, TaskSpec, Volume, VolumePiece, escape,
 };
+use tokio_stream::wrappers::ReceiverStream;
 
-use crate::client::Client;
+use crate::client::{Client, needs_upgrade};
 use crate::node_api::NodeApi;
 
 /// Nodes that are asked at a time.
@@ -20,6 +24,8 @@ const CONCURRENCY: usize = 32;
 #[derive(Clone)]
 pub struct NodeRuntime<'a> {
     client: &'a Client,
+    /// The node's ID; empty outside a cluster.
+    pub id: String,
     /// The node's host name, fit for a terminal.
     pub name: String,
     route: Route,
@@ -28,15 +34,19 @@ pub struct NodeRuntime<'a> {
 #[derive(Clone)]
 enum Route {
     Local,
-    /// By the node's ID.
-    Proxy(String),
+    Proxy,
     Down,
 }
 
 impl<'a> NodeRuntime<'a> {
     /// This host's.
-    pub fn local(client: &'a Client, name: &str) -> Self {
-        Self { client, name: escape::terminal(name).into_owned(), route: Route::Local }
+    pub fn local(client: &'a Client, id: &str, name: &str) -> Self {
+        Self {
+            client,
+            id: id.to_owned(),
+            name: escape::terminal(name).into_owned(),
+            route: Route::Local,
+        }
     }
 
     /// That of a node of the cluster.
@@ -45,10 +55,10 @@ impl<'a> NodeRuntime<'a> {
     pub fn of(client: &'a Client, node: &Node, own_id: &str) -> Self {
         let route = match node.state() {
             _ if node.id == own_id => Route::Local,
-            NodeState::Ready => Route::Proxy(node.id.clone()),
+            NodeState::Ready => Route::Proxy,
             NodeState::Down | NodeState::Unknown => Route::Down,
         };
-        Self { route, ..Self::local(client, node.hostname()) }
+        Self { route, ..Self::local(client, &node.id, node.hostname()) }
     }
 
     /// # Errors
@@ -62,13 +72,35 @@ impl<'a> NodeRuntime<'a> {
         Ok(response.volumes.into_iter().filter(|volume| is_word(&volume.name)).collect())
     }
 
-    pub async fn remove_volume(&self, name: &str) -> Result<()> {
-        let request = RemoveVolumeRequest { name: name.to_owned() };
+    /// Removes a volume, unless a task has begun to use it since it was listed.
+    pub async fn remove_volume(&self, volume: &Volume) -> Result<()> {
+        let request = RemoveVolumeRequest { name: volume.name.clone(), even_if_idle: volume.idle };
         let RemoveVolumeResponse {} = match self.proxy().await? {
             Some(mut api) => api.runtime("RemoveVolume", &request).await?,
             None => self.own().await?.remove_volume(request).await?.into_inner(),
         };
         Ok(())
+    }
+
+    pub async fn export_volume(
+        &self,
+        request: ExportVolumeRequest,
+    ) -> Result<BoxStream<'static, Result<VolumePiece>>> {
+        let Some(api) = self.proxy().await? else {
+            let pieces = self.own().await?.export_volume(request).await.map_err(needs_upgrade)?;
+            return Ok(pieces.into_inner().err_into().boxed());
+        };
+        let path = "/shoal.v1.Runtime/ExportVolume/stream";
+        Ok(api.download(path, request.encode_to_vec()).await?.boxed())
+    }
+
+    pub async fn import_volume(&self, requests: ReceiverStream<ImportVolumeRequest>) -> Result<()> {
+        match self.proxy().await? {
+            Some(api) => api.upload("/shoal.v1.Runtime/ImportVolume/stream", requests).await,
+            None => {
+                self.own().await?.import_volume(requests).await.map(drop).map_err(needs_upgrade)
+            }
+        }
     }
 
     pub async fn check(&self, specs: Vec<TaskSpec>) -> Result<Vec<Finding>> {
@@ -83,7 +115,7 @@ impl<'a> NodeRuntime<'a> {
     async fn proxy(&self) -> Result<Option<NodeApi>> {
         match &self.route {
             Route::Local => Ok(None),
-            Route::Proxy(node_id) => NodeApi::connect(self.client, node_id).await.map(Some),
+            Route::Proxy => NodeApi::connect(self.client, &self.id).await.map(Some),
             Route::Down => bail!("the node is not ready"),
         }
     }

@@ -209,7 +209,7 @@ impl Report {
         let warning = |((service, problem), nodes): (&(String, Problem), &BTreeSet<String>)| {
             let path: &[&str] = match problem.subject {
                 Subject::Container => &[&problem.key],
-                Subject::Mount => &["volumes", &problem.key],
+                Subject::Mount | Subject::ApiAccess => &["volumes", &problem.key],
                 Subject::Device => &["devices", &problem.key],
                 Subject::Logging => &["logging"],
                 Subject::Privileges => &["security_opt"],
@@ -219,6 +219,7 @@ impl Report {
             let effect = match (problem.rejects, problem.subject) {
                 (true, _) => format!("would be rejected on {nodes}"),
                 (false, Subject::Mount) => format!("would ignore volume options on {nodes}"),
+                (false, Subject::ApiAccess) => format!("would have full API access on {nodes}"),
                 (false, _) => format!("would run without a device on {nodes}"),
             };
             format!("{place}: tasks of {service} {effect}: {}", escape::terminal(&problem.message))

@@ -1,7 +1,5 @@
 //! `/volumes` where no Docker Engine is: the volumes of this node's native runtime.
 
-use std::collections::BTreeSet;
-
 use axum::Router;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -9,15 +7,16 @@ use axum::response::Response;
 use axum::routing::{get, post};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use shoal_api::{CreateVolumeRequest, ListVolumesRequest, MountType, RemoveVolumeRequest, Volume};
+use shoal_api::volume_use::{ClusterView, Usage, VIEW_TIMEOUT};
+use shoal_api::{CreateVolumeRequest, ListVolumesRequest, RemoveVolumeRequest, Volume};
 use shoal_docker_model::Texts;
+use tokio::time::timeout;
 use tonic::Code;
 
 use crate::body::{Json, json, ok};
 use crate::daemon::Daemon;
 use crate::error::Error;
 use crate::filters::Filters;
-use crate::native::inventory::{self, Depth};
 use crate::request::{Query, Word};
 use crate::time;
 use crate::version::Version;
@@ -44,17 +43,33 @@ struct Creation {
 
 /// The volumes of `docker system df`.
 pub async fn disk_usage(daemon: &Daemon) -> Result<Vec<Value>, Error> {
-    let with_usage = |volume: &Volume| {
+    let with_usage = |(volume, usage): &(Volume, Option<Usage>)| {
         let mut shown = object(volume);
         let size = volume.bytes.map_or_else(|| json!(-1), Value::from);
-        shown["UsageData"] = json!({ "Size": size, "RefCount": u8::from(volume.in_use) });
+        shown["UsageData"] = json!({ "Size": size, "RefCount": u8::from(usage.is_some()) });
         shown
     };
-    Ok(all(daemon, true).await?.iter().map(with_usage).collect())
+    Ok(judged(daemon, all(daemon, true).await?).await?.iter().map(with_usage).collect())
 }
 
 async fn all(daemon: &Daemon, sizes: bool) -> Result<Vec<Volume>, Error> {
     Ok(daemon.runtime().list_volumes(ListVolumesRequest { sizes }).await?.into_inner().volumes)
+}
+
+/// Each volume with the reason why it is in use, if it is.
+async fn judged(
+    daemon: &Daemon,
+    volumes: Vec<Volume>,
+) -> Result<Vec<(Volume, Option<Usage>)>, Error> {
+    let cluster = match ClusterView::without_managers(&daemon.info().await?) {
+        Some(view) => view,
+        None => match timeout(VIEW_TIMEOUT, daemon.services()).await {
+            Ok(Ok(listed)) => ClusterView::Known { services: listed.services },
+            _ => ClusterView::Unavailable,
+        },
+    };
+    let usages: Vec<_> = volumes.iter().map(|volume| cluster.usage(volume)).collect();
+    Ok(volumes.into_iter().zip(usages).collect())
 }
 
 fn object(volume: &Volume) -> Value {
@@ -88,9 +103,13 @@ async fn list(State(daemon): State<Daemon>, query: Query) -> Result<Response, Er
     let filters = Filters::read(&query, &["dangling", "driver", "label", "name"])?;
     let dangling = truth(&filters, "dangling")?;
     let mut volumes = all(&daemon, false).await?;
+    if let Some(dangling) = dangling {
+        let judged = judged(&daemon, volumes).await?.into_iter();
+        volumes =
+            judged.filter_map(|(it, usage)| (usage.is_none() == dangling).then_some(it)).collect();
+    }
     volumes.retain(|volume| {
-        dangling != Some(volume.in_use)
-            && filters.is("driver", &volume.driver)
+        filters.is("driver", &volume.driver)
             && filters.labels("label", &volume.labels)
             && filters.fits("name", |part| volume.name.contains(part))
     });
@@ -122,7 +141,20 @@ async fn remove(
     Word(name): Word,
     query: Query,
 ) -> Result<StatusCode, Error> {
-    match daemon.runtime().remove_volume(RemoveVolumeRequest { name }).await {
+    let mut volumes = all(&daemon, false).await?;
+    volumes.retain(|volume| volume.name == name);
+    let even_if_idle = match judged(&daemon, volumes).await?.pop() {
+        // The node refuses a mounted one, in Docker's words.
+        None | Some((_, Some(Usage::Mounted))) => false,
+        Some((volume, None)) => volume.idle,
+        Some((_, Some(usage))) => {
+            return Err(Error::conflict(format!(
+                "remove {name}: volume is in use: {usage}. Use `shoal volume rm --force` to delete \
+                 its data anyway"
+            )));
+        }
+    };
+    match daemon.runtime().remove_volume(RemoveVolumeRequest { name, even_if_idle }).await {
         Ok(_) => Ok(StatusCode::NO_CONTENT),
         Err(status) => match status.code() {
             Code::NotFound if query.is_true("force") => Ok(StatusCode::NO_CONTENT),
@@ -134,14 +166,6 @@ async fn remove(
     }
 }
 
-/// The volumes of all tasks that the node remembers. As in Swarm, whose exited containers hold
-/// theirs, a prune spares those of a job between its runs and of a task that is about to restart.
-async fn in_history(daemon: &Daemon) -> Result<BTreeSet<String>, Error> {
-    let containers = inventory::containers(daemon, Depth::Details).await?;
-    let mounts = containers.into_iter().flat_map(|container| container.spec.mounts);
-    Ok(mounts.filter(|it| it.r#type() == MountType::Volume).map(|it| it.source).collect())
-}
-
 async fn prune(
     State(daemon): State<Daemon>,
     version: Version,
@@ -150,13 +174,13 @@ async fn prune(
     let filters = Filters::read(&query, &["all", "label", "label!"])?;
     let named_too = truth(&filters, "all")?.unwrap_or(version < PRUNE_KEEPS_NAMED);
     let (mut removed, mut reclaimed) = (Vec::new(), 0);
-    let in_history = in_history(&daemon).await?;
-    for volume in all(&daemon, true).await? {
-        let is_spared = in_history.contains(&volume.name)
-            || (filters.has("label!") && filters.labels("label!", &volume.labels));
+    for (volume, usage) in judged(&daemon, all(&daemon, true).await?).await? {
+        let is_spared =
+            usage.is_some() || (filters.has("label!") && filters.labels("label!", &volume.labels));
         let is_chosen = filters.labels("label", &volume.labels) && !is_spared;
         if volume.is_prunable(named_too) && is_chosen {
-            let request = RemoveVolumeRequest { name: volume.name.clone() };
+            let request =
+                RemoveVolumeRequest { name: volume.name.clone(), even_if_idle: volume.idle };
             match daemon.runtime().remove_volume(request).await {
                 Ok(_) => {
                     reclaimed += volume.bytes.unwrap_or_default();

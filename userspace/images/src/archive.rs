@@ -13,7 +13,7 @@ use std::io::{self, Read, Seek as _, SeekFrom};
 
 use tar::{EntryType, Header};
 
-use sparse::Part;
+pub(crate) use sparse::Part;
 
 /// Size of a header, and what everything is padded to.
 const BLOCK: u64 = 512;
@@ -24,7 +24,7 @@ const NOTES_MAX: usize = 16;
 /// Most that may follow the end: writers fill up to a multiple of their tape's blocks.
 const TRAILER_MAX: u64 = 1 << 20;
 /// What the name of an extended attribute comes after.
-const ATTRIBUTE: &str = "SCHILY.xattr.";
+pub(crate) const ATTRIBUTE: &str = "SCHILY.xattr.";
 /// The same of what is said of a file with holes.
 const SPARSE: &str = "GNU.sparse.";
 
@@ -70,6 +70,8 @@ pub(crate) struct Entry {
     pub(crate) gid: u32,
     /// Seconds since the epoch.
     pub(crate) modified: i64,
+    /// Nanoseconds after that second.
+    pub(crate) modified_ns: u32,
     pub(crate) size: u64,
     /// Of a file with holes: what is filled.
     parts: Option<Vec<Part>>,
@@ -95,7 +97,7 @@ struct Notes {
     size: Option<u64>,
     uid: Option<u64>,
     gid: Option<u64>,
-    modified: Option<i64>,
+    modified: Option<(i64, u32)>,
     attributes: Vec<(String, Vec<u8>)>,
     sparse: Option<sparse::Notes>,
 }
@@ -106,11 +108,13 @@ pub(crate) struct Archive<R> {
     /// Unread bytes of the current entry, and its padding.
     left: u64,
     padding: u64,
+    /// A block of zeros has marked the end.
+    pub(crate) is_terminated: bool,
 }
 
 impl<R: Read> Archive<R> {
     pub(crate) fn new(reader: R) -> Self {
-        Self { reader, left: 0, padding: 0 }
+        Self { reader, left: 0, padding: 0, is_terminated: false }
     }
 
     /// The next entry; what was not read of the last one is passed over.
@@ -202,7 +206,8 @@ impl<R: Read> Archive<R> {
             mode: number(header.mode(), &old.mode)? & 0o7777,
             uid: id(notes.uid, header.uid(), &old.uid)?,
             gid: id(notes.gid, header.gid(), &old.gid)?,
-            modified: notes.modified.or(modified).unwrap_or_default(),
+            modified: notes.modified.map(|it| it.0).or(modified).unwrap_or_default(),
+            modified_ns: notes.modified.map_or(0, |it| it.1),
             size,
             parts,
             device: (device(header.device_major()), device(header.device_minor())),
@@ -225,6 +230,7 @@ impl<R: Read> Archive<R> {
             }
         }
         if block.iter().all(|byte| *byte == 0) {
+            self.is_terminated = true;
             return Ok(None);
         }
         // The checksum's own field counts as blanks.
@@ -291,11 +297,7 @@ impl Notes {
                 "size" => self.size = Some(number().ok_or(ArchiveError::Damaged)?),
                 "uid" => self.uid = Some(number().ok_or(ArchiveError::Damaged)?),
                 "gid" => self.gid = Some(number().ok_or(ArchiveError::Damaged)?),
-                // Fractions of a second are left out.
-                "mtime" => {
-                    let whole = String::from_utf8_lossy(value);
-                    self.modified = whole.split('.').next().and_then(|whole| whole.parse().ok());
-                }
+                "mtime" => self.modified = timestamp(value),
                 key => {
                     if let Some(key) = key.strip_prefix(SPARSE) {
                         self.sparse.get_or_insert_default().read(key, value)?;
@@ -307,6 +309,20 @@ impl Notes {
         }
         Ok(())
     }
+}
+
+/// Seconds and nanoseconds of a decimal time such as `-1.25`.
+fn timestamp(text: &[u8]) -> Option<(i64, u32)> {
+    const SECOND: i128 = 1_000_000_000;
+    let text = std::str::from_utf8(text).ok()?;
+    let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
+    let time: i128 = format!("{whole}{fraction:0<9.9}").parse().ok()?;
+    Some((time.div_euclid(SECOND).try_into().ok()?, time.rem_euclid(SECOND).try_into().ok()?))
+}
+
+/// The value of the first pax record.
+pub(crate) fn first_value(records: &[u8]) -> Option<&[u8]> {
+    record(records).map(|record| record.value)
 }
 
 struct Record<'a> {
@@ -340,7 +356,7 @@ fn until_zero(mut text: Vec<u8>) -> Vec<u8> {
     text
 }
 
-fn read(error: io::Error) -> ArchiveError {
+pub(crate) fn read(error: io::Error) -> ArchiveError {
     match error.kind() {
         io::ErrorKind::UnexpectedEof => ArchiveError::Truncated,
         _ => ArchiveError::Read(error),

@@ -20,6 +20,7 @@ mod removal;
 mod small_disk;
 mod store;
 mod tree;
+pub mod volume;
 
 pub use archive::ArchiveError;
 pub use budget::TooLarge;

@@ -341,7 +341,7 @@ impl Store {
 ///
 /// # Errors
 /// It is packed otherwise, as an archive that somebody made smaller for a mail.
-pub(crate) fn decompress(file: File) -> io::Result<Box<dyn Read + Send>> {
+pub(crate) fn decompress<'a>(file: impl Read + Send + 'a) -> io::Result<Box<dyn Read + Send + 'a>> {
     let mut reader = BufReader::with_capacity(64 << 10, file);
     Ok(match reader.fill_buf()? {
         [0x1f, 0x8b, ..] => Box::new(flate2::bufread::MultiGzDecoder::new(reader)),

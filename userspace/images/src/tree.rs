@@ -10,6 +10,8 @@
 //!
 //! Source: the kernel's `Documentation/filesystems/overlayfs.rst`; OCI image-spec, `layer.md`.
 
+pub(crate) mod volume;
+
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::ffi::{CStr, CString};
@@ -85,6 +87,8 @@ pub enum UnpackError {
 struct Tree<'a> {
     root: OwnedFd,
     budget: &'a Budget,
+    /// In a volume, no name or device stands for a deletion.
+    is_layer: bool,
     /// Directories that no entry has named yet.
     implied: RefCell<BTreeSet<Vec<u8>>>,
 }
@@ -111,17 +115,12 @@ pub(crate) fn unpack<R: Read>(
     root: &Path,
     budget: &Budget,
 ) -> Result<Unpacked, UnpackError> {
-    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
-    let root = rustix::fs::open(root, flags, Mode::empty())
-        .map_err(|errno| UnpackError::Write { name: "/".into(), source: errno.into() })?;
-    let tree = Tree { root, budget, implied: RefCell::default() };
+    let tree = Tree::new(root, budget, true)?;
     // What is written to a directory changes its time, so that is set at last.
     let mut directories = Vec::new();
     let mut bytes = 0;
     while let Some(entry) = archive.next()? {
-        let attributes = entry.attributes.iter().map(|(name, value)| name.len() + value.len());
-        let notes = ENTRY_BYTES + attributes.sum::<usize>() as u64;
-        budget.spend(entry.filled().saturating_add(notes))?;
+        tree.charge(&entry)?;
         let parts =
             parts(&entry.path).ok_or_else(|| UnpackError::Outside { name: shown(&entry.path) })?;
         tree.put(&entry, &parts, archive)?;
@@ -129,19 +128,32 @@ pub(crate) fn unpack<R: Read>(
         if entry.kind == Kind::Directory {
             let path = parts.join(&b'/');
             tree.implied.borrow_mut().remove(&path);
-            directories.push((path, entry.modified));
+            directories.push((path, times(&entry)));
         }
     }
     for (path, modified) in directories {
         // One that a later entry took the place of needs none.
         if let Ok(directory) = tree.open(&path) {
-            let _ = rustix::fs::utimensat(&directory, ".", &times(modified), AtFlags::empty());
+            let _ = rustix::fs::utimensat(&directory, ".", &modified, AtFlags::empty());
         }
     }
     Ok(Unpacked { bytes, implied: tree.implied.into_inner().into_iter().collect() })
 }
 
-impl Tree<'_> {
+impl<'a> Tree<'a> {
+    fn new(root: &Path, budget: &'a Budget, is_layer: bool) -> Result<Self, UnpackError> {
+        let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+        let root = rustix::fs::open(root, flags, Mode::empty())
+            .map_err(|errno| UnpackError::Write { name: "/".into(), source: errno.into() })?;
+        Ok(Self { root, budget, is_layer, implied: RefCell::default() })
+    }
+
+    fn charge(&self, entry: &Entry) -> Result<(), TooLarge> {
+        let attributes = entry.attributes.iter().map(|(name, value)| name.len() + value.len());
+        let notes = ENTRY_BYTES + attributes.sum::<usize>() as u64;
+        self.budget.spend(entry.filled().saturating_add(notes))
+    }
+
     fn put<R: Read>(
         &self,
         entry: &Entry,
@@ -161,13 +173,13 @@ impl Tree<'_> {
             return own(&root, entry).map_err(failed);
         };
         let directory = self.directory(directory).map_err(failed)?;
-        if *name == OPAQUE {
+        if self.is_layer && *name == OPAQUE {
             return hide_below(&directory).map_err(failed);
         }
-        if name.starts_with(NOTES) {
+        if self.is_layer && name.starts_with(NOTES) {
             return Ok(());
         }
-        if let Some(gone) = name.strip_prefix(WHITEOUT) {
+        if let Some(gone) = name.strip_prefix(WHITEOUT).filter(|_| self.is_layer) {
             if matches!(gone, b"" | b"." | b"..") {
                 return Err(UnpackError::Whiteout { name: shown(&entry.path) });
             }
@@ -175,7 +187,7 @@ impl Tree<'_> {
         }
         let place = Place::new(directory, name).map_err(failed)?;
         match entry.kind {
-            Kind::Directory => place.put_directory(entry),
+            Kind::Directory => place.put_directory(entry, self.is_layer && place.is_whiteout()),
             Kind::File => place.put_file(entry, content),
             Kind::HardLink => return self.link(&place, entry),
             Kind::Symlink => place.put_symlink(entry),
@@ -206,7 +218,9 @@ impl Tree<'_> {
         make_directory(&above, &name, Mode::from_raw_mode(0o755))?;
         // The mask of this process may have taken something away.
         rustix::fs::chmodat(&above, &name, Mode::from_raw_mode(0o755), AtFlags::empty())?;
-        self.implied.borrow_mut().insert(parts.join(&b'/'));
+        if self.is_layer {
+            self.implied.borrow_mut().insert(parts.join(&b'/'));
+        }
         self.open(&parts.join(&b'/'))
     }
 
@@ -276,8 +290,7 @@ impl Place {
         }
     }
 
-    fn put_directory(&self, entry: &Entry) -> io::Result<()> {
-        let hides = self.is_whiteout();
+    fn put_directory(&self, entry: &Entry, hides: bool) -> io::Result<()> {
         if self.kind() != Some(FileType::Directory) {
             self.clear()?;
             make_directory(&self.directory, &self.name, Mode::RWXU)?;
@@ -296,7 +309,7 @@ impl Place {
         let file = File::from(rustix::fs::openat(&self.directory, &self.name, flags, Mode::RUSR)?);
         content.write(entry, &file)?;
         own(&file, entry)?;
-        Ok(rustix::fs::futimens(&file, &times(entry.modified))?)
+        Ok(rustix::fs::futimens(&file, &times(entry))?)
     }
 
     fn put_symlink(&self, entry: &Entry) -> io::Result<()> {
@@ -325,7 +338,7 @@ impl Place {
         let (user, group) = owner(entry);
         let flags = AtFlags::SYMLINK_NOFOLLOW;
         rustix::fs::chownat(&self.directory, &self.name, user, group, flags)?;
-        Ok(rustix::fs::utimensat(&self.directory, &self.name, &times(entry.modified), flags)?)
+        Ok(rustix::fs::utimensat(&self.directory, &self.name, &times(entry), flags)?)
     }
 
     fn open_directory(&self) -> io::Result<OwnedFd> {
@@ -388,9 +401,12 @@ fn owner(entry: &Entry) -> (Option<rustix::fs::Uid>, Option<rustix::fs::Gid>) {
     (Some(rustix::fs::Uid::from_raw(entry.uid)), Some(rustix::fs::Gid::from_raw(entry.gid)))
 }
 
-fn times(modified: i64) -> Timestamps {
+fn times(entry: &Entry) -> Timestamps {
     let omit = Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT };
-    Timestamps { last_access: omit, last_modification: Timespec { tv_sec: modified, tv_nsec: 0 } }
+    Timestamps {
+        last_access: omit,
+        last_modification: Timespec { tv_sec: entry.modified, tv_nsec: entry.modified_ns.into() },
+    }
 }
 
 fn shown(name: &[u8]) -> String {

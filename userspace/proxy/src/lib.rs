@@ -4,6 +4,7 @@
 //! The node may be compromised: [`response`] bounds what is read from it, and [`target`] keeps it
 //! from drawing commands to itself.
 
+pub mod frames;
 pub mod response;
 pub mod target;
 

@@ -2,6 +2,9 @@
 //!
 //! It needs no agent, so it also serves while the node is locked or in no cluster.
 
+mod pieces;
+mod transfer;
+
 use std::path::{Path, PathBuf};
 
 use shoal_api::{CreateVolumeRequest, Finding, TaskSpec, Volume};
@@ -25,7 +28,7 @@ pub struct Runtimes {
 
 impl Runtimes {
     /// With the settings of [`Config`](crate::Config). Deletes, in the background, what a crash has
-    /// left of removed volumes.
+    /// left of removed volumes and of imports.
     #[must_use]
     pub fn new(state_dir: &Path, runtime: Runtime, docker_socket: PathBuf) -> Self {
         let state_dir = state_dir.canonicalize().unwrap_or_else(|_| state_dir.to_owned());
@@ -37,6 +40,13 @@ impl Runtimes {
             }
         });
         let engine = (runtime == Runtime::Docker).then(|| EngineHost::new(docker_socket));
+        if let Some(engine) = engine.clone() {
+            tokio::spawn(async move {
+                if let Err(error) = engine.discard_leftovers().await {
+                    tracing::warn!(%error, "files of interrupted imports are left");
+                }
+            });
+        }
         Self { state_dir, store, engine }
     }
 
@@ -66,9 +76,11 @@ impl Runtimes {
     ///
     /// # Errors
     /// There is none, it is in use, or its driver refuses.
-    pub async fn remove_volume(&self, name: &str) -> Result<(), VolumeError> {
-        match (self.store.remove(name).await, &self.engine) {
-            (Err(VolumeError::NotFound(_)), Some(engine)) => engine.remove_volume(name).await,
+    pub async fn remove_volume(&self, name: &str, even_if_idle: bool) -> Result<(), VolumeError> {
+        match (self.store.remove(name, even_if_idle).await, &self.engine) {
+            (Err(VolumeError::NotFound(_)), Some(engine)) => {
+                engine.remove_volume(name, even_if_idle).await
+            }
             (removed, _) => removed,
         }
     }

@@ -1,7 +1,9 @@
 //! The volumes of the cluster's nodes; on a worker, or outside a cluster, those of this host.
 
 use anyhow::{Result, ensure};
-use shoal_api::{InfoRequest, LocalState, NodeRole, Volume};
+use shoal_api::volume_use::{ClusterView, Usage, VIEW_TIMEOUT};
+use shoal_api::{InfoRequest, LocalState, NodeRole, Service, Volume, escape};
+use tokio::time::timeout;
 
 use crate::client::Client;
 use crate::node_runtime::{NodeRuntime, for_each};
@@ -22,6 +24,9 @@ pub struct Inventory<'a> {
     pub volumes: Vec<(NodeRuntime<'a>, Volume)>,
     /// Whether the cluster's services can be read here.
     pub on_manager: bool,
+    /// The node that was asked if there is only one, else this host.
+    pub default_node: NodeRuntime<'a>,
+    cluster: ClusterView,
     /// Nodes that have not responded.
     silent: Vec<String>,
 }
@@ -33,8 +38,9 @@ impl Scope {
         let on_manager = info.state() == LocalState::Active && info.role() == NodeRole::Manager;
         // Without a quorum, this host can still be asked by its name.
         let is_own = !self.node.is_empty() && self.node.iter().all(|word| *word == info.name);
+        let own = NodeRuntime::local(client, &info.node_id, &info.name);
         let runtimes = if is_own || (!on_manager && self.node.is_empty()) {
-            vec![NodeRuntime::local(client, &info.name)]
+            vec![own.clone()]
         } else {
             let mut nodes = client.nodes().await?;
             let ids = self.node.iter().map(|word| Ok(resolve(word, &nodes)?.id.clone()));
@@ -42,6 +48,7 @@ impl Scope {
             nodes.retain(|node| ids.is_empty() || ids.contains(&node.id));
             nodes.iter().map(|node| NodeRuntime::of(client, node, &info.node_id)).collect()
         };
+        let default_node = if let [only] = &runtimes[..] { only.clone() } else { own };
         let listed =
             for_each(&runtimes, async |it: &NodeRuntime<'_>| it.volumes(sizes).await).await;
         let (mut volumes, mut silent) = (Vec::new(), Vec::new());
@@ -55,11 +62,39 @@ impl Scope {
             }
         }
         volumes.sort_by(|a, b| (&a.1.name, &a.0.name).cmp(&(&b.1.name, &b.0.name)));
-        Ok(Inventory { volumes, on_manager, silent })
+        for (node, volume) in volumes.iter().filter(|(_, it)| !it.error.is_empty()) {
+            eprintln!("WARNING: node {}: {}", node.name, escape::terminal(&volume.error));
+        }
+        let cluster = match ClusterView::without_managers(&info) {
+            Some(view) => view,
+            None => match timeout(VIEW_TIMEOUT, client.services()).await {
+                Ok(Ok(services)) => ClusterView::Known { services },
+                _ => {
+                    eprintln!(
+                        "WARNING: the managers do not respond: named volumes count as in use"
+                    );
+                    ClusterView::Unavailable
+                }
+            },
+        };
+        Ok(Inventory { volumes, on_manager, default_node, cluster, silent })
     }
 }
 
 impl<'a> Inventory<'a> {
+    /// Why one of the volumes is in use; `None` if it is unused.
+    pub fn usage(&self, (_, volume): &(NodeRuntime<'_>, Volume)) -> Option<Usage> {
+        self.cluster.usage(volume)
+    }
+
+    /// The cluster's services, as far as they are known here.
+    pub fn services(&self) -> &[Service] {
+        match &self.cluster {
+            ClusterView::Known { services } => services,
+            ClusterView::Worker | ClusterView::Unavailable => &[],
+        }
+    }
+
     /// The volumes of this name, one for each node that has it.
     ///
     /// # Errors

@@ -1,23 +1,25 @@
-//! `shoal volume ls|inspect|rm|prune`: the volumes of all nodes.
+//! `shoal volume`: the volumes of all nodes.
 //!
 //! A volume belongs to one node, so the same name may stand for different data on several.
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::Result;
 use clap::Subcommand;
 use serde_json::{Value, json};
 use shoal_api::Volume;
 
 use self::inventory::Scope;
 use crate::client::Client;
-use crate::each::each;
 use crate::filter::{Filter, Filters};
 use crate::human::{rfc3339, size};
 use crate::inspect::formatted;
 use crate::listing::{Format, Listing, Output};
 use crate::say;
 
+mod archive;
 mod inventory;
 mod prune;
+mod rm;
+mod transfer;
 
 const COLUMNS: &[(&str, &str)] =
     &[("DRIVER", "Driver"), ("VOLUME NAME", "Name"), ("NODE", "Node"), ("STATUS", "Status")];
@@ -52,20 +54,15 @@ pub enum Verb {
         #[arg(required = true, value_name = "VOLUME")]
         volumes: Vec<String>,
     },
-    /// Remove volumes that no task uses, with their data.
+    /// Remove volumes that no task uses and no service names, with their data.
     #[command(visible_alias = "remove")]
-    Rm {
-        #[command(flatten)]
-        scope: Scope,
-        /// Remove a volume from every node that has one of this name.
-        #[arg(long, conflicts_with = "node")]
-        all_nodes: bool,
-        /// Names.
-        #[arg(required = true, value_name = "VOLUME")]
-        volumes: Vec<String>,
-    },
+    Rm(rm::Args),
     /// Remove local volumes that no task uses and no service names.
     Prune(prune::Args),
+    /// Write a volume's files as a tar archive.
+    Export(archive::ExportArgs),
+    /// Create or fill a volume from a tar archive.
+    Import(archive::ImportArgs),
 }
 
 /// Does what the verb says.
@@ -81,12 +78,16 @@ pub async fn run(client: &Client, verb: Verb) -> Result<()> {
             let inventory = scope.list(client, false).await?;
             let found = volumes.iter().map(|name| inventory.named(name));
             let found = found.collect::<Result<Vec<_>>>()?.concat();
-            let documents: Vec<_> =
-                found.iter().map(|(node, it)| document(&node.name, it)).collect();
+            let documents: Vec<_> = found
+                .iter()
+                .map(|it| document(&it.0.name, &it.1, inventory.usage(it).is_some()))
+                .collect();
             say(&formatted(&documents, format.as_ref())?);
             Ok(())
         }
-        Verb::Rm { scope, all_nodes, volumes } => rm(client, &scope, all_nodes, &volumes).await,
+        Verb::Rm(args) => rm::run(client, &args).await,
+        Verb::Export(args) => archive::export(client, args).await,
+        Verb::Import(args) => archive::import(client, args).await,
         Verb::Prune(args) => prune::run(client, &args).await,
     }
 }
@@ -101,18 +102,20 @@ async fn ls(
     let filters = Filters::new(filter, &["name", "driver", "label", "dangling"])?;
     filters.words("dangling", &["true", "false"])?;
     let mut listing = Listing::new(if sizes { COLUMNS_WITH_SIZE } else { COLUMNS });
-    let mut volumes = scope.list(client, sizes).await?.volumes;
-    volumes.retain(|(_, volume)| {
+    let inventory = scope.list(client, sizes).await?;
+    let mut volumes = inventory.volumes.clone();
+    volumes.retain(|found @ (_, volume)| {
         filters.any("name", |part| volume.name.contains(part))
             && filters.any("driver", |driver| volume.driver == driver)
-            && filters.any("dangling", |word| (word == "true") != volume.in_use)
+            && filters.any("dangling", |word| (word == "true") == inventory.usage(found).is_none())
             && filters.labels("label", &volume.labels)
     });
     if output.quiet {
         volumes.dedup_by(|a, b| a.1.name == b.1.name);
     }
-    for (node, volume) in volumes {
-        let status = if volume.in_use { "in use" } else { "unused" };
+    for found in volumes {
+        let status = if inventory.usage(&found).is_some() { "in use" } else { "unused" };
+        let (node, volume) = found;
         let mut cells = vec![volume.driver, volume.name.clone(), node.name, status.to_owned()];
         cells.extend(sizes.then(|| volume.bytes.map_or_else(|| "N/A".to_owned(), size)));
         let labels: Vec<_> = volume.labels.iter().map(|(key, it)| format!("{key}={it}")).collect();
@@ -124,32 +127,8 @@ async fn ls(
     Ok(())
 }
 
-async fn rm(client: &Client, scope: &Scope, all_nodes: bool, names: &[String]) -> Result<()> {
-    let inventory = scope.list(client, false).await?;
-    // Or a volume would be taken for the only one of its name.
-    inventory.complete()?;
-    each(names, async |name| {
-        let found = inventory.named(name)?;
-        let nodes = |only_used: bool| {
-            let found = found.iter().filter(|(_, volume)| volume.in_use || !only_used);
-            found.map(|(node, _)| node.name.as_str()).collect::<Vec<_>>().join(", ")
-        };
-        ensure!(
-            found.len() == 1 || all_nodes || !scope.node.is_empty(),
-            "volume {name} exists on {}: choose with --node, or use --all-nodes",
-            nodes(false)
-        );
-        ensure!(nodes(true).is_empty(), "remove {name}: volume is in use on {}", nodes(true));
-        for (node, _) in found {
-            node.remove_volume(name).await.with_context(|| format!("node {}", node.name))?;
-        }
-        Ok(())
-    })
-    .await
-}
-
 /// Docker's fields, and the node.
-fn document(node: &str, volume: &Volume) -> Value {
+fn document(node: &str, volume: &Volume, in_use: bool) -> Value {
     json!({
         "Name": volume.name,
         "Node": node,
@@ -159,6 +138,6 @@ fn document(node: &str, volume: &Volume) -> Value {
         "Labels": volume.labels,
         "Options": volume.options,
         "Scope": "local",
-        "InUse": volume.in_use,
+        "InUse": in_use,
     })
 }

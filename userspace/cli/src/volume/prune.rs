@@ -5,7 +5,7 @@
 
 use anyhow::{Result, ensure};
 use serde_json::json;
-use shoal_api::{MountType, Service, escape};
+use shoal_api::escape;
 
 use super::inventory::Scope;
 use crate::client::Client;
@@ -41,27 +41,27 @@ pub struct Args {
 /// No for an answer, or a volume that stays.
 pub async fn run(client: &Client, args: &Args) -> Result<()> {
     let filters = Filters::new(&args.filter, &["label"])?;
-    let mut inventory = args.scope.list(client, true).await?;
+    let inventory = args.scope.list(client, true).await?;
     ensure!(
         inventory.on_manager || !args.all,
         "only a manager knows which volumes the services need: run this there, with --node"
     );
-    let services = if args.all { client.services().await? } else { Vec::new() };
-    inventory.volumes.retain(|(_, volume)| {
+    let mut volumes = inventory.volumes.clone();
+    volumes.retain(|found @ (_, volume)| {
         volume.is_prunable(args.all)
             && filters.labels("label", &volume.labels)
-            && !services.iter().any(|service| names(service, &volume.name))
+            && inventory.usage(found).is_none()
     });
     let line = |node: &str, name: &str| format!("{} on {node}\n", escape::terminal(name));
-    if !args.force && !inventory.volumes.is_empty() {
-        let lines = inventory.volumes.iter().map(|(node, it)| line(&node.name, &it.name));
+    if !args.force && !volumes.is_empty() {
+        let lines = volumes.iter().map(|(node, it)| line(&node.name, &it.name));
         let lines: String = lines.collect();
         let warning = format!("WARNING! This will delete these volumes:\n{}", lines.trim_end());
         ensure!(confirm(&warning)?, "volume prune has been cancelled");
     }
     let (mut removed, mut reclaimed, mut lines) = (Vec::new(), 0_u64, String::new());
-    for (node, volume) in &inventory.volumes {
-        match node.remove_volume(&volume.name).await {
+    for (node, volume) in &volumes {
+        match node.remove_volume(volume).await {
             Ok(()) => {
                 removed.push(json!({ "Name": volume.name, "Node": node.name }));
                 reclaimed = reclaimed.saturating_add(volume.bytes.unwrap_or_default());
@@ -70,7 +70,7 @@ pub async fn run(client: &Client, args: &Args) -> Result<()> {
             Err(error) => eprintln!("{}: {}", node.name, sentence(&error)),
         }
     }
-    let left = inventory.volumes.len() - removed.len();
+    let left = volumes.len() - removed.len();
     say(&match &args.format {
         None | Some(Format::Table) => {
             let lines =
@@ -84,34 +84,4 @@ pub async fn run(client: &Client, args: &Args) -> Result<()> {
     });
     ensure!(left == 0, "{left} of the volumes could not be removed");
     Ok(())
-}
-
-/// Whether the service's spec, or the one that a rollback restores, may mean this volume.
-fn names(service: &Service, volume: &str) -> bool {
-    let specs = service.spec.iter().chain(&service.previous_spec);
-    let containers = specs.filter_map(|spec| spec.task.as_ref()?.container.as_ref());
-    let mut mounts = containers.flat_map(|container| &container.mounts);
-    mounts.any(|mount| mount.r#type() == MountType::Volume && may_expand_to(&mount.source, volume))
-}
-
-/// A placeholder may stand for anything.
-fn may_expand_to(source: &str, volume: &str) -> bool {
-    match (source.split_once("{{"), source.rsplit_once("}}")) {
-        (Some((prefix, _)), Some((_, suffix))) => {
-            volume.starts_with(prefix) && volume.ends_with(suffix)
-        }
-        _ => source == volume,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_source_with_placeholders_spares_every_volume_that_it_could_name() {
-        assert!(may_expand_to("db", "db") && !may_expand_to("db", "db2"));
-        assert!(may_expand_to("db-{{.Task.Slot}}-data", "db-7-data"));
-        assert!(!may_expand_to("db-{{.Task.Slot}}-data", "web-7-data"));
-    }
 }

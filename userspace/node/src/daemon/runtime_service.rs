@@ -4,9 +4,12 @@ use shoal_agent::executor::host::{Runtimes, VolumeError};
 use shoal_api::runtime_server::Runtime;
 use shoal_api::{
     CheckTasksRequest, CheckTasksResponse, CreateVolumeRequest, CreateVolumeResponse,
-    ListVolumesRequest, ListVolumesResponse, RemoveVolumeRequest, RemoveVolumeResponse,
+    ExportVolumeRequest, ImportVolumeRequest, ImportVolumeResponse, ListVolumesRequest,
+    ListVolumesResponse, RemoveVolumeRequest, RemoveVolumeResponse, VolumePiece,
 };
-use tonic::{Code, Request, Response, Status};
+use tokio_stream::StreamExt as _;
+use tonic::codegen::BoxStream;
+use tonic::{Code, Request, Response, Status, Streaming};
 
 /// Answers the command line and the Engine API.
 pub struct RuntimeService(pub Runtimes);
@@ -33,11 +36,37 @@ impl Runtime for RuntimeService {
         &self,
         request: Request<RemoveVolumeRequest>,
     ) -> Result<Response<RemoveVolumeResponse>, Status> {
-        let (runtimes, name) = (self.0.clone(), request.into_inner().name);
+        let RemoveVolumeRequest { name, even_if_idle } = request.into_inner();
+        let runtimes = self.0.clone();
         // To its end, even if the caller goes away: the volume's lock must outlast the deletion.
-        let removed = tokio::spawn(async move { runtimes.remove_volume(&name).await }).await;
+        let removed =
+            tokio::spawn(async move { runtimes.remove_volume(&name, even_if_idle).await }).await;
         removed.map_err(|error| Status::internal(error.to_string()))?.map_err(status)?;
         Ok(Response::new(RemoveVolumeResponse {}))
+    }
+
+    type ExportVolumeStream = BoxStream<VolumePiece>;
+
+    async fn export_volume(
+        &self,
+        request: Request<ExportVolumeRequest>,
+    ) -> Result<Response<Self::ExportVolumeStream>, Status> {
+        let ExportVolumeRequest { volume, force } = request.into_inner();
+        let pieces = self.0.export_volume(volume.unwrap_or_default(), force).await;
+        Ok(Response::new(Box::pin(pieces.map_err(status)?.map(Ok))))
+    }
+
+    async fn import_volume(
+        &self,
+        request: Request<Streaming<ImportVolumeRequest>>,
+    ) -> Result<Response<ImportVolumeResponse>, Status> {
+        let mut requests = request.into_inner();
+        let first = requests.message().await?.unwrap_or_default();
+        let rest = requests.map_while(|request| request.ok()?.piece);
+        let pieces = Box::pin(tokio_stream::iter(first.piece).chain(rest));
+        let volume = first.volume.unwrap_or_default();
+        self.0.import_volume(volume, first.replace, pieces).await.map_err(status)?;
+        Ok(Response::new(ImportVolumeResponse {}))
     }
 
     async fn check_tasks(
@@ -52,7 +81,7 @@ impl Runtime for RuntimeService {
 fn status(error: VolumeError) -> Status {
     let code = match error {
         VolumeError::NotFound(_) => Code::NotFound,
-        VolumeError::InUse(_) => Code::FailedPrecondition,
+        VolumeError::InUse(_) | VolumeError::Conflict(_) => Code::FailedPrecondition,
         VolumeError::Invalid(_) => Code::InvalidArgument,
         VolumeError::Failed(_) => Code::Internal,
     };

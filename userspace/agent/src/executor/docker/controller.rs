@@ -18,6 +18,7 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::engine::{EngineError, patiently, pid};
+use super::host::MOUNTING;
 use super::starter::{self, Starter};
 use super::{CONTAINER, Docker, Node, image, spec};
 use crate::executor::container::files::{output, places};
@@ -108,11 +109,13 @@ impl DockerController {
         };
         let listener = starter::listen(&self.dir).map_err(|error| failed(error.to_string()))?;
         let command = body.cmd.iter().flatten().next().cloned().unwrap_or_default();
+        let mounting = MOUNTING.read().await;
         let id = self.node.create(&template::task_name(&self.task), body).await?;
         engine.start(&id).await.map_err(|error| match error {
             EngineError::Refused { message, .. } => failed(message),
             away @ EngineError::Away { .. } => away,
         })?;
+        drop(mounting);
         match timeout(STARTER_TIMEOUT, Starter::accept(&listener, command)).await {
             Ok(Ok(starter)) => Ok((id, starter)),
             Ok(Err(error)) => Err(failed(error.to_string())),

@@ -37,7 +37,7 @@ const CLUSTER: &str = "shoal.cluster";
 /// Label with the node's id.
 const NODE: &str = "shoal.node";
 /// Label with the task's id.
-const TASK: &str = "shoal.task";
+pub(super) const TASK: &str = "shoal.task";
 
 /// Seconds until an engine begins to answer. Starting a container may take long on a slow disk.
 const TIMEOUT_S: u64 = 120;

@@ -1,10 +1,13 @@
 //! The Docker Engine apart from any task: its volumes, and what it would reject.
 
+mod volumes;
+
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use bollard::query_parameters::{ListVolumesOptions, RemoveVolumeOptions};
 use shoal_api::{Mount, MountType, Subject, TaskSpec, Volume};
+use tokio::sync::RwLock;
 
 use super::engine::{Engine, EngineError};
 use super::{devices, spec};
@@ -14,6 +17,9 @@ use crate::executor::{ExecutorError, api_socket};
 
 /// Label that engines put on volumes without a name of their user's, since release 23.
 const ANONYMOUS: &str = "com.docker.volume.anonymous";
+
+/// Shared while the engine mounts a task's volumes; exclusive while an import replaces one.
+pub(in crate::executor) static MOUNTING: RwLock<()> = RwLock::const_new(());
 
 /// The engine behind a socket.
 #[derive(Clone, Debug)]
@@ -36,6 +42,7 @@ impl EngineHost {
         let dangling = [("dangling".to_owned(), vec!["true".to_owned()])];
         let unused = self.list(ListVolumesOptions { filters: Some(dangling.into()) }).await?;
         let unused: BTreeSet<_> = unused.into_iter().map(|volume| volume.name).collect();
+        let users = self.users().await?;
         let describe = |volume: bollard::models::Volume| {
             let created = volume.created_at.as_deref().map(chrono::DateTime::parse_from_rfc3339);
             let created = created.and_then(|at| at.ok()?.timestamp_nanos_opt()?.try_into().ok());
@@ -43,6 +50,7 @@ impl EngineHost {
                 volume.name.len() == 64 && volume.name.bytes().all(|it| it.is_ascii_hexdigit());
             Volume {
                 in_use: !unused.contains(&volume.name),
+                idle: users.get(&volume.name).is_some_and(|users| !users.is_mounted),
                 anonymous: is_id || volume.labels.contains_key(ANONYMOUS),
                 name: volume.name,
                 driver: volume.driver,
@@ -50,10 +58,11 @@ impl EngineHost {
                 options: volume.options.into_iter().collect(),
                 created_at_ns: created.unwrap_or_default(),
                 mountpoint: volume.mountpoint,
-                bytes: None,
+                ..Volume::default()
             }
         };
-        Ok(self.list(ListVolumesOptions::default()).await?.into_iter().map(describe).collect())
+        let all = self.list(ListVolumesOptions::default()).await?.into_iter();
+        Ok(all.filter(|it| !volumes::is_staging(it)).map(describe).collect())
     }
 
     async fn list(
@@ -64,11 +73,22 @@ impl EngineHost {
         Ok(listed.map_err(|error| self.0.error(error))?.volumes.unwrap_or_default())
     }
 
-    pub(in crate::executor) async fn remove_volume(&self, name: &str) -> Result<(), VolumeError> {
+    pub(in crate::executor) async fn remove_volume(
+        &self,
+        name: &str,
+        even_if_idle: bool,
+    ) -> Result<(), VolumeError> {
         // Only a name that the engine has listed becomes part of a request's path.
         if !self.volumes().await?.iter().any(|volume| volume.name == name) {
             return Err(VolumeError::NotFound(name.to_owned()));
         }
+        if even_if_idle {
+            self.remove_ended_tasks(name).await?;
+        }
+        self.delete(name).await
+    }
+
+    async fn delete(&self, name: &str) -> Result<(), VolumeError> {
         let removed = self.0.client().await?.remove_volume(name, None::<RemoveVolumeOptions>).await;
         match removed.map_err(|error| self.0.error(error)) {
             Err(error) if error.is_conflict() => Err(VolumeError::InUse(name.to_owned())),

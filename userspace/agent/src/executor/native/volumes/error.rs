@@ -11,6 +11,9 @@ pub enum VolumeError {
     /// A task or container has it.
     #[error("remove {0}: volume is in use")]
     InUse(String),
+    /// Its state does not allow an export or import.
+    #[error("{0}")]
+    Conflict(String),
     /// Its name, driver or options are wrong.
     #[error("{0}")]
     Invalid(String),

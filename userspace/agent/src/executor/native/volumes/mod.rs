@@ -8,10 +8,13 @@
 //! Each task's directory lists the volumes that it holds, so the users survive a daemon's restart.
 
 mod error;
+mod import;
 mod local;
+mod metadata;
 mod plugin;
 #[cfg(test)]
 mod tests;
+mod users;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder};
@@ -22,18 +25,19 @@ use std::sync::{Arc, Weak};
 use std::time::UNIX_EPOCH;
 
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use shoal_api::{CreateVolumeRequest, Mount, Volume};
 use shoal_images::remove_tree;
-use shoal_shim::protocol::{self, CONFIG, LAYER, Source, VOLUMES};
+use shoal_shim::protocol::{LAYER, VOLUMES};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::task::spawn_blocking;
 
 pub use self::error::VolumeError;
+pub(crate) use self::import::{is_leftover, scratch_name, swap_in};
 use self::local::Backing;
 pub(super) use self::local::Mounted;
+use self::metadata::{METADATA, Metadata};
 use self::plugin::Plugin;
-use super::client::Client;
+pub(crate) use self::users::Users;
 use crate::disk::{make_private, replace};
 use crate::eviction::bytes_below;
 use crate::layout::TASKS;
@@ -42,24 +46,12 @@ use crate::layout::TASKS;
 pub(crate) const LOCAL: &str = "local";
 /// A volume's files.
 const DATA: &str = "_data";
-/// A volume's [`Metadata`].
-const METADATA: &str = "volume.json";
 /// In a task's directory: the names of the volumes that it holds.
 const HELD: &str = "volumes.json";
-/// Volumes whose files are being deleted; among the volumes, which may have a disk of their own.
+/// Files that are being deleted or imported; among the volumes, which may have their own disk.
 const TRASH: &str = ".removed";
 /// Longest name of a directory in common file systems.
 const NAME_MAX: usize = 255;
-
-/// What is stored of a volume beside its files.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-struct Metadata {
-    driver: String,
-    labels: BTreeMap<String, String>,
-    options: BTreeMap<String, String>,
-    anonymous: bool,
-}
 
 /// The volumes in one state directory.
 #[derive(Clone, Debug)]
@@ -76,11 +68,12 @@ impl Store {
 
     /// All volumes, by name. Reads the disk.
     pub(crate) fn list(&self, sizes: bool) -> Vec<Volume> {
-        let used = self.used();
+        let users = self.users();
         let names: BTreeSet<_> = entries(&self.state_dir.join(VOLUMES)).collect();
         let describe = |name: &String| {
             let mut volume = self.describe(name)?;
-            volume.in_use = used.contains(name);
+            volume.in_use = users.contains_key(name);
+            volume.idle = users.get(name).is_some_and(|users| !users.is_mounted);
             let is_plain = volume.driver == LOCAL && volume.options.is_empty();
             volume.bytes = (sizes && is_plain).then(|| bytes_below(self.dir(name).join(DATA)));
             Some(volume)
@@ -100,11 +93,11 @@ impl Store {
     }
 
     /// Removes a volume that no task holds. The files of a mounted file system stay where they are.
-    pub(crate) async fn remove(&self, name: &str) -> Result<(), VolumeError> {
+    pub(crate) async fn remove(&self, name: &str, even_if_idle: bool) -> Result<(), VolumeError> {
         let missing = || VolumeError::NotFound(name.to_owned());
         let _alone = self.lock(name).await.map_err(|_| missing())?;
-        let metadata = self.metadata(name).ok_or_else(missing)?;
-        if self.used().contains(name) {
+        let metadata = self.metadata(name)?.ok_or_else(missing)?;
+        if self.users().get(name).is_some_and(|users| users.is_mounted || !even_if_idle) {
             return Err(VolumeError::InUse(name.to_owned()));
         }
         self.delete(name, &metadata).await
@@ -134,7 +127,7 @@ impl Store {
     ) -> Result<Mounted, VolumeError> {
         let (wish, task_dir) = (metadata_of(mount), self.task_dir(task_id));
         if wish.anonymous && is_local(&wish.driver) && wish.options.is_empty() {
-            let path = make(&task_dir.join(VOLUMES).join(number.to_string()), &wish)?;
+            let path = make(&task_dir.join(VOLUMES).join(number.to_string()), None)?;
             return Ok(Mounted { path, ..Mounted::default() });
         }
         let name =
@@ -174,7 +167,7 @@ impl Store {
     }
 
     async fn unmount(&self, name: &str, task_id: &str) -> Result<(), VolumeError> {
-        let Some(metadata) = self.metadata(name) else { return Ok(()) };
+        let Some(metadata) = self.metadata(name)? else { return Ok(()) };
         let is_shared = || self.tasks().any(|id| id != task_id && self.held(&id).contains(name));
         match self.plugin(&metadata)? {
             Some(plugin) => plugin.unmount(name, task_id).await?,
@@ -192,7 +185,7 @@ impl Store {
 
     /// The volume of this name, created if it is missing.
     async fn ensure(&self, name: &str, wish: Metadata) -> Result<Metadata, VolumeError> {
-        let is_new = self.metadata(name).is_none();
+        let is_new = self.metadata(name)?.is_none();
         let metadata = self.settle(name, wish)?;
         if is_new {
             match self.plugin(&metadata)? {
@@ -200,13 +193,13 @@ impl Store {
                 None => drop(Backing::of(&metadata.options)?),
             }
         }
-        make(&self.dir(name), &metadata)?;
-        Ok(metadata)
+        let dir = self.dir(name);
+        blocking(move || make(&dir, Some(&metadata)).map(|_| metadata)).await
     }
 
     /// As in Docker, an existing volume keeps its options and labels, whatever a task asks for.
     fn settle(&self, name: &str, wish: Metadata) -> Result<Metadata, VolumeError> {
-        match self.metadata(name) {
+        match self.metadata(name)? {
             Some(stored) if wish.driver.is_empty() || stored.driver == wish.driver => Ok(stored),
             Some(Metadata { driver, .. }) => Err(VolumeError::Invalid(format!(
                 "a volume named {name} already exists with the driver {driver:?}: remove it, or \
@@ -226,17 +219,18 @@ impl Store {
             // First, or the files of a server would be deleted.
             local::unmount(&dir.join(DATA))?;
             // Renamed, so that a crash leaves no half of a volume under its name.
-            let removed = trash.join(format!("{:016x}", rand::random::<u64>()));
+            let removed = trash.join(scratch_name());
             let renamed = make_private(&trash).and_then(|()| fs::rename(&dir, &removed));
             renamed.and_then(|()| remove_tree(&removed)).map_err(|it| failed("remove", &dir, &it))
         })
         .await
     }
 
-    /// Deletes what a crash left of removed volumes.
+    /// Deletes what a crash left of removed volumes and of imports.
     pub(crate) fn empty_trash(&self) -> io::Result<()> {
         let trash = self.dir(TRASH);
-        entries(&trash).collect::<Vec<_>>().iter().try_for_each(|it| remove_tree(&trash.join(it)))
+        let left: Vec<_> = entries(&trash).filter(|name| is_leftover(name)).collect();
+        left.iter().try_for_each(|it| remove_tree(&trash.join(it)))
     }
 
     fn plugin(&self, metadata: &Metadata) -> Result<Option<Plugin>, VolumeError> {
@@ -249,8 +243,13 @@ impl Store {
         Plugin::find(driver, &self.plugin_dirs).is_ok()
     }
 
-    fn describe(&self, name: &str) -> Option<Volume> {
-        let Metadata { driver, labels, options, anonymous } = self.metadata(name)?;
+    /// A volume without its use and size.
+    pub(crate) fn describe(&self, name: &str) -> Option<Volume> {
+        let (metadata, error) = match self.metadata(name) {
+            Ok(metadata) => (metadata?, String::new()),
+            Err(error) => (Metadata::default(), error.to_string()),
+        };
+        let Metadata { driver, labels, options, anonymous } = metadata;
         let created = fs::metadata(self.dir(name).join(METADATA)).and_then(|it| it.modified());
         let created = created.ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
         let data = is_local(&driver).then(|| self.dir(name).join(DATA).display().to_string());
@@ -262,27 +261,9 @@ impl Store {
             labels,
             options,
             anonymous,
-            in_use: false,
-            bytes: None,
+            error,
+            ..Volume::default()
         })
-    }
-
-    /// The volumes that tasks hold. Tasks of earlier releases have only their shim's configuration.
-    fn used(&self) -> BTreeSet<String> {
-        let (mut used, volumes) = (BTreeSet::new(), self.state_dir.join(VOLUMES));
-        for id in self.tasks() {
-            used.extend(self.held(&id));
-            let dir = self.task_dir(&id);
-            let config = read::<protocol::Config>(&dir.join(CONFIG));
-            let config = config.filter(|_| Client::new(dir).shim_lives()).unwrap_or_default();
-            used.extend(config.mounts.iter().filter_map(|mount| match &mount.source {
-                Source::Volume { path, .. } => {
-                    Some(path.strip_prefix(&volumes).ok()?.iter().next()?.to_str()?.to_owned())
-                }
-                _ => None,
-            }));
-        }
-        used
     }
 
     fn held(&self, task_id: &str) -> BTreeSet<String> {
@@ -300,16 +281,12 @@ impl Store {
         written.map_err(|error| failed("write", &dir.join(HELD), &error))
     }
 
-    fn metadata(&self, name: &str) -> Option<Metadata> {
-        let dir = self.dir(name);
-        // Users restore a volume by copying its files alone.
-        let bare = || Metadata { driver: LOCAL.into(), ..Metadata::default() };
-        let found = || read(&dir.join(METADATA)).or_else(|| dir.join(DATA).is_dir().then(bare));
-        check_name(name).ok().and_then(|()| found())
+    fn metadata(&self, name: &str) -> Result<Option<Metadata>, VolumeError> {
+        check_name(name).map_or(Ok(None), |()| Metadata::load(&self.dir(name)))
     }
 
     /// Serializes all work on one volume, among all stores of this process.
-    async fn lock(&self, name: &str) -> Result<OwnedMutexGuard<()>, VolumeError> {
+    pub(crate) async fn lock(&self, name: &str) -> Result<OwnedMutexGuard<()>, VolumeError> {
         type Locks = BTreeMap<PathBuf, Weak<Mutex<()>>>;
         static LOCKS: parking_lot::Mutex<Locks> = parking_lot::Mutex::new(BTreeMap::new());
         check_name(name)?;
@@ -351,13 +328,14 @@ fn metadata_of(mount: &Mount) -> Metadata {
 }
 
 /// Creates what is missing of a volume's directory, and returns the directory of its files.
-fn make(dir: &Path, metadata: &Metadata) -> Result<PathBuf, VolumeError> {
+///
+/// * `metadata` - none for a volume in a task's directory, which nobody looks up.
+fn make(dir: &Path, metadata: Option<&Metadata>) -> Result<PathBuf, VolumeError> {
     let data = dir.join(DATA);
     let make = || {
         make_private(dir)?;
-        if !dir.join(METADATA).exists() {
-            let json = serde_json::to_vec_pretty(metadata).expect("plain fields have a JSON form");
-            replace(&dir.join(METADATA), &json)?;
+        if let Some(metadata) = metadata.filter(|_| !dir.join(METADATA).exists()) {
+            metadata.save(dir)?;
         }
         // Who is root in a task is nobody else there: others may enter.
         match DirBuilder::new().mode(0o755).create(&data) {
@@ -370,7 +348,7 @@ fn make(dir: &Path, metadata: &Metadata) -> Result<PathBuf, VolumeError> {
 }
 
 /// Names are directories' names: Docker's rule and words.
-fn check_name(name: &str) -> Result<(), VolumeError> {
+pub(crate) fn check_name(name: &str) -> Result<(), VolumeError> {
     let first = name.starts_with(|c: char| c.is_ascii_alphanumeric());
     let rest = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-');
     if first && name.len() <= NAME_MAX && name.chars().all(rest) && name.len() > 1 {
@@ -398,12 +376,12 @@ fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
     serde_json::from_slice(&fs::read(path).ok()?).ok()
 }
 
-async fn blocking<T: Send + 'static>(
+pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, VolumeError> + Send + 'static,
 ) -> Result<T, VolumeError> {
     spawn_blocking(work).await.map_err(|error| VolumeError::Failed(error.to_string()))?
 }
 
-fn failed(what: &str, path: &Path, error: &io::Error) -> VolumeError {
+pub(crate) fn failed(what: &str, path: &Path, error: &io::Error) -> VolumeError {
     VolumeError::Failed(format!("{what} {}: {error}", path.display()))
 }

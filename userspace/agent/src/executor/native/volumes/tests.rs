@@ -48,13 +48,13 @@ async fn a_named_volume_is_made_once_and_is_removed_only_when_no_task_holds_it()
     assert_eq!((&*listed.labels["tier"], listed.in_use), ("one", true));
     assert!(listed.bytes >= Some(4), "{listed:?}");
     store.release("t1").await.unwrap();
-    assert!(matches!(store.remove("data").await, Err(VolumeError::InUse(_))));
+    assert!(matches!(store.remove("data", false).await, Err(VolumeError::InUse(_))));
     store.release("t2").await.unwrap();
     assert_eq!(fs::read_to_string(path.join("file")).unwrap(), "kept");
-    store.remove("data").await.unwrap();
+    store.remove("data", false).await.unwrap();
     assert_eq!((store.list(false), path.exists()), (Vec::new(), false));
     for name in ["data", "..", ""] {
-        assert!(matches!(store.remove(name).await, Err(VolumeError::NotFound(_))), "{name}");
+        assert!(matches!(store.remove(name, false).await, Err(VolumeError::NotFound(_))), "{name}");
     }
 }
 
@@ -66,6 +66,21 @@ async fn a_volume_of_an_earlier_release_is_listed_and_mounted() {
     assert_eq!(store.list(false)[0].labels["a"], "b");
     let mounted = store.mount("t1", 0, &volume("old", "local", &[])).await.unwrap();
     assert_eq!(mounted.path, store.dir("old").join(DATA));
+}
+
+#[tokio::test]
+async fn a_volume_with_unreadable_metadata_is_neither_mounted_nor_removed() {
+    let (_dir, store) = store();
+    fs::create_dir_all(store.dir("share").join(DATA)).unwrap();
+    fs::write(store.dir("share").join(METADATA), "").unwrap();
+    let (mount, listed) = (volume("share", "", &[]), store.list(false).remove(0));
+    assert!(listed.error.starts_with("cannot read") && !listed.is_prunable(true), "{listed:?}");
+    let mounted = store.mount("t1", 0, &mount).await.map(drop);
+    for refused in [mounted, store.check(&mount), store.remove("share", true).await] {
+        assert_eq!(refused.unwrap_err().to_string(), listed.error);
+    }
+    fs::remove_file(store.dir("share").join(METADATA)).unwrap();
+    store.remove("share", false).await.unwrap();
 }
 
 #[tokio::test]
@@ -134,7 +149,7 @@ fn a_file_system_is_mounted_once_and_until_its_last_task_has_ended() {
         assert_eq!(fs::read_to_string(&file).unwrap(), "shared");
         store.release("t2").await.unwrap();
         assert!(!file.exists());
-        store.remove("cache").await.unwrap();
+        store.remove("cache", false).await.unwrap();
         assert_eq!(store.list(false), []);
 
         let options = [("type", "nosuchfs"), ("device", "x"), ("o", "password=hidden")];
@@ -175,7 +190,7 @@ fn rclones_plugin_creates_mounts_and_removes_a_volume() {
         assert!(file.exists());
         store.release("t2").await.unwrap();
         assert!(!file.exists());
-        store.remove("shared").await.unwrap();
+        store.remove("shared", false).await.unwrap();
         assert_eq!((store.list(false), remote.join("file").exists()), (Vec::new(), true));
     });
 }

@@ -1,0 +1,103 @@
+//! The users of an engine's volumes, and imports into them.
+//!
+//! An import is staged in a volume of its own: only that is sure to be on the right file system.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use bollard::models::{
+    ContainerSummary, ContainerSummaryStateEnum as State, Volume, VolumeCreateRequest,
+};
+use bollard::query_parameters::{ListContainersOptions, ListVolumesOptions};
+use shoal_images::volume::Labels;
+
+use super::EngineHost;
+use crate::executor::docker::engine::{EngineError, TASK, patiently};
+use crate::executor::native::volumes::{Users, VolumeError, is_leftover};
+
+/// The label of a staging volume, and the start of its name.
+const STAGING: &str = "shoal.import";
+
+impl EngineHost {
+    /// By volume; an unused one has no entry.
+    pub(in crate::executor) async fn users(&self) -> Result<BTreeMap<String, Users>, VolumeError> {
+        let mut all = BTreeMap::<_, Users>::new();
+        for container in self.containers().await? {
+            for name in volumes_of(&container) {
+                let users = all.entry(name.to_owned()).or_default();
+                users.ids.extend(container.id.clone());
+                users.is_mounted |=
+                    !has_ended(&container) && container.state != Some(State::CREATED);
+            }
+        }
+        Ok(all)
+    }
+
+    /// Removes the containers that have a volume, if all of them are those of ended tasks.
+    pub(super) async fn remove_ended_tasks(&self, volume: &str) -> Result<(), VolumeError> {
+        let mut users = self.containers().await?;
+        users.retain(|container| volumes_of(container).any(|name| name == volume));
+        let is_task = |it: &ContainerSummary| it.labels.iter().any(|it| it.contains_key(TASK));
+        if !users.iter().all(|container| has_ended(container) && is_task(container)) {
+            return Err(VolumeError::InUse(volume.to_owned()));
+        }
+        for container in users {
+            self.0.remove(&container.id.unwrap_or_default()).await?;
+        }
+        Ok(())
+    }
+
+    /// Creates a local volume unless it exists, and returns the directory of its files.
+    pub(in crate::executor) async fn ensure(
+        &self,
+        name: &str,
+        labels: Labels,
+    ) -> Result<PathBuf, VolumeError> {
+        let request = VolumeCreateRequest {
+            name: Some(name.to_owned()),
+            labels: Some(labels.into_iter().collect()),
+            ..VolumeCreateRequest::default()
+        };
+        let created = self.0.client().await?.create_volume(request).await;
+        Ok(created.map_err(|error| self.0.error(error))?.mountpoint.into())
+    }
+
+    /// Creates a staging volume, and returns the directory of its files.
+    pub(in crate::executor) async fn stage(&self, scratch: &str) -> Result<PathBuf, VolumeError> {
+        self.ensure(&format!("{STAGING}-{scratch}"), [(STAGING.into(), String::new())].into()).await
+    }
+
+    /// Removes a staging volume.
+    pub(in crate::executor) async fn discard(&self, scratch: &str) -> Result<(), VolumeError> {
+        self.delete(&format!("{STAGING}-{scratch}")).await
+    }
+
+    /// Removes the staging volumes that a crash has left, as soon as the engine responds.
+    pub(in crate::executor) async fn discard_leftovers(&self) -> Result<(), VolumeError> {
+        for volume in patiently(None, || self.list(ListVolumesOptions::default())).await? {
+            if is_staging(&volume) && is_leftover(&volume.name) {
+                self.delete(&volume.name).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn containers(&self) -> Result<Vec<ContainerSummary>, EngineError> {
+        let options = ListContainersOptions { all: true, ..ListContainersOptions::default() };
+        let listed = self.0.client().await?.list_containers(Some(options)).await;
+        listed.map_err(|error| self.0.error(error))
+    }
+}
+
+/// The label alone does not tell, since an archive can bring any.
+pub(super) fn is_staging(volume: &Volume) -> bool {
+    volume.name.starts_with(STAGING) && volume.labels.contains_key(STAGING)
+}
+
+fn volumes_of(container: &ContainerSummary) -> impl Iterator<Item = &str> {
+    container.mounts.iter().flatten().filter_map(|mount| mount.name.as_deref())
+}
+
+fn has_ended(container: &ContainerSummary) -> bool {
+    matches!(container.state, Some(State::EXITED | State::DEAD))
+}

@@ -1,0 +1,150 @@
+//! `shoal volume export` and `import`: a volume as a tar file.
+
+use std::fs::File;
+use std::io::{self, IsTerminal as _, Read, Write};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use futures::{StreamExt as _, TryStreamExt as _};
+use shoal_api::VolumePiece;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::inventory::{Inventory, Scope};
+use super::transfer::{Pieces, download, reference, upload, with_progress};
+use crate::client::Client;
+use crate::node_runtime::NodeRuntime;
+use crate::partial_file::Partial;
+use crate::{Usage, say};
+
+const PIECE_BYTES: u64 = 256 << 10;
+
+/// Flags and arguments of `shoal volume export`.
+#[derive(clap::Args)]
+pub struct ExportArgs {
+    /// Node to read from, by name or ID [default: the one that has the volume].
+    #[arg(long, value_name = "NODE")]
+    node: Option<String>,
+    /// Write to a file instead of standard output. It is replaced only by a complete archive.
+    #[arg(short, long, value_name = "FILE")]
+    output: Option<PathBuf>,
+    /// Export a mounted volume. The archive may be inconsistent.
+    #[arg(short, long)]
+    force: bool,
+    /// Do not show progress.
+    #[arg(short, long)]
+    quiet: bool,
+    /// Name.
+    #[arg(value_name = "VOLUME")]
+    volume: String,
+}
+
+/// Flags and arguments of `shoal volume import`.
+#[derive(clap::Args)]
+pub struct ImportArgs {
+    /// Node to write to, by name or ID [default: the one that has the volume, else this host].
+    #[arg(long, value_name = "NODE")]
+    node: Option<String>,
+    /// Delete the files that the volume has now.
+    #[arg(long)]
+    replace: bool,
+    /// On a node with a Docker Engine, import for tasks with a rootfs: image.
+    #[arg(long)]
+    native: bool,
+    /// Do not show progress.
+    #[arg(short, long)]
+    quiet: bool,
+    /// Name.
+    #[arg(value_name = "VOLUME")]
+    volume: String,
+    /// A tar archive: plain, gzip or zstd [default: standard input].
+    #[arg(value_name = "FILE")]
+    file: Option<PathBuf>,
+}
+
+/// Writes a volume's archive.
+pub async fn export(client: &Client, args: ExportArgs) -> Result<()> {
+    let (name, output) = (&args.volume, args.output.filter(|path| path != "-"));
+    if output.is_none() && io::stdout().is_terminal() {
+        bail!(Usage("refusing to write an archive to a terminal: use -o, or redirect".into()));
+    }
+    let inventory = Scope { node: args.node.into_iter().collect() }.list(client, false).await?;
+    let node = holder(&inventory, name)?.with_context(|| format!("get {name}: no such volume"))?;
+    let pieces = download(node, reference(name, inventory.services()), args.force).await?;
+    let pieces = if args.quiet { pieces } else { with_progress(pieces) };
+    let Some(path) = output else { return write(pieces, io::stdout()).await };
+    // A rename would replace a device or FIFO, or the link /dev/stdout.
+    if path.symlink_metadata().is_ok_and(|found| !found.is_file()) {
+        let file = File::create(&path).with_context(|| format!("open {}", path.display()))?;
+        return write(pieces, file).await;
+    }
+    let (mut interrupt, mut terminate) =
+        (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut partial = Partial::new(&path)?;
+    let written = pieces.try_for_each(|piece| std::future::ready(partial.write(&piece.data)));
+    tokio::select! {
+        written = written => written?,
+        _ = interrupt.recv() => bail!("the export was interrupted"),
+        _ = terminate.recv() => bail!("the export was terminated"),
+    }
+    partial.finish(true)
+}
+
+/// Creates or fills a volume from an archive.
+pub async fn import(client: &Client, args: ImportArgs) -> Result<()> {
+    let (name, pieces) = (&args.volume, read(args.file.as_deref().filter(|path| *path != "-"))?);
+    let inventory = Scope { node: args.node.into_iter().collect() }.list(client, false).await?;
+    let node = holder(&inventory, name)?.unwrap_or(&inventory.default_node);
+    let mut volume = reference(name, inventory.services());
+    volume.native = args.native.then_some(true).or(volume.native);
+    let pieces = if args.quiet { pieces } else { with_progress(pieces) };
+    upload(node, volume, args.replace, pieces).await?;
+    say(&format!("Imported {name} on {}\n", node.name));
+    Ok(())
+}
+
+/// The only node that has a volume of this name, if any has.
+fn holder<'a>(inventory: &'a Inventory<'_>, name: &str) -> Result<Option<&'a NodeRuntime<'a>>> {
+    inventory.complete()?;
+    let mut found = inventory.named(name).unwrap_or_default();
+    // Both runtimes of a node may have one.
+    found.dedup_by(|a, b| a.0.id == b.0.id);
+    let nodes: Vec<_> = found.iter().map(|(node, _)| &*node.name).collect();
+    ensure!(nodes.len() < 2, "volume {name} exists on {}: choose with --node", nodes.join(", "));
+    Ok(found.pop().map(|(node, _)| node))
+}
+
+async fn write(mut pieces: Pieces, mut output: impl Write) -> Result<()> {
+    while let Some(piece) = pieces.try_next().await? {
+        output.write_all(&piece.data).context("write the archive")?;
+    }
+    output.flush().context("write the archive")
+}
+
+/// Reads a file, or else standard input.
+fn read(path: Option<&Path>) -> Result<Pieces> {
+    let (total_bytes, mut input): (_, Box<dyn Read + Send>) = match path {
+        Some(path) => {
+            let file = File::open(path).with_context(|| format!("open {}", path.display()))?;
+            (file.metadata()?.len(), Box::new(file))
+        }
+        None if io::stdin().is_terminal() => {
+            bail!(Usage("name an archive, or pipe one to standard input".into()))
+        }
+        None => (0, Box::new(io::stdin())),
+    };
+    let (sender, pieces) = tokio::sync::mpsc::channel(1);
+    // Not a thread of the runtime, whose end would wait for a silent pipe.
+    std::thread::spawn(move || {
+        loop {
+            let mut data = Vec::new();
+            let read = input.by_ref().take(PIECE_BYTES).read_to_end(&mut data);
+            let last = !matches!(read, Ok(1..));
+            let piece = read.map(|_| VolumePiece { data, last, total_bytes, error: String::new() });
+            if sender.blocking_send(piece.context("read the archive")).is_err() || last {
+                break;
+            }
+        }
+    });
+    Ok(ReceiverStream::new(pieces).boxed())
+}

@@ -1,0 +1,137 @@
+//! A volume's archive on its way from a node or to one, with progress on stderr.
+//!
+//! Dropping any of these futures cancels the transfer. The target then has what it had before or,
+//! if it was already renaming the copy, the whole copy.
+
+use std::io::{self, IsTerminal as _};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use shoal_api::{
+    ExportVolumeRequest, ImportVolumeRequest, Service, VolumePiece, VolumeRef, escape,
+};
+use shoal_proxy::response::TIMEOUT;
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+
+use crate::client::Client;
+use crate::human::size;
+use crate::node_runtime::NodeRuntime;
+
+/// For the target to sync the copy and to delete the files that it replaces.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// Between two lines of progress where stderr is no terminal.
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// An archive. It ends with its last piece or with an error.
+pub type Pieces = BoxStream<'static, Result<VolumePiece>>;
+
+/// Copies a volume to another node, which verifies it. Returns the size of the archive.
+///
+/// # Errors
+/// The source is mounted or changed during the copy, the target refuses, or a node fails.
+#[expect(dead_code, reason = "for `volume move`")]
+pub async fn copy(
+    client: &Client,
+    name: &str,
+    from: &NodeRuntime<'_>,
+    to: &NodeRuntime<'_>,
+    replace: bool,
+) -> Result<u64> {
+    let volume = reference(name, &client.services().await?);
+    let pieces = download(from, volume.clone(), false).await?;
+    let bytes = upload(to, volume, replace, with_progress(pieces)).await?;
+    // The source's own check has ended before the target's sync.
+    let listed = from.volumes(false).await.map_err(|error| on_node(&from.name, error))?;
+    let is_mounted = listed.iter().any(|it| it.name == name && it.is_mounted());
+    ensure!(!is_mounted, "volume {name} was mounted on {} during the copy: try again", from.name);
+    Ok(bytes)
+}
+
+/// Names a volume in the runtime that runs its service's tasks.
+pub fn reference(name: &str, services: &[Service]) -> VolumeRef {
+    let images = services.iter().filter_map(|service| service.image_using(name));
+    VolumeRef { name: name.to_owned(), native: images.map(|it| it.starts_with("rootfs:")).min() }
+}
+
+/// Starts an export.
+pub async fn download(node: &NodeRuntime<'_>, volume: VolumeRef, force: bool) -> Result<Pieces> {
+    let request = ExportVolumeRequest { volume: Some(volume), force };
+    let name = node.name.clone();
+    let pieces = in_time(node.export_volume(request)).await.flatten();
+    let pieces = pieces.map_err(|error| on_node(&name, error))?;
+    let checked = stream::try_unfold(Some(pieces), |pieces| async {
+        let Some(mut pieces) = pieces else { return Ok(None) };
+        let piece = in_time(pieces.next()).await?.context("the connection broke off")??;
+        ensure!(piece.error.is_empty(), "{}", escape::terminal(&piece.error));
+        let rest = (!piece.last).then_some(pieces);
+        Ok(Some((piece, rest)))
+    });
+    Ok(checked.map_err(move |error| on_node(&name, error)).boxed())
+}
+
+/// Imports an archive, and returns its size.
+pub async fn upload(
+    node: &NodeRuntime<'_>,
+    volume: VolumeRef,
+    replace: bool,
+    mut pieces: Pieces,
+) -> Result<u64> {
+    let ((sender, requests), mut bytes) = (mpsc::channel(4), 0);
+    let feed = async {
+        sender.send(ImportVolumeRequest { volume: Some(volume), replace, piece: None }).await.ok();
+        while let Some(piece) = pieces.try_next().await? {
+            bytes += piece.data.len() as u64;
+            let request = ImportVolumeRequest { piece: Some(piece), ..Default::default() };
+            let sent = in_time(sender.send(request)).await;
+            // The node's response says why it takes no more.
+            if sent.map_err(|error| on_node(&node.name, error))?.is_err() {
+                break;
+            }
+        }
+        drop(sender);
+        sleep(COMMIT_TIMEOUT).await;
+        bail!("node {} did not finish the import: check its disk", node.name)
+    };
+    tokio::select! {
+        done = node.import_volume(requests.into()) => done.map_err(|it| on_node(&node.name, it)),
+        failed = feed => failed,
+    }?;
+    Ok(bytes)
+}
+
+/// Shows how much of an archive has passed.
+pub fn with_progress(pieces: Pieces) -> Pieces {
+    let style = ProgressStyle::with_template("{msg}, {decimal_bytes_per_sec}");
+    let bar = ProgressBar::no_length().with_style(style.expect("the template is well formed"));
+    let bar = bar.with_finish(ProgressFinish::AndClear);
+    let (mut total, mut reported, is_terminal) = (0, Instant::now(), io::stderr().is_terminal());
+    let show = move |piece: &VolumePiece| {
+        bar.inc(piece.data.len() as u64);
+        total = piece.total_bytes.max(total);
+        let text = match bar.position() {
+            done if done < total => format!("Copied {} of {}", size(done), size(total)),
+            done => format!("Copied {}", size(done)),
+        };
+        if !is_terminal && reported.elapsed() >= REPORT_INTERVAL {
+            eprintln!("{text}");
+            reported = Instant::now();
+        }
+        bar.set_message(text);
+    };
+    pieces.inspect_ok(show).boxed()
+}
+
+async fn in_time<T>(step: impl Future<Output = T>) -> Result<T> {
+    let stalled = |_| anyhow!("no progress for {} s: check the node", TIMEOUT.as_secs());
+    timeout(TIMEOUT, step).await.map_err(stalled)
+}
+
+fn on_node(name: &str, error: anyhow::Error) -> anyhow::Error {
+    let error = error
+        .downcast()
+        .map_or_else(|other| other, |it: tonic::Status| anyhow!("{}", it.message()));
+    error.context(format!("node {name}"))
+}
