@@ -5,29 +5,25 @@
 //! image nor one in a volume can lead to a directory of the host. Device nodes mean nothing in any
 //! of them, unless the source is itself one of those that every task has.
 
-use std::collections::BTreeMap;
 use std::ffi::CString;
-use std::fs::{self, DirBuilder, FileTimes, OpenOptions};
-use std::io::{self, Read as _, Seek as _};
+use std::fs::{self, DirBuilder, OpenOptions};
+use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, chown, lchown, symlink};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
 
 use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, OFlag, OpenHow, ResolveFlag, open, openat2};
 use nix::mount::{MsFlags, mount};
 use nix::sys::stat::{FileStat, Mode, SFlag, fstat, makedev};
-use rustix::fs::{OFlags, ResolveFlags, SeekFrom, XattrFlags, getxattr, listxattr, seek, setxattr};
+use rustix::fs::{OFlags, ResolveFlags};
 use shoal_images::open_inside;
 
 use super::mounting::{MountError, call};
+use super::populate::populate_empty;
 use super::protocol::{Config, Mount, Propagation, Source};
 use super::sys;
-
-/// Bytes of a file's extended attributes, and of their names: the kernel has no longer ones.
-const ATTRIBUTES_MAX: usize = 64 << 10;
 
 /// Device nodes: name, major, minor.
 pub(super) const DEVICES: [(&str, u64, u64); 6] = [
@@ -269,129 +265,13 @@ pub(super) fn mount_point(target: &Path, is_directory: bool) -> Result<(), Mount
     done(&what, file.map(drop))
 }
 
-/// Gives an empty volume what the image has at its place.
-fn populate_empty(from: &Path, to: &Path) -> io::Result<()> {
-    if fs::read_dir(to)?.next().is_some() {
-        return Ok(());
-    }
-    populate(from, to, &mut BTreeMap::new())
-}
-
-/// Copies directories, files and links, with all that belongs to them; the rest means nothing in a
-/// volume.
-///
-/// * `known` - copies of files that have several names, by device and number.
-fn populate(from: &Path, to: &Path, known: &mut BTreeMap<(u64, u64), PathBuf>) -> io::Result<()> {
-    for entry in fs::read_dir(from)? {
-        let entry = entry?;
-        let (source, target) = (entry.path(), to.join(entry.file_name()));
-        let metadata = entry.metadata()?;
-        if metadata.is_symlink() {
-            symlink(fs::read_link(&source)?, &target)?;
-            lchown(&target, Some(metadata.uid()), Some(metadata.gid()))?;
-        } else if metadata.is_dir() {
-            fs::create_dir(&target)?;
-            populate(&source, &target, known)?;
-        } else if metadata.is_file() {
-            let file = (metadata.dev(), metadata.ino());
-            if let Some(copy) = known.get(&file) {
-                fs::hard_link(copy, &target)?;
-                continue;
-            }
-            copy(&source, &target)?;
-            own(&metadata, &source, &target)?;
-            if metadata.nlink() > 1 {
-                known.insert(file, target);
-            }
-        }
-    }
-    own(&fs::metadata(from)?, from, to)
-}
-
-/// Copies what a file holds and leaves its holes: they may be larger than the disk.
-fn copy(source: &Path, target: &Path) -> io::Result<()> {
-    let (mut from, mut to) = (fs::File::open(source)?, fs::File::create_new(target)?);
-    let (length, mut at) = (from.metadata()?.len(), 0);
-    while at < length {
-        let begin = match seek(&from, SeekFrom::Data(at)) {
-            Ok(begin) => begin,
-            // Nothing but a hole is left.
-            Err(rustix::io::Errno::NXIO) => break,
-            Err(errno) => return Err(errno.into()),
-        };
-        at = seek(&from, SeekFrom::Hole(begin))?;
-        from.seek(io::SeekFrom::Start(begin))?;
-        to.seek(io::SeekFrom::Start(begin))?;
-        io::copy(&mut (&from).take(at - begin), &mut to)?;
-    }
-    to.set_len(length)
-}
-
-/// The owner first: changing it takes bits of the permissions away, and a file's capabilities. The
-/// times last, since all else changes them.
-fn own(like: &fs::Metadata, source: &Path, path: &Path) -> io::Result<()> {
-    chown(path, Some(like.uid()), Some(like.gid()))?;
-    fs::set_permissions(path, like.permissions())?;
-    let mut names = vec![0; ATTRIBUTES_MAX];
-    let length = listxattr(source, &mut names[..])?;
-    for name in names[..length].split(|byte| *byte == 0).filter(|name| !name.is_empty()) {
-        let mut value = vec![0; ATTRIBUTES_MAX];
-        let length = getxattr(source, name, &mut value[..])?;
-        match setxattr(path, name, &value[..length], XattrFlags::empty()) {
-            // Of the overlay that the image lies on, or what the volume's disk does not know.
-            Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::PERM) => {}
-            set => set?,
-        }
-    }
-    let time = |at: io::Result<SystemTime>| at.unwrap_or(SystemTime::UNIX_EPOCH);
-    let times =
-        FileTimes::new().set_accessed(time(like.accessed())).set_modified(time(like.modified()));
-    fs::File::open(path)?.set_times(times)
-}
-
 pub(super) fn done<T>(what: &str, result: io::Result<T>) -> Result<T, MountError> {
     result.map_err(|source| MountError::Call { what: what.to_owned(), source })
 }
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::FileExt as _;
-
     use super::*;
-
-    #[test]
-    fn only_an_empty_volume_takes_over_what_the_image_has() {
-        let dir = tempfile::tempdir().unwrap();
-        let (image, volume) = (dir.path().join("image"), dir.path().join("volume"));
-        fs::create_dir_all(image.join("deep")).unwrap();
-        fs::create_dir(&volume).unwrap();
-        fs::write(image.join("deep/file"), "text").unwrap();
-        symlink("deep/file", image.join("link")).unwrap();
-        fs::set_permissions(image.join("deep"), PermissionsExt::from_mode(0o711)).unwrap();
-        fs::hard_link(image.join("deep/file"), image.join("same")).unwrap();
-        let old = SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(1_000_000_000);
-        let file = fs::File::open(image.join("same")).unwrap();
-        file.set_times(FileTimes::new().set_modified(old)).unwrap();
-        setxattr(image.join("same"), "user.note", b"kept", XattrFlags::empty()).unwrap();
-        let sparse = fs::File::create(image.join("sparse")).unwrap();
-        sparse.set_len(1 << 40).unwrap();
-        sparse.write_all_at(b"middle", 1 << 30).unwrap();
-        populate_empty(&image, &volume).unwrap();
-        let copy = fs::File::open(volume.join("sparse")).unwrap();
-        let (mut middle, metadata) = ([0; 6], copy.metadata().unwrap());
-        copy.read_exact_at(&mut middle, 1 << 30).unwrap();
-        assert_eq!((&middle, metadata.len()), (b"middle", 1 << 40));
-        assert!(metadata.blocks() < 1 << 10, "{} blocks are filled", metadata.blocks());
-        let copy = fs::metadata(volume.join("same")).unwrap();
-        assert_eq!((copy.nlink(), copy.modified().unwrap()), (2, old));
-        let mut note = [0; 4];
-        assert_eq!(getxattr(volume.join("same"), "user.note", &mut note[..]).unwrap(), 4);
-        assert_eq!(fs::read_to_string(volume.join("link")).unwrap(), "text");
-        assert_eq!(fs::metadata(volume.join("deep")).unwrap().mode() & 0o777, 0o711);
-        fs::write(image.join("later"), "").unwrap();
-        populate_empty(&image, &volume).unwrap();
-        assert!(!volume.join("later").exists());
-    }
 
     #[test]
     fn a_missing_mount_point_is_made() {
@@ -401,6 +281,4 @@ mod tests {
         assert!(dir.path().join("a/b").is_dir() && dir.path().join("c/d").is_file());
         assert!(mount_point(&dir.path().join("c/d/e"), true).is_err());
     }
-
-    use std::os::unix::fs::PermissionsExt;
 }

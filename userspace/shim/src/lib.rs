@@ -19,6 +19,7 @@ pub mod logs;
 mod mounting;
 mod mounts;
 mod output;
+mod populate;
 pub mod priority;
 mod privileges;
 pub mod protocol;
