@@ -1,7 +1,8 @@
 //! TLS towards a syslog server. The files are read for each connection, so renewed ones count.
 
 use std::fmt::Display;
-use std::io;
+use std::fs::{self, File};
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -13,6 +14,9 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use rustls_platform_verifier::Verifier;
 use serde::{Deserialize, Serialize};
+
+/// Several times a bundle of all public authorities.
+const PEM_MAX: u64 = 1 << 20;
 
 /// Whom a node trusts, and who it is; paths of PEM files on the host.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,14 +53,29 @@ impl Tls {
             .dangerous()
             .with_custom_certificate_verifier(verifier);
         let Some((chain, key)) = &self.identity else { return Ok(config.with_no_client_auth()) };
-        let key = PrivateKeyDer::from_pem_file(key).map_err(|error| unusable(key, error))?;
+        let key =
+            PrivateKeyDer::from_pem_slice(&pem(key)?).map_err(|error| unusable(key, error))?;
         let config = config.with_client_auth_cert(certificates(chain)?, key);
         config.map_err(|error| unusable(chain, error))
     }
 }
 
 fn certificates(path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
-    let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
+    let read: Result<_, _> = CertificateDer::pem_slice_iter(&pem(path)?).collect();
+    read.map_err(|error| unusable(path, error))
+}
+
+/// A service's spec chooses the path, which may be that of a FIFO, a device or a huge file.
+fn pem(path: &Path) -> io::Result<Vec<u8>> {
+    let read = fs::metadata(path).and_then(|found| {
+        if !found.is_file() || found.len() > PEM_MAX {
+            return Err(io::Error::other("use a regular file of at most 1 MiB"));
+        }
+        let mut bytes = Vec::new();
+        // Files in /proc have the size 0, and some never end.
+        File::open(path)?.take(found.len()).read_to_end(&mut bytes)?;
+        Ok(bytes)
+    });
     read.map_err(|error| unusable(path, error))
 }
 

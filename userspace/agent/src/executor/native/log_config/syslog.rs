@@ -38,6 +38,7 @@ pub(super) fn receiver(
     tag: &str,
 ) -> Result<Receiver, ExecutorError> {
     let tls = tls(options)?;
+    let has_tls_files = tls.authorities.is_some() || tls.identity.is_some();
     let address = options.read("syslog-address", |text| address(text, tls))?;
     let format = options.read("syslog-format", format)?.unwrap_or(SyslogFormat::Unix);
     let facility = options.read("syslog-facility", facility)?.unwrap_or(DAEMON);
@@ -45,6 +46,10 @@ pub(super) fn receiver(
     if let Some(Address::Tls(_, _, tls)) = &address {
         tls.client().map_err(|error| ExecutorError(format!("TLS for syslog: {error}")))?;
         counted = matches!(format, SyslogFormat::Rfc5424 | SyslogFormat::Rfc5424Micro);
+    } else if has_tls_files {
+        let text = "logs would be sent in the clear despite the syslog-tls options: use a \
+                    syslog-address with tcp+tls://, or remove them";
+        return Err(ExecutorError(text.into()));
     }
     let local = || {
         let paths = LOCAL.map(PathBuf::from);
@@ -122,6 +127,8 @@ fn tls(options: &LogOptions<'_>) -> Result<Tls, ExecutorError> {
     };
     // Docker skips it for any value, even for `false`.
     let skip = options.0.get("syslog-tls-skip-verify");
-    let skip_verify = skip.is_some_and(|value| super::boolean(value) != Ok(false));
+    let skip_verify = skip.map_or(Ok(false), |value| super::boolean(value)).map_err(|_| {
+        ExecutorError("the log option syslog-tls-skip-verify must be true or false".into())
+    })?;
     Ok(Tls { authorities: path("syslog-tls-ca-cert")?, identity, skip_verify })
 }

@@ -5,6 +5,8 @@
 //!
 //! Source: moby, `daemon/logger/{loginfo.go,templates}`.
 
+use std::cell::Cell;
+
 use serde_json::{Value, json};
 use shoal_api::template::syntax::{self, Call, Condition, Dialect, Node, Operand, Pipe};
 
@@ -12,6 +14,8 @@ use super::identity::{Identity, short};
 
 /// Bytes of a tag, which goes with every line.
 const TAG_MAX: usize = 4_096;
+/// Bytes of all intermediate values of one template together. Nested calls multiply their sizes.
+const WORK_MAX: usize = 512 << 10;
 
 const DIALECT: Dialect = Dialect {
     functions: &["index", "split", "join", "lower", "upper", "truncate"],
@@ -40,7 +44,7 @@ pub(super) fn fill(template: &str, identity: &Identity) -> Result<String, String
         "ContainerArgs": args,
         "ContainerLabels": labels,
     });
-    let mut filler = Filler { fields: &fields, tag: String::new() };
+    let mut filler = Filler { fields: &fields, tag: String::new(), work: Cell::new(0) };
     filler.fill(&syntax::nodes(template, &DIALECT)?, &fields)?;
     Ok(filler.tag)
 }
@@ -48,6 +52,8 @@ pub(super) fn fill(template: &str, identity: &Identity) -> Result<String, String
 struct Filler<'a> {
     fields: &'a Value,
     tag: String,
+    /// Bytes of the intermediate values so far.
+    work: Cell<usize>,
 }
 
 impl Filler<'_> {
@@ -79,14 +85,22 @@ impl Filler<'_> {
     fn value(&self, pipe: &Pipe, dot: &Value) -> Result<Value, String> {
         let mut value = None;
         for Call { function, operands } in &pipe.0 {
-            let values = operands.iter().map(|operand| self.operand(operand, dot));
+            let values = operands.iter().map(|operand| self.charge(self.operand(operand, dot)?));
             let mut values = values.chain(value.take().map(Ok)).collect::<Result<Vec<_>, _>>()?;
             value = match function {
-                Some(function) => Some(call(function, &values)?),
+                Some(function) => Some(self.charge(call(function, &values)?)?),
                 None => values.pop(),
             };
         }
         Ok(value.unwrap_or_default())
+    }
+
+    fn charge(&self, value: Value) -> Result<Value, String> {
+        self.work.set(self.work.get() + text(&value).len());
+        match self.work.get() {
+            ..=WORK_MAX => Ok(value),
+            _ => Err(format!("its intermediate values exceed {} KiB: simplify it", WORK_MAX >> 10)),
+        }
     }
 
     fn operand(&self, operand: &Operand, dot: &Value) -> Result<Value, String> {
@@ -115,7 +129,12 @@ fn call(function: &str, values: &[Value]) -> Result<Value, String> {
     Ok(match (function, values) {
         ("index", [map, Value::String(key)]) => map[key].clone(),
         ("index", [list, place]) => list[number(place).ok_or_else(wrong)?].clone(),
-        ("split", [whole, Value::String(by)]) => text(whole).split(by).collect(),
+        ("split", [whole, Value::String(by)]) => {
+            let whole = text(whole);
+            // Counted first: each part takes far more memory than its bytes.
+            fits(whole.split(by).count())?;
+            whole.split(by).collect()
+        }
         ("join", [Value::Array(items), Value::String(by)]) => {
             // Looked at first: joins within joins multiply their lengths.
             fits(items.len().saturating_mul(by.len()))?;

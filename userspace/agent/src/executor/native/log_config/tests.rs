@@ -184,3 +184,31 @@ fn syslog_options_say_where_and_how() {
     let header = Syslog { format, facility: 17, tag, counted: true, ..header };
     assert_eq!(secure.protocol, Protocol::Syslog(header));
 }
+
+#[test]
+fn a_short_tag_cannot_take_much_memory_on_its_way() {
+    // The first has many parts; the second doubles its backslashes at each step.
+    for (by, steps) in [("", 8), ("~", 20)] {
+        let split = |inner, _| format!("(split {inner} {by:?})");
+        let nested = (0..steps).fold(".ContainerLabels".to_owned(), split);
+        let error = tag::fill(&format!("{{{{truncate {nested} 1}}}}"), &identity()).unwrap_err();
+        assert!(error.contains("bytes at most") || error.contains("exceed"), "{error}");
+    }
+}
+
+#[test]
+fn tls_options_that_would_not_protect_the_logs_are_refused() {
+    let refused = |address, option, expected: &str| {
+        let error = check(&driver("syslog", &[("syslog-address", address), option])).unwrap_err();
+        assert!(error.0.contains(expected), "{error}");
+    };
+    let large = tempfile::NamedTempFile::new().unwrap();
+    large.as_file().set_len(2 << 20).unwrap();
+    for value in ["no", "off", ""] {
+        refused("tcp+tls://logs", ("syslog-tls-skip-verify", value), "must be true or false");
+    }
+    refused("tcp://logs", ("syslog-tls-ca-cert", "/ca.pem"), "in the clear");
+    for path in large.path().ancestors().take(2) {
+        refused("tcp+tls://logs", ("syslog-tls-ca-cert", path.to_str().unwrap()), "regular file");
+    }
+}
