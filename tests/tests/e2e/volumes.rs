@@ -54,6 +54,11 @@ fn a_dry_run_names_what_is_missing_and_volumes_are_managed_from_a_manager() {
         assert!(!run(&["volume", "rm", "dumps"]).status.success(), "{client}");
     }
     assert!(!cluster.must(prune()).contains("dumps"), "the job's next run needs it");
+    let tmpfs = "source=dumps,target=/var/opt,volume-opt=type=tmpfs,volume-opt=device=tmpfs";
+    let update = ["service", "update", "-d", "--mount-add", tmpfs, "dump"];
+    let said =
+        String::from_utf8(cluster.must(cluster.lab.shoal_output("n1", &update)).stderr).unwrap();
+    assert!(said.contains("would ignore volume options on n1"), "{said}");
     cluster.shoal(&["service", "rm", "dump"]);
     cluster.wait("the volume to be pruned", 30, || {
         ensure!(prune()?.contains("dumps"));

@@ -9,7 +9,7 @@ use anyhow::{Result, anyhow};
 use shoal_api::constraint::{abridged, matching};
 use shoal_api::{
     ContainerSpec, Finding, InfoRequest, Mount, MountType, Node, NodeAvailability, NodeState,
-    Predefined, ServiceSpec, Subject, TaskSpec, Volume, escape,
+    Predefined, ServiceSpec, Subject, TaskSpec, Volume, escape, labels,
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -76,6 +76,23 @@ pub async fn check(client: &Client, services: &[&ServiceSpec]) -> Result<Report>
         }
     }
     Ok(report)
+}
+
+/// Prints the warnings about an update, if it changes what the nodes run.
+///
+/// # Errors
+/// As [`check`].
+pub async fn warn_of_update(
+    client: &Client,
+    old: Option<&ServiceSpec>,
+    new: &ServiceSpec,
+) -> Result<()> {
+    if old.is_none_or(|old| old.task != new.task || node_dependent(old) != node_dependent(new)) {
+        for warning in check(client, &[new]).await?.warnings(|_, _| None) {
+            eprintln!("{warning}");
+        }
+    }
+    Ok(())
 }
 
 /// * `specs` - what the node may see of each service.
@@ -162,7 +179,9 @@ fn node_dependent(service: &ServiceSpec) -> Option<TaskSpec> {
         return None;
     }
     (container.image, container.cap_drop) = (whole.image, whole.cap_drop);
-    container.api_read_only = whole.api_read_only;
+    // The managers derive the field from the label, but have not seen this spec yet.
+    let label = service.labels.get(labels::API).or_else(|| whole.labels.get(labels::API));
+    container.api_read_only = label.map_or(whole.api_read_only, |it| it.trim() != "full");
     let mut networks = task.networks.clone();
     networks.retain(|network| Predefined::of(&network.target).is_some());
     Some(TaskSpec { container: Some(container), log_driver, networks, ..TaskSpec::default() })

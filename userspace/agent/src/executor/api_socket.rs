@@ -4,7 +4,9 @@
 
 use std::path::{Path, PathBuf};
 
-use shoal_api::{ContainerSpec, Task, labels};
+use shoal_api::{ContainerSpec, Finding, MountType, Subject, Task, labels};
+
+use super::findings::{Findings, literal_mounts};
 
 /// Where stack files expect a Docker Engine.
 const ENGINE: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
@@ -34,9 +36,55 @@ pub(super) fn substitute(
     is_api.then(|| path(state_dir, container.api_read_only))
 }
 
+/// Notes the mounts through which a task that is meant to read reaches a socket with all routes.
+pub(super) fn check(
+    container: &ContainerSpec,
+    sockets: &[PathBuf],
+    state_dir: &Path,
+    findings: &mut Findings,
+) {
+    let binds = literal_mounts(container).filter(|it| it.r#type() == MountType::Bind);
+    for mount in binds.filter(|_| container.api_read_only) {
+        let source = Path::new(&mount.source);
+        let mut sockets = sockets.iter().filter_map(|socket| socket.canonicalize().ok());
+        if substitute(source, container, state_dir).is_none()
+            && let Ok(source) = source.canonicalize()
+            && let Some(socket) = sockets.find(|socket| socket.starts_with(&source))
+        {
+            let message = format!(
+                "the mount of {} exposes {}, which shoal.api=read-only does not restrict; mount \
+                 only /var/run/docker.sock",
+                mount.source,
+                socket.display()
+            );
+            let (subject, key) = (Subject::ApiAccess.into(), mount.target.clone());
+            findings.0.push(Finding { subject, key, message, ..Finding::default() });
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_mount_that_bypasses_the_read_only_socket_is_reported() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = ["docker.sock", "api.sock", "other"].map(|name| dir.path().join(name));
+        files.iter().for_each(|file| std::fs::write(file, "").unwrap());
+        let is_reported = |source: &str, api_read_only| {
+            let (source, r#type) =
+                (dir.path().join(source).display().to_string(), MountType::Bind.into());
+            let mounts = vec![shoal_api::Mount { source, r#type, ..Default::default() }];
+            let container = ContainerSpec { mounts, api_read_only, ..ContainerSpec::default() };
+            let mut findings = Findings::default();
+            check(&container, &files[..2], Path::new("/s"), &mut findings);
+            !findings.0.is_empty()
+        };
+        assert!(is_reported("", true) && is_reported("api.sock", true));
+        assert!(!is_reported("docker.sock", true) && !is_reported("other", true));
+        assert!(!is_reported("", false));
+    }
 
     #[test]
     fn a_label_that_an_older_manager_stored_restricts_the_task() {

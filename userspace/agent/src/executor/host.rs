@@ -15,7 +15,7 @@ use super::findings::Findings;
 use super::mixed::{Runtime, runtime_for};
 use super::native::volumes::Store;
 pub use super::native::volumes::VolumeError;
-use super::{kernel_settings, native};
+use super::{api_socket, kernel_settings, native};
 
 /// One host's runtimes.
 #[derive(Clone, Debug)]
@@ -24,13 +24,21 @@ pub struct Runtimes {
     store: Store,
     /// Only where it runs new tasks: another engine's volumes are not the cluster's business.
     engine: Option<EngineHost>,
+    /// The host's sockets that serve the whole Engine API.
+    api_sockets: Vec<PathBuf>,
 }
 
 impl Runtimes {
     /// With the settings of [`Config`](crate::Config). Deletes, in the background, what a crash has
     /// left of removed volumes and of imports.
     #[must_use]
-    pub fn new(state_dir: &Path, runtime: Runtime, docker_socket: PathBuf) -> Self {
+    pub fn new(
+        state_dir: &Path,
+        runtime: Runtime,
+        docker_socket: PathBuf,
+        api_socket: Option<PathBuf>,
+    ) -> Self {
+        let api_sockets = api_socket.into_iter().chain([docker_socket.clone()]).collect();
         let state_dir = state_dir.canonicalize().unwrap_or_else(|_| state_dir.to_owned());
         let store = Store::new(&state_dir);
         let emptied = store.clone();
@@ -47,7 +55,7 @@ impl Runtimes {
                 }
             });
         }
-        Self { state_dir, store, engine }
+        Self { state_dir, store, engine, api_sockets }
     }
 
     /// The volumes of both runtimes.
@@ -91,7 +99,7 @@ impl Runtimes {
             Some(engine) => Some(engine.abilities().await),
             None => None,
         };
-        let (state_dir, store) = (self.state_dir.clone(), self.store.clone());
+        let Self { state_dir, store, api_sockets, .. } = self.clone();
         let check = move |(index, spec): (u32, TaskSpec)| {
             let image = spec.container.as_ref().map_or("", |container| &container.image);
             let mut findings = Findings::default();
@@ -100,6 +108,9 @@ impl Runtimes {
                     engine.check(&spec, &state_dir, |it| store.has_plugin(it), &mut findings);
                 }
                 _ => native::check(&spec, &state_dir, &mut findings),
+            }
+            if let Some(container) = &spec.container {
+                api_socket::check(container, &api_sockets, &state_dir, &mut findings);
             }
             kernel_settings::check(&spec, &mut findings);
             findings.0.into_iter().map(move |finding| Finding { spec: index, ..finding })

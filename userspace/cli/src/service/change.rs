@@ -42,6 +42,9 @@ pub async fn change(
         match edit(service)? {
             Change::Spec(spec) => {
                 super::feature_gate::check(client, &spec, service.spec.as_ref()).await?;
+                if attempt == 1 {
+                    crate::preflight::warn_of_update(client, service.spec.as_ref(), &spec).await?;
+                }
                 request.spec = Some(*spec);
             }
             Change::Rollback => request.rollback = true,

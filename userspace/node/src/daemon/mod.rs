@@ -109,7 +109,12 @@ async fn run(config: Config) -> anyhow::Result<()> {
     let tidying = supervise("images", images::tidy(images.clone(), config.image_keep));
     let tidying = tokio::spawn(tidying);
     let answers = engine_api::Answers::new(&config);
-    let runtimes = Runtimes::new(&config.state_dir, runtime.runtime, config.docker_socket.clone());
+    let runtimes = Runtimes::new(
+        &config.state_dir,
+        runtime.runtime,
+        config.docker_socket.clone(),
+        config.api_socket.clone(),
+    );
     let cluster = Cluster::new(config, runtime, state, images.clone(), answers.answer());
     let metrics = metrics::Metrics::new(cluster.clone());
     let local = local::Local::new(cluster.clone(), metrics.clone());
