@@ -1368,6 +1368,9 @@ pub struct NodeStatus {
     /// is ready, has never been ready, or has left.
     #[prost(uint64, tag = "5")]
     pub silent_since_ns: u64,
+    /// Neither the daemon nor the host has responded since a forced recovery.
+    #[prost(bool, tag = "9")]
+    pub missing_since_recovery: bool,
 }
 /// The newest certificate that the cluster gave to a node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1558,6 +1561,10 @@ pub struct UpdateStatus {
     /// later versions are canaries.
     #[prost(uint64, tag = "8")]
     pub stable_version: u64,
+    /// The version of `Service.previous_spec` during an update. 0 for rollbacks and rebalances, and if
+    /// a manager before 0.3 has written the service.
+    #[prost(uint64, tag = "9")]
+    pub previous_version: u64,
 }
 /// A service's address on one of its networks. Connections to it, on any port, reach one of the
 /// service's tasks.
@@ -2253,6 +2260,8 @@ pub enum SchedulerFilter {
     MaxReplicas = 9,
     /// The task is on an encrypted network, and the node has no WireGuard.
     Wireguard = 10,
+    /// The node's release would ignore an option of the task.
+    FeatureLevel = 11,
 }
 impl SchedulerFilter {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -2272,6 +2281,7 @@ impl SchedulerFilter {
             Self::HostPort => "SCHEDULER_FILTER_HOST_PORT",
             Self::MaxReplicas => "SCHEDULER_FILTER_MAX_REPLICAS",
             Self::Wireguard => "SCHEDULER_FILTER_WIREGUARD",
+            Self::FeatureLevel => "SCHEDULER_FILTER_FEATURE_LEVEL",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2288,6 +2298,7 @@ impl SchedulerFilter {
             "SCHEDULER_FILTER_HOST_PORT" => Some(Self::HostPort),
             "SCHEDULER_FILTER_MAX_REPLICAS" => Some(Self::MaxReplicas),
             "SCHEDULER_FILTER_WIREGUARD" => Some(Self::Wireguard),
+            "SCHEDULER_FILTER_FEATURE_LEVEL" => Some(Self::FeatureLevel),
             _ => None,
         }
     }
@@ -2853,6 +2864,9 @@ pub struct Snapshot {
     pub index: u64,
     #[prost(message, repeated, tag = "2")]
     pub objects: ::prost::alloc::vec::Vec<Object>,
+    /// The highest feature level that any object has needed of managers, including removed objects.
+    #[prost(uint32, tag = "3")]
+    pub required_level: u32,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -3254,6 +3268,9 @@ pub struct NodeProgress {
     /// Why a change of encryption waits for the node. Empty if it does not.
     #[prost(string, tag = "5")]
     pub holds_up_encryption: ::prost::alloc::string::String,
+    /// What the cluster uses and the node's release does not support, as a sentence. Usually empty.
+    #[prost(string, tag = "9")]
+    pub version_skew: ::prost::alloc::string::String,
 }
 /// Sends every committed batch as events, from an index on.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -1,11 +1,17 @@
 //! Feature levels: which options a node's release knows.
 //!
 //! An older manager drops fields that it does not know, and an older agent ignores them. So the
-//! managers refuse an option until every node has its level.
+//! managers refuse an option until every node has its level. What stored objects need of managers
+//! alone is their [`ManagerLevel`].
+
+mod stored;
 
 use std::cmp::Reverse;
 
-use crate::{Affinity, ClusterSpec, NetworkAttachmentConfig, Node, ServiceSpec, constraint};
+pub use self::stored::ManagerLevel;
+use crate::{
+    Affinity, ClusterSpec, NetworkAttachmentConfig, Node, ServiceSpec, TaskSpec, constraint,
+};
 
 /// The level of this release.
 pub const LEVEL: u32 = 5;
@@ -58,10 +64,24 @@ impl Feature {
     /// The newest feature that a service's spec begins to use, or uses differently.
     #[must_use]
     pub fn of_service(old: Option<&ServiceSpec>, new: &ServiceSpec) -> Option<Self> {
+        Self::begun_by(old, new).min_by_key(|feature| Reverse(feature.level))
+    }
+
+    /// All features that it begins to use, or uses differently.
+    pub fn begun_by(
+        old: Option<&ServiceSpec>,
+        new: &ServiceSpec,
+    ) -> impl Iterator<Item = Self> + use<> {
         let had: Vec<Self> = old.into_iter().flat_map(Self::used_by).collect();
-        let begun = Self::used_by(new).filter(|feature| !had.contains(feature));
-        let changed = Self::changed(old, new);
-        changed.into_iter().chain(begun).min_by_key(|feature| Reverse(feature.level))
+        let begun = Self::used_by(new).filter(move |feature| !had.contains(feature));
+        Self::changed(old, new).into_iter().chain(begun)
+    }
+
+    /// Whether the node's release keeps the cluster from starting to use the feature. No worker can
+    /// block a ban: it may be down or lie about its level, and the other nodes still enforce it.
+    #[must_use]
+    pub fn is_blocked_by(self, node: &Node) -> bool {
+        node.feature_level() < self.level && (self != Self::DENY_FROM || node.is_manager())
     }
 
     /// The feature that a spec uses with another value than before.
@@ -79,8 +99,6 @@ impl Feature {
     /// The features that a spec either uses or does not.
     pub fn used_by(spec: &ServiceSpec) -> impl Iterator<Item = Self> + use<> {
         let endpoint = spec.endpoint.as_ref();
-        let container = spec.task.as_ref().and_then(|task| task.container.as_ref());
-        let privileges = container.and_then(|container| container.privileges.as_ref());
         let policy = spec.balancing();
         let features = [
             (Self::PREFER, !policy.prefer.is_empty()),
@@ -88,9 +106,6 @@ impl Feature {
             (Self::CANARY, policy.canary != 0 || policy.canary_max_failures.is_some()),
             (Self::AFFINITY_TIMEOUT, policy.affinity_timeout_ns != 0),
             (Self::UDP_FLOW, endpoint.is_some_and(|it| it.affinity() == Affinity::UdpFlow)),
-            (Self::DEVICES, container.is_some_and(|it| !it.devices.is_empty())),
-            (Self::PRIVILEGES, privileges.is_some_and(|it| !it.is_default())),
-            (Self::API_READ_ONLY, container.is_some_and(|it| it.api_read_only)),
             (Self::AUTOSCALE, spec.autoscale.is_some()),
             (Self::HOST_IP, spec.ports().iter().any(|port| port.host_ip.is_some())),
             (Self::DENY_FROM, endpoint.is_some_and(|it| !it.deny_from.is_empty())),
@@ -98,16 +113,27 @@ impl Feature {
                 Self::RATE_LIMIT,
                 endpoint.is_some_and(|it| it.rate_limit | it.client_rate_limit != 0),
             ),
-            (Self::BRIDGE, spec.networks().iter().any(NetworkAttachmentConfig::is_bridge)),
             (
                 Self::EMPTY_LABEL,
                 spec.constraints().iter().any(|it| constraint::has_empty_value(it)),
             ),
         ];
-        features.into_iter().filter(|(_, is_used)| *is_used).map(|(feature, _)| feature)
+        used(features).chain(spec.task.as_deref().map(Self::of_task).into_iter().flatten())
     }
 
-    /// The same for the cluster's spec.
+    /// The features that a node must have to run a task.
+    pub fn of_task(spec: &TaskSpec) -> impl Iterator<Item = Self> + use<> {
+        let container = spec.container.as_ref();
+        let privileges = container.and_then(|container| container.privileges.as_ref());
+        used([
+            (Self::DEVICES, container.is_some_and(|it| !it.devices.is_empty())),
+            (Self::PRIVILEGES, privileges.is_some_and(|it| !it.is_default())),
+            (Self::API_READ_ONLY, container.is_some_and(|it| it.api_read_only)),
+            (Self::BRIDGE, spec.networks.iter().any(NetworkAttachmentConfig::is_bridge)),
+        ])
+    }
+
+    /// The newest feature that the cluster's spec begins to use, or uses differently.
     #[must_use]
     pub fn of_cluster(old: &ClusterSpec, new: &ClusterSpec) -> Option<Self> {
         let timing = |spec: &ClusterSpec| {
@@ -121,6 +147,22 @@ impl Feature {
             return Some(Self::HEALTH_PORT);
         }
         (timing(new) != (None, None) && timing(new) != timing(old)).then_some(Self::RAFT_TIMING)
+    }
+}
+
+fn used<const N: usize>(features: [(Feature, bool); N]) -> impl Iterator<Item = Feature> {
+    features.into_iter().filter(|(_, is_used)| *is_used).map(|(feature, _)| feature)
+}
+
+fn highest(features: impl IntoIterator<Item = Feature>) -> u32 {
+    features.into_iter().map(|feature| feature.level).max().unwrap_or(0)
+}
+
+impl TaskSpec {
+    /// The lowest feature level of a node that applies all of the task's options.
+    #[must_use]
+    pub fn node_level(&self) -> u32 {
+        highest(Feature::of_task(self))
     }
 }
 

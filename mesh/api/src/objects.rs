@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use crate::features::ManagerLevel as _;
 use crate::{
     Address, Attachment, Change, Cluster, Config, DenyList, Kind, Meta, Network, Node,
     NodeAvailability, NodeRole, NodeState, Object, Obstacle, Removal, Secret, Service, Task,
@@ -20,6 +21,16 @@ macro_rules! kinds {
                 Some(match self.object.as_ref()? {
                     $(object::Object::$kind(_) => Kind::$kind,)*
                 })
+            }
+
+            /// The feature level that the object needs of managers, for its kind and its fields;
+            /// `None` for an object of a newer release.
+            #[must_use]
+            pub fn manager_level(&self) -> Option<u32> {
+                let of_fields = match self.object.as_ref()? {
+                    $(object::Object::$kind(object) => object.manager_level(),)*
+                };
+                Some(of_fields.max(self.kind()?.manager_level()))
             }
 
             /// The object's id; empty for an object of a newer release.

@@ -41,6 +41,7 @@ impl Exclusion {
             Filter::HostPort => format!("host-mode port already in use on {nodes}"),
             Filter::MaxReplicas => "max replicas per node limit exceed".to_owned(),
             Filter::Wireguard => format!("no WireGuard for an encrypted network on {nodes}"),
+            Filter::FeatureLevel => format!("release too old for the task's options on {nodes}"),
         }
     }
 }

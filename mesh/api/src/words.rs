@@ -91,6 +91,12 @@ impl UpdateState {
         matches!(self, Self::Updating | Self::Paused | Self::RollbackStarted | Self::RollbackPaused)
     }
 
+    /// Whether the update or rollback has failed, and waits for the user.
+    #[must_use]
+    pub fn is_paused(self) -> bool {
+        matches!(self, Self::Paused | Self::RollbackPaused)
+    }
+
     /// Where an update stands; `None` where there was none.
     #[must_use]
     pub fn word(self) -> Option<&'static str> {

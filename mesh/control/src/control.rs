@@ -307,6 +307,7 @@ impl Control {
         for node in &mut nodes {
             node.holds_up_encryption = holdups.remove(node.node_id.as_str()).unwrap_or_default();
         }
+        crate::features::report_skew(store, &mut nodes);
         nodes
     }
 

@@ -65,7 +65,7 @@ pub(crate) fn admit(
     let role = draft.node(&request.node_id).map_or(role, |node| node.role());
     check_join(&request, role)?;
     check_ports(draft, &request, role)?;
-    crate::features::check_joining(draft, &request)?;
+    crate::features::check_joining(draft, &request, role)?;
     crate::encryption::check_node(draft, request.description.as_ref())?;
     data_path::check(draft, &request.node_id, &request.data_path_addr)?;
     data_path::check_peers(draft, &request.node_id, &request.data_path_addr)?;
@@ -236,6 +236,7 @@ fn promote(draft: &mut Draft<'_>, node: &mut Node) -> Result<(), Refusal> {
     if node.is_manager() {
         return Err(Refusal::StillDemoting { id: node.id.clone() });
     }
+    crate::features::check_manager(draft, node.feature_level())?;
     if check_addr(&node.addr).is_err() {
         return Err(Refusal::NoAddr { id: node.id.clone() });
     }

@@ -86,6 +86,9 @@ pub enum Refusal {
          node first"
     )]
     OldJoiningNode { feature: &'static str },
+    /// The node would be a manager that cannot read the store.
+    #[error("the node's release is too old to manage this cluster's state: upgrade the node")]
+    OldManager,
     /// Another service publishes the port.
     #[error("port '{port}' is already in use by service '{service}' ({id}) as {mode}")]
     PortTaken {
@@ -492,6 +495,7 @@ impl Refusal {
             | Self::Replaced { .. }
             | Self::Expired { .. }
             | Self::OldNode { .. }
+            | Self::OldManager
             | Self::OldJoiningNode { .. }
             | Self::TooMany { .. }
             | Self::HealthPortTaken { .. }

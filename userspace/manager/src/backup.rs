@@ -24,6 +24,7 @@ use zeroize::Zeroizing;
 
 use crate::error::ManagerError;
 use crate::files::{self, Disk, Os};
+use crate::format::{self, Unsupported};
 use crate::identity::{self, LOG, explain};
 use crate::log_store::{Beginning, LogStore};
 use crate::snapshot;
@@ -32,8 +33,6 @@ use crate::types::{SnapshotMeta, Vote, invalid};
 use crate::vault::Vault;
 
 const MAGIC: &[u8; 8] = b"SHOALBAK";
-/// Version of the file.
-pub const VERSION: u32 = 1;
 const HEADER: usize = 12;
 /// Longest manifest: a few certificates. More is no manifest.
 const MANIFEST: usize = 1 << 20;
@@ -47,11 +46,8 @@ pub enum BackupError {
     #[error("this is not a backup of Shoal")]
     Foreign,
     /// Of a newer release.
-    #[error("this backup is of version {found}, this release reads {VERSION}")]
-    Version {
-        /// The file's version.
-        found: u32,
-    },
+    #[error("this backup is {0}")]
+    Version(Unsupported),
     /// Sealed under another key, or damaged where that cannot be told apart.
     #[error("this backup does not open: the key is another one's, or the file is damaged")]
     WrongKey,
@@ -158,13 +154,14 @@ pub(crate) fn write(
         record: files.record,
     };
     let snapshot = snapshot::encode(&meta, &store)?;
+    let version = format::of_level(store.required_level());
     drop(store);
     if snapshot.len() > snapshot::LARGEST {
         return Err(invalid(BackupError::TooLarge));
     }
     let manifest = Zeroizing::new(manifest.encode_to_vec());
     let length = u32::try_from(manifest.len()).map_err(io::Error::other)?;
-    let mut piece = header(VERSION);
+    let mut piece = header(version);
     let context = piece.clone();
     let mut sealer = StreamSealer::new(key.as_bytes(), rand::random(), &context, &mut piece);
     sealer.push(&length.to_le_bytes(), &mut piece);
@@ -218,9 +215,7 @@ fn open_within(
         return Err(BackupError::Foreign);
     }
     let version = u32::from_le_bytes(header[8..].try_into().expect("four bytes make a word"));
-    if version != VERSION {
-        return Err(BackupError::Version { found: version });
-    }
+    format::check(version).map_err(BackupError::Version)?;
     let mut opener = StreamOpener::new(key.as_bytes(), &header);
     let (mut sealed, mut bytes) = (vec![0; PIECE], Vec::new());
     loop {

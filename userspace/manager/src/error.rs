@@ -4,6 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use crate::format::Unsupported;
 use crate::vault::VaultError;
 
 /// Why a manager could not be started or ended.
@@ -52,6 +53,14 @@ pub enum ManagerError {
         found: u32,
         /// The version that is read here.
         known: u32,
+    },
+    /// A file has content that needs a newer release.
+    #[error("{} is {version}", path.display())]
+    Newer {
+        /// The file.
+        path: PathBuf,
+        /// Its version.
+        version: Unsupported,
     },
     /// The keys that seal the state cannot be had.
     #[error(transparent)]

@@ -78,7 +78,7 @@ pub fn snapshot(bytes: &[u8]) {
 pub fn a_snapshot(cluster_id: &str) -> Vec<u8> {
     let cluster = Cluster { id: cluster_id.to_owned(), ..Cluster::default() };
     let objects = vec![cluster.into()];
-    let store = Store::restore(shoal_api::Snapshot { index: 7, objects });
+    let store = Store::restore(shoal_api::Snapshot { index: 7, objects, required_level: 0 });
     let meta = SnapshotMeta { last_log_id: Some(log_id()), ..SnapshotMeta::default() };
     file::encode(&meta, &store).expect("a small snapshot can be written")
 }

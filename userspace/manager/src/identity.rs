@@ -12,7 +12,7 @@ use shoal_api::JoinRequest;
 use crate::ManagerError;
 use crate::files::{self, Disk, Os};
 use crate::founding::Founding;
-use crate::log_store::{self, Beginning, LogStore, OpenError};
+use crate::log_store::{Beginning, LogStore, OpenError};
 use crate::snapshot;
 use crate::types::Identity;
 use crate::vault::{Vault, VaultError};
@@ -144,9 +144,7 @@ pub fn explain(failure: OpenError, path: &Path) -> ManagerError {
     match failure {
         OpenError::Locked => ManagerError::Locked { path },
         OpenError::Missing => ManagerError::Lost { path },
-        OpenError::Version(found) => {
-            ManagerError::Version { path, found, known: log_store::VERSION }
-        }
+        OpenError::Version(version) => ManagerError::Newer { path, version },
         OpenError::Damaged(reason) => ManagerError::Damaged { path, reason },
         OpenError::Io(source) => ManagerError::Io { what: "open", path, source },
     }

@@ -15,6 +15,7 @@ mod events;
 mod external_ca;
 mod files;
 mod force;
+mod format;
 mod founding;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;

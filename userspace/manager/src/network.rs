@@ -29,7 +29,9 @@ use crate::leader::Clocks;
 use crate::links::{Link, Links, RETRY_INTERVAL, dial};
 use crate::state_machine::View;
 use crate::timing::AdaptiveTiming;
-use crate::types::{ENCODING, Peer, Snapshot, TypeConfig, Vote, from_message, to_message};
+use crate::types::{
+    ENCODING, Peer, Snapshot, TypeConfig, Vote, from_message, to_message, version_of,
+};
 
 /// Messages may be larger than gRPC's default of 4 MiB: a few hundred entries go in one.
 pub const MAX_MESSAGE: usize = 64 << 20;
@@ -116,6 +118,7 @@ impl Connection {
         &mut self,
         action: RPCTypes,
         ttl: Duration,
+        version: u32,
         request: &Q,
         send: impl FnOnce(RaftClient<Channel>, RaftMessage) -> F,
     ) -> Result<A, RpcError>
@@ -124,7 +127,7 @@ impl Connection {
         A: DeserializeOwned,
         F: Future<Output = Result<Response<RaftMessage>, Status>>,
     {
-        let message = self.message(request).map_err(|e| network(&e))?;
+        let message = RaftMessage { version, ..self.message(request).map_err(|e| network(&e))? };
         let bytes = message.payload.len();
         let windows = u32::try_from(bytes / WINDOW).unwrap_or(u32::MAX).saturating_add(WARM_UP);
         let ttl = ttl + self.network.timing.round_trip() * if bytes > SHORT { windows } else { 2 };
@@ -171,9 +174,14 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
         let ttl = if request.entries.is_empty() { option.soft_ttl() } else { APPEND_TIMEOUT };
-        self.call(RPCTypes::AppendEntries, ttl, &request, |mut client, message| async move {
-            client.append_entries(message).await
-        })
+        let version = request.entries.iter().map(version_of).max().unwrap_or(ENCODING);
+        self.call(
+            RPCTypes::AppendEntries,
+            ttl,
+            version,
+            &request,
+            |mut client, message| async move { client.append_entries(message).await },
+        )
         .await
     }
 
@@ -183,7 +191,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         let ttl = option.soft_ttl();
-        self.call(RPCTypes::Vote, ttl, &request, |mut client, message| async move {
+        self.call(RPCTypes::Vote, ttl, ENCODING, &request, |mut client, message| async move {
             client.vote(message).await
         })
         .await
@@ -195,7 +203,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         let ttl = option.soft_ttl();
-        self.call(RPCTypes::Vote, ttl, &request, |mut client, message| async move {
+        self.call(RPCTypes::Vote, ttl, ENCODING, &request, |mut client, message| async move {
             client.pre_vote(message).await
         })
         .await
@@ -236,9 +244,13 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
         let ttl = option.soft_ttl();
-        self.call(RPCTypes::TransferLeader, ttl, &request, |mut client, message| async move {
-            client.transfer_leader(message).await
-        })
+        self.call(
+            RPCTypes::TransferLeader,
+            ttl,
+            ENCODING,
+            &request,
+            |mut client, message| async move { client.transfer_leader(message).await },
+        )
         .await
     }
 

@@ -18,6 +18,7 @@ use shoal_identity::{StreamError, StreamOpener, StreamSealer};
 
 use crate::error::ManagerError;
 use crate::files::{self, Disk, Os};
+use crate::format::{self, Unsupported};
 use crate::types::{SnapshotMeta, invalid};
 use crate::vault::Vault;
 
@@ -26,12 +27,10 @@ pub mod older;
 /// Name in the state directory.
 pub const FILE: &str = "snapshot";
 const MAGIC: &[u8; 8] = b"SHOALSNP";
-/// Version of the bytes.
-pub const VERSION: u32 = 1;
 /// Magic, version, checksum and the head's length.
 const FIXED: usize = 20;
 const FILE_MAGIC: &[u8; 8] = b"SHOALSNF";
-/// Version of the file around them.
+/// Version of the file. The bytes in it have their own: see [`crate::format`].
 const FILE_VERSION: u32 = 1;
 /// Magic, version and the data key's id.
 const FILE_HEADER: usize = 16;
@@ -56,16 +55,18 @@ pub struct OtherVersion {
 pub fn encode(meta: &SnapshotMeta, store: &Store) -> io::Result<Vec<u8>> {
     let head = postcard::to_stdvec(meta).map_err(io::Error::other)?;
     let head_length = u32::try_from(head.len()).map_err(io::Error::other)?;
+    let required_level = store.required_level();
     let mut bytes = MAGIC.to_vec();
-    bytes.extend(VERSION.to_le_bytes());
+    bytes.extend(format::of_level(required_level).to_le_bytes());
     bytes.extend([0; 4]);
     bytes.extend(head_length.to_le_bytes());
     bytes.extend(head);
     // One object after the other is the message with all of them, and needs no second copy.
-    shoal_api::Snapshot { index: store.index(), objects: Vec::new() }.encode(&mut bytes)?;
+    shoal_api::Snapshot { index: store.index(), ..<_>::default() }.encode(&mut bytes)?;
     for object in store.objects() {
-        shoal_api::Snapshot { index: 0, objects: vec![object] }.encode(&mut bytes)?;
+        shoal_api::Snapshot { objects: vec![object], ..<_>::default() }.encode(&mut bytes)?;
     }
+    shoal_api::Snapshot { required_level, ..<_>::default() }.encode(&mut bytes)?;
     let sum = crc32fast::hash(&bytes[16..]);
     bytes[12..16].copy_from_slice(&sum.to_le_bytes());
     Ok(bytes)
@@ -84,9 +85,7 @@ pub fn decode(bytes: &[u8]) -> io::Result<(SnapshotMeta, Store)> {
         let word = bytes[at..at + 4].try_into().expect("four bytes make a word");
         u32::from_le_bytes(word)
     };
-    if word(8) != VERSION {
-        return Err(invalid(OtherVersion { found: word(8), known: VERSION }));
-    }
+    format::check(word(8)).map_err(invalid)?;
     if crc32fast::hash(&bytes[16..]) != word(12) {
         return Err(damaged());
     }
@@ -94,6 +93,9 @@ pub fn decode(bytes: &[u8]) -> io::Result<(SnapshotMeta, Store)> {
     let (head, objects) = bytes[FIXED..].split_at_checked(head_length).ok_or_else(damaged)?;
     let meta = postcard::from_bytes(head).map_err(invalid)?;
     let objects = shoal_api::Snapshot::decode(objects).map_err(invalid)?;
+    if objects.objects.iter().any(|object| object.kind().is_none()) {
+        return Err(invalid("the snapshot has an object of a newer release"));
+    }
     Ok((meta, Store::restore(objects)))
 }
 
@@ -170,6 +172,9 @@ fn broken(reason: StreamError) -> io::Error {
 /// What a failure to read a snapshot means to whoever starts a manager.
 pub fn explain(failure: io::Error, path: &Path) -> ManagerError {
     let path = path.into();
+    if let Some(&version) = failure.get_ref().and_then(|it| it.downcast_ref::<Unsupported>()) {
+        return ManagerError::Newer { path, version };
+    }
     let other = failure.get_ref().and_then(|inner| inner.downcast_ref::<OtherVersion>());
     match other {
         Some(OtherVersion { found, known }) => {
@@ -252,6 +257,32 @@ mod tests {
         fs::write(&path, newer).unwrap();
         let newer = explain(load(directory.path(), &vault).unwrap_err(), &path).to_string();
         assert!(newer.ends_with("snapshot is of version 4, this release reads 1"), "{newer}");
+    }
+
+    #[test]
+    fn the_version_follows_the_required_level_and_a_newer_one_is_refused() {
+        let (meta, store) = snapshot();
+        let at = |required_level| {
+            let store = Store::restore(shoal_api::Snapshot { required_level, ..store.snapshot() });
+            encode(&meta, &store).unwrap()
+        };
+        for (level, version) in [(0, 1), (4, 1), (5, 5)] {
+            assert_eq!(at(level)[8], version);
+            assert_eq!(decode(&at(level)).unwrap().1.required_level(), level);
+        }
+        let refused = decode(&at(shoal_api::features::LEVEL + 1)).unwrap_err();
+        assert!(matches!(explain(refused, Path::new(FILE)), ManagerError::Newer { .. }));
+    }
+
+    #[test]
+    fn an_unknown_object_is_not_skipped() {
+        let (meta, store) = snapshot();
+        let mut bytes = encode(&meta, &store).unwrap();
+        // An object whose only field has the number 100.
+        bytes.extend([0x12, 3, 0xa2, 6, 0]);
+        let sum = crc32fast::hash(&bytes[16..]);
+        bytes[12..16].copy_from_slice(&sum.to_le_bytes());
+        assert!(decode(&bytes).unwrap_err().to_string().contains("newer release"));
     }
 
     #[test]

@@ -16,10 +16,13 @@ use openraft::{AsyncRuntime, RaftTypeConfig};
 use prost::Message;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use shoal_api::features::{LEVEL, ManagerLevel as _};
 use shoal_api::{Batch, RaftMessage};
 
-/// Version of the encoding of log entries and Raft messages.
-pub const ENCODING: u32 = 1;
+use crate::format;
+
+/// Version of records and Raft messages without log entries.
+pub const ENCODING: u32 = format::BASE;
 
 /// Raft as the managers run it, on the runtime that `P` names: one leader per term, else its
 /// defaults.
@@ -109,7 +112,12 @@ impl Serialize for Proposal {
 impl<'de> Deserialize<'de> for Proposal {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let bytes = <&[u8]>::deserialize(deserializer)?;
-        Batch::decode(bytes).map(Self).map_err(D::Error::custom)
+        let batch = Batch::decode(bytes).map_err(D::Error::custom)?;
+        // Decoding has dropped the unknown object, so the entry must be neither stored nor applied.
+        if batch.manager_level() > LEVEL {
+            return Err(D::Error::custom("an entry has an object of a newer release"));
+        }
+        Ok(Self(batch))
     }
 }
 
@@ -131,7 +139,27 @@ pub struct Outcome {
 /// # Errors
 /// The value cannot be encoded.
 pub fn encode<T: Serialize>(value: &T) -> io::Result<Vec<u8>> {
-    let version = u8::try_from(ENCODING).expect("the version is a small number");
+    encode_as(ENCODING, value)
+}
+
+/// As [`encode`], with the version that the entry's content needs.
+///
+/// # Errors
+/// The entry cannot be encoded.
+pub fn encode_entry(entry: &Entry) -> io::Result<Vec<u8>> {
+    encode_as(version_of(entry), entry)
+}
+
+/// The format version that an entry's content needs.
+pub fn version_of(entry: &Entry) -> u32 {
+    match &entry.payload {
+        openraft::EntryPayload::Normal(proposal) => format::of_level(proposal.0.manager_level()),
+        _ => ENCODING,
+    }
+}
+
+fn encode_as<T: Serialize>(version: u32, value: &T) -> io::Result<Vec<u8>> {
+    let version = u8::try_from(version).map_err(io::Error::other)?;
     postcard::to_extend(value, vec![version]).map_err(io::Error::other)
 }
 
@@ -140,13 +168,9 @@ pub fn encode<T: Serialize>(value: &T) -> io::Result<Vec<u8>> {
 /// # Errors
 /// An unknown version, or damaged bytes.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
-    match bytes.split_first() {
-        Some((&version, payload)) if u32::from(version) == ENCODING => {
-            postcard::from_bytes(payload).map_err(invalid)
-        }
-        Some((version, _)) => Err(invalid(format!("encoding {version} is not known here"))),
-        None => Err(invalid("an empty record")),
-    }
+    let (version, payload) = bytes.split_first().ok_or_else(|| invalid("an empty record"))?;
+    format::check(u32::from(*version)).map_err(invalid)?;
+    postcard::from_bytes(payload).map_err(invalid)
 }
 
 /// Encodes a value for another manager.
@@ -163,9 +187,7 @@ pub fn to_message<T: Serialize>(value: &T) -> io::Result<RaftMessage> {
 /// # Errors
 /// An unknown version, or damaged bytes.
 pub fn from_message<T: DeserializeOwned>(message: &RaftMessage) -> io::Result<T> {
-    if message.version != ENCODING {
-        return Err(invalid(format!("encoding {} is not known here", message.version)));
-    }
+    format::check(message.version).map_err(invalid)?;
     postcard::from_bytes(&message.payload).map_err(invalid)
 }
 
@@ -202,6 +224,20 @@ mod tests {
         let mut message = to_message(&entry()).unwrap();
         message.version = 9;
         assert!(from_message::<Entry>(&message).is_err());
+    }
+
+    #[test]
+    fn an_entry_with_an_unknown_object_is_refused_whatever_its_version_says() {
+        use shoal_api::{Change, Removal, change};
+
+        let removal = change::Change::Remove(Removal { kind: 99, id: "x".into(), version: 1 });
+        for change in [None, Some(change::Change::Put(<_>::default())), Some(removal)] {
+            let batch = Batch { changes: vec![Change { change }], now_ns: 7 };
+            let entry =
+                Entry { payload: openraft::EntryPayload::Normal(Proposal(batch)), ..entry() };
+            assert!(decode::<Entry>(&encode(&entry).unwrap()).is_err());
+            assert!(from_message::<Entry>(&to_message(&entry).unwrap()).is_err());
+        }
     }
 
     /// Raft's messages as each release sent them. A rolling upgrade has managers of two releases:

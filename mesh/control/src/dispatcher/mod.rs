@@ -24,6 +24,7 @@ use crate::certificate_policy::CertificatePolicy;
 use crate::data_path;
 use crate::draft::{Draft, Touched};
 use crate::encryption;
+use crate::features;
 use crate::id::Id;
 use crate::instances::Instances;
 use crate::log::LogLine;
@@ -48,6 +49,8 @@ pub(crate) struct Dispatcher {
     sessions: Sessions,
     /// Nodes with a new session, whose description is not stored yet.
     unregistered: BTreeSet<Id>,
+    /// Nodes that were refused a session because they cannot encrypt, with the reason.
+    refused: BTreeMap<Id, String>,
     liveness: NodeLiveness,
     classifier: FailureClassifier,
     /// Whether the log says that the managers are cut off.
@@ -133,6 +136,7 @@ impl Role for Dispatcher {
                 continue;
             }
             node_registration::register(draft, &session.request);
+            context.log.extend(features::check_session(draft, &node));
             self.sessions.set_ready(node, draft.node(&node).is_some());
         }
         for touched in news {
@@ -177,6 +181,7 @@ impl Dispatcher {
         Self {
             sessions: Sessions::default(),
             unregistered: BTreeSet::new(),
+            refused: BTreeMap::new(),
             liveness,
             classifier: FailureClassifier::new(now, store.node_count() > 0),
             told_cut_off: false,
@@ -259,7 +264,12 @@ impl Dispatcher {
             validate::node_description(description)?;
         }
         let stored = store.node(id).and_then(|node| node.description.as_ref());
-        encryption::check_node(store, request.description.as_ref().or(stored))?;
+        if let Err(refusal) = encryption::check_node(store, request.description.as_ref().or(stored))
+        {
+            self.refused.insert(Id::of(id), refusal.to_string());
+            return Err(refusal);
+        }
+        self.refused.remove(&Id::of(id));
         if !request.data_path_addr.is_empty() {
             data_path::check(store, id, &request.data_path_addr)?;
         }
@@ -347,6 +357,7 @@ impl Dispatcher {
         let refusal = match node {
             None => {
                 self.liveness.remove(id);
+                self.refused.remove(id);
                 self.instances.forget(id);
                 self.classifier.set_restarting(*id, false);
                 self.orphans.give_up(id, orphans::REMOVED);

@@ -132,17 +132,18 @@ impl Dispatcher {
         self.liveness.set(id, Liveness::Silent { seen, next: next_look(draft) });
         let node = draft.node(&id)?;
         let is_own = self.is_own(node);
+        let refusal = self.refused.get(&id).map(String::as_str);
         match self.classifier.verdict(&Case { node, seen, period: period(draft), is_own }, self.now)
         {
             Verdict::Wait => None,
             Verdict::Unknown(why) => {
-                set_state(draft, &id, NodeState::Unknown, why);
+                set_state(draft, &id, NodeState::Unknown, refusal.unwrap_or(why));
                 self.sessions.set_ready(id, false);
                 None
             }
             Verdict::Down => {
                 self.liveness.set(id, Liveness::Down(Some(self.now + ORPHANED_AFTER)));
-                set_state(draft, &id, NodeState::Down, UNREACHABLE);
+                set_state(draft, &id, NodeState::Down, refusal.unwrap_or(UNREACHABLE));
                 self.sessions.set_ready(id, false);
                 let session_id = self.end(&id)?;
                 let silent_ms = u64::try_from(self.now.since(seen).as_millis()).unwrap_or(u64::MAX);

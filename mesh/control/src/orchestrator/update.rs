@@ -34,7 +34,7 @@ use super::service_slots::MISFIT;
 use super::slot_key::{SlotKey, SlotState};
 use super::task::{Fate, Fit, is_stopped, is_wanted, new_task};
 use crate::id::Id;
-use crate::{networks, ports, secrets};
+use crate::{features, networks, ports, secrets};
 
 impl<K: SlotKey> ServicePass<'_, '_, K> {
     /// Continues the service's update, or begins one if slots are out of date.
@@ -185,9 +185,10 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
         spec.keep_autoscaled_replicas(service.spec.as_ref());
         let chosen = ports::choose(self.draft, &service.id, spec.ports(), &service.ports);
         let Ok(chosen) = chosen else { return false };
-        // A network may be gone or full, and a secret may be gone.
+        // A network may be gone or full, a secret may be gone, and a node may be too old.
         let refused = networks::needs_ingress_network(self.draft, &spec)
-            .and_then(|()| secrets::are_there(self.draft, &spec));
+            .and_then(|()| secrets::are_there(self.draft, &spec))
+            .and_then(|()| features::check_rollback(self.draft, &self.service));
         if refused.is_err() {
             return false;
         }

@@ -19,7 +19,7 @@ use crate::ports::DYNAMIC_PORTS;
 use crate::store::Store;
 
 /// All filters, in the order in which they are applied, which is that of their numbers.
-pub(super) const FILTERS: [Filter; 11] = [
+pub(super) const FILTERS: [Filter; 12] = [
     Filter::Ready,
     Filter::DiskFull,
     Filter::DiskReadOnly,
@@ -31,6 +31,7 @@ pub(super) const FILTERS: [Filter; 11] = [
     Filter::HostPort,
     Filter::MaxReplicas,
     Filter::Wireguard,
+    Filter::FeatureLevel,
 ];
 
 /// Log drivers of the native runtime. A Docker Engine may have any.
@@ -54,6 +55,7 @@ pub(super) struct Needs {
     /// The image is a directory of the host, which needs no Docker Engine.
     from_directory: bool,
     needs_wireguard: bool,
+    feature_level: u32,
     /// Labels whose values the tasks are spread over, the most important first.
     pub(super) spread: Vec<String>,
 }
@@ -99,6 +101,7 @@ impl Needs {
                 .and_then(|spec| spec.container.as_ref())
                 .is_some_and(|container| container.image.starts_with("rootfs:/")),
             needs_wireguard: task.needs_wireguard(),
+            feature_level: spec.map_or(0, |spec| spec.node_level()),
             spread: spread.filter(is_label).cloned().collect(),
         }
     }
@@ -137,7 +140,10 @@ impl Needs {
         if limit != 0 && u64::from(of_service) >= limit {
             return Some(Filter::MaxReplicas);
         }
-        (self.needs_wireguard && !node.has_wireguard()).then_some(Filter::Wireguard)
+        if self.needs_wireguard && !node.has_wireguard() {
+            return Some(Filter::Wireguard);
+        }
+        (node.feature_level() < self.feature_level).then_some(Filter::FeatureLevel)
     }
 
     /// Whether a node without any task would have too little.

@@ -166,7 +166,8 @@ mod tests {
 
     /// * `counts` - of the first filter, of those for obstacles, and of the others.
     fn check(first: u32, obstacles: [u32; 3], others: [u32; 6], expected: &str) {
-        let counts = [&[first][..], &obstacles, &others, &[0]].concat();
+        let mut counts = [&[first][..], &obstacles, &others].concat();
+        counts.resize(FILTERS.len(), 0);
         let exclusions = exclusions(&counts.try_into().unwrap());
         assert_eq!(Unschedulable { exclusions, awaits_capacity: false }.to_string(), expected);
     }

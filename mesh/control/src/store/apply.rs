@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use shoal_api::features::ManagerLevel as _;
 use shoal_api::{Batch, Change, Kind, Meta, TaskState, change};
 
 use super::claims;
@@ -66,7 +67,8 @@ pub enum Conflict {
         /// Length of the id.
         length: usize,
     },
-    /// The change has no object or no id, or comes from a newer release.
+    /// The change has no object or no id. A batch of a newer release never gets this far: managers
+    /// refuse to decode it.
     #[error("a change names no object that this release knows")]
     Unknown,
 }
@@ -87,10 +89,12 @@ impl Store {
     /// The first [`Conflict`] found. The store is unchanged then.
     pub fn take_in(&mut self, index: u64, batch: Batch) -> Result<Vec<Written>, Conflict> {
         debug_assert_eq!(self.staged_len(), 0, "a draft is never applied to");
+        let level = batch.manager_level();
         match self.stage_batch(index, batch) {
             Ok(written) => {
                 self.settle();
                 self.index = index;
+                self.required_level = self.required_level.max(level);
                 Ok(written)
             }
             Err(conflict) => {

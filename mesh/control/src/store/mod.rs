@@ -36,6 +36,7 @@ pub use stored::{Stored, Written};
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Store {
     index: u64,
+    required_level: u32,
     clusters: Table<Id, Arc<Cluster>>,
     nodes: Table<Id, Arc<Node>>,
     services: Table<Id, Arc<Service>>,
@@ -63,6 +64,19 @@ impl Store {
     #[must_use]
     pub fn index(&self) -> u64 {
         self.index
+    }
+
+    /// The feature level that a manager needs for this store and the log that led to it. It never
+    /// decreases, because the log may still contain a removed object.
+    #[must_use]
+    pub fn required_level(&self) -> u32 {
+        self.required_level
+    }
+
+    /// Whether the leader may write objects of this feature level.
+    #[must_use]
+    pub fn managers_support(&self, level: u32) -> bool {
+        self.required_level >= level || self.managers().all(|node| node.feature_level() >= level)
     }
 
     /// The cluster's own object; `None` before the first manager's bootstrap.
@@ -302,13 +316,21 @@ impl Store {
     /// All objects, for a Raft snapshot. Equal stores give equal bytes.
     #[must_use]
     pub fn snapshot(&self) -> Snapshot {
-        Snapshot { index: self.index, objects: self.objects().collect() }
+        Snapshot {
+            index: self.index,
+            required_level: self.required_level,
+            objects: self.objects().collect(),
+        }
     }
 
-    /// The store from a snapshot. Objects of a newer release are left out.
+    /// The store from a snapshot. The caller has checked that this release knows all its objects.
     #[must_use]
     pub fn restore(snapshot: Snapshot) -> Self {
-        let mut store = Self { index: snapshot.index, ..Self::default() };
+        let mut store = Self {
+            index: snapshot.index,
+            required_level: snapshot.required_level,
+            ..Self::default()
+        };
         for (at, object) in snapshot.objects.into_iter().enumerate() {
             if let Some(mut object) = Stored::of(object) {
                 store.share_spec(None, Some(&mut object));
@@ -336,6 +358,7 @@ impl Store {
         object: Stored,
     ) -> Option<(Claim, Id)> {
         let (kind, id) = (object.kind(), object.key());
+        self.required_level = self.required_level.max(object.manager_level());
         let mut shared = None;
         if !claims::are_same(old, Some(&object)) {
             if let Some(old) = old {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use shoal_api::features::ManagerLevel as _;
 use shoal_api::{
     Address, Cluster, Config, DenyList, Event, EventAction, Kind, Meta, Network, Node, Object,
     Secret, Service, Task, object,
@@ -55,6 +56,12 @@ macro_rules! stored {
                 match self {
                     $(Self::$kind(object) => Arc::make_mut(object).meta = Some(meta),)*
                 }
+            }
+
+            pub(super) fn manager_level(&self) -> u32 {
+                self.kind().manager_level().max(match self {
+                    $(Self::$kind(object) => object.manager_level(),)*
+                })
             }
 
             pub(crate) fn encoded_len(&self) -> usize {

@@ -1,8 +1,31 @@
 //! Options that older nodes do not know, and the health port.
 
-use shoal_api::{UpdateClusterRequest, UpdateClusterWrite, assignment_change::Item, write::Write};
+use std::time::Duration;
 
-use super::{Bed, spec};
+use shoal_api::{
+    FailureAction, NodeDescription, NodeRole, NodeState, ServiceSpec, Snapshot, TaskState,
+    UpdateClusterRequest, UpdateClusterWrite, UpdateDenyListRequest, UpdateServiceRequest,
+    UpdateState, assignment_change::Item, write::Write,
+};
+
+use super::update::{of, status, stop_all, with_action};
+use super::{Bed, node_request, spec};
+use crate::{Refusal, Store};
+
+fn join(bed: &mut Bed, node: &str, role: NodeRole, feature_level: u32) -> Result<(), Refusal> {
+    let mut join = node_request(node, role);
+    join.description = Some(NodeDescription { feature_level, ..NodeDescription::default() });
+    bed.write(Write::Join(join)).map(drop)
+}
+
+fn read_only(replicas: u64) -> ServiceSpec {
+    let labels = [("shoal.api".into(), "read-only".into())].into();
+    ServiceSpec { labels, ..spec("web", replicas, &[]) }
+}
+
+fn skew(bed: &Bed) -> Vec<String> {
+    bed.control.progress(&bed.store).into_iter().map(|node| node.version_skew).collect()
+}
 
 fn set_health_port(bed: &mut Bed, health_port: u32) -> Result<(), String> {
     let cluster = bed.cluster();
@@ -66,4 +89,83 @@ fn the_health_port_reaches_all_nodes_and_is_shared_with_nothing() {
     assert_eq!(told.count(), 4);
     let refusal = bed.create(spec("other", 1, &[(8099, 80)])).unwrap_err().to_string();
     assert!(refusal.starts_with("port 8099/tcp is the cluster's own health port"), "{refusal}");
+}
+
+#[test]
+fn the_level_of_the_store_binds_managers_and_no_worker() {
+    let mut bed = Bed::upgraded(2);
+    bed.open_at_level("n2", 4);
+    assert!(bed.store.managers_support(5));
+    join(&mut bed, "n3", NodeRole::Manager, 5).unwrap();
+    bed.store = Store::restore(Snapshot { required_level: 5, ..bed.store.snapshot() });
+    assert_eq!(bed.set_role("n2", NodeRole::Manager).unwrap_err(), Refusal::OldManager);
+    assert_eq!(join(&mut bed, "n4", NodeRole::Manager, 4), Err(Refusal::OldManager));
+    join(&mut bed, "n4", NodeRole::Worker, 0).unwrap();
+    assert_eq!(bed.open_at_level("n4", 0).closed, []);
+    bed.open_at_level("n3", 4);
+    assert_eq!(skew(&bed), ["", "", &Refusal::OldManager.to_string(), ""]);
+    bed.upgrade("n2");
+    bed.set_role("n2", NodeRole::Manager).unwrap();
+}
+
+#[test]
+fn an_old_worker_blocks_no_ban_and_is_reported_while_it_ignores_one() {
+    let mut bed = Bed::new(2);
+    bed.upgrade("n1");
+    let banned = || vec!["203.0.113.7".to_owned()];
+    bed.write(Write::UpdateDenyList(UpdateDenyListRequest { add: banned(), remove: vec![] }))
+        .unwrap();
+    assert_eq!(skew(&bed), ["", "its release ignores --deny-from: upgrade or remove the node"]);
+    bed.write(Write::UpdateDenyList(UpdateDenyListRequest { add: vec![], remove: banned() }))
+        .unwrap();
+    assert_eq!(skew(&bed), ["", ""]);
+    assert!(bed.set_role("n2", NodeRole::Manager).is_err(), "the log still has the ban");
+
+    let mut web = read_only(1);
+    web.labels.insert("shoal.deny-from".into(), banned().concat());
+    web.endpoint = spec("web", 1, &[(8080, 80)]).endpoint;
+    assert!(bed.create(web.clone()).is_err(), "a ban lets no other option through");
+    web.labels.remove("shoal.api");
+    bed.create(web).unwrap();
+}
+
+#[test]
+fn a_downgraded_worker_keeps_its_running_tasks_and_starts_no_restricted_one() {
+    let mut bed = Bed::upgraded(2);
+    bed.create(read_only(4)).unwrap();
+    assert!(join(&mut bed, "n3", NodeRole::Worker, 0).is_err());
+    let on_n2 = |bed: &Bed| -> Vec<_> {
+        bed.live("web").into_iter().filter(|task| task.node_id == "n2").collect()
+    };
+    bed.report(&on_n2(&bed)[0], TaskState::Running);
+    let running = on_n2(&bed).remove(0);
+    assert_eq!(bed.open_at_level("n2", 0).closed, []);
+    assert!(bed.log.iter().any(|line| line.starts_with("node n2: its release ignores")));
+    bed.update("web", |spec| spec.replicas = 8).unwrap();
+    bed.pass(Duration::from_secs(10));
+    assert_eq!((bed.node("n2").state(), on_n2(&bed)), (NodeState::Ready, vec![running]));
+
+    bed.update_node("n1", |spec| spec.set_availability(shoal_api::NodeAvailability::Pause));
+    bed.update("web", |spec| spec.replicas = 9).unwrap();
+    let why = bed.live("web")[8].unschedulable().unwrap().to_string();
+    assert!(why.contains("release too old for the task's options on 1 node"), "{why}");
+    bed.upgrade("n2");
+    bed.pass(Duration::from_secs(2));
+    assert_eq!(on_n2(&bed).len(), 2);
+}
+
+#[test]
+fn no_rollback_restores_an_option_that_a_node_would_ignore() {
+    let mut bed = Bed::upgraded(1);
+    let update = Some(with_action(FailureAction::Rollback));
+    bed.create(ServiceSpec { update, ..read_only(2) }).unwrap();
+    bed.run_all("web");
+    bed.update("web", |spec| spec.labels.clear()).unwrap();
+    join(&mut bed, "n2", NodeRole::Worker, 0).unwrap();
+    stop_all(&mut bed);
+    bed.report(&of(&bed, 2)[0], TaskState::Failed);
+    assert_eq!(status(&bed).state(), UpdateState::Paused);
+    let (service_id, version) = ("web".into(), bed.service("web").version());
+    let request = UpdateServiceRequest { service_id, version, rollback: true, ..<_>::default() };
+    assert!(matches!(bed.write(Write::UpdateService(request)), Err(Refusal::OldNode { .. })));
 }

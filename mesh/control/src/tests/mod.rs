@@ -244,11 +244,15 @@ impl Bed {
 
     /// A daemon of this release opens the node's session.
     pub(crate) fn upgrade(&mut self, node: &str) {
-        let feature_level = shoal_api::features::LEVEL;
+        self.open_at_level(node, shoal_api::features::LEVEL);
+    }
+
+    /// A daemon of some release opens the node's session.
+    pub(crate) fn open_at_level(&mut self, node: &str, feature_level: u32) -> Step {
         let description = Some(shoal_api::NodeDescription { feature_level, ..Default::default() });
         let request = SessionRequest { node_id: node.into(), description, ..Default::default() };
         let (session_id, caller) = (session(node), node.to_owned());
-        self.step(vec![Input::SessionOpened { session_id, caller, request }]);
+        self.step(vec![Input::SessionOpened { session_id, caller, request }])
     }
 
     pub(crate) fn write(&mut self, write: write::Write) -> Result<WriteAnswer, Refusal> {

@@ -285,7 +285,7 @@ pub(super) fn schedule(nodes: usize, tasks: usize) -> Result<Duration> {
             .into(),
         );
     }
-    let mut store = Store::restore(Snapshot { index: 1, objects });
+    let mut store = Store::restore(Snapshot { index: 1, objects, required_level: 0 });
     let at = Instant::now();
     schedule_alone(&mut store, Timestamp(2))?;
     let took = at.elapsed();

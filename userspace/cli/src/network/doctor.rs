@@ -302,6 +302,9 @@ fn examine_node(node: &Node, progress: Option<&NodeProgress>, usual: Option<u32>
         findings.push((State::Late, "has not said how its kernel is".to_owned()));
         return findings;
     };
+    if !progress.version_skew.is_empty() {
+        findings.push((State::Wrong, progress.version_skew.clone()));
+    }
     let (held, wanted) = (progress.held_index, progress.wanted_index);
     if held < wanted {
         let finding = format!("its kernel is behind: it holds index {held}, and not yet {wanted}");
@@ -499,6 +502,7 @@ mod tests {
     fn every_difference_is_a_finding_of_its_node() {
         check(|_, _| {}, &[(State::Ok, "holds what the managers say")]);
         check(|_, it| it.held_index = 5, &[(State::Late, "holds index 5, and not yet 7")]);
+        check(|_, it| it.version_skew = "too old".into(), &[(State::Wrong, "too old")]);
         check(|_, it| it.kernel = None, &[(State::Ok, "of an older release")]);
         let silent = |_: &mut Node, it: &mut NodeProgress| {
             *it = NodeProgress { kernel: None, held_index: 0, ..it.clone() };

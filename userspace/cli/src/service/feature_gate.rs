@@ -19,16 +19,15 @@ pub async fn check(
     let mut labelled = spec.clone();
     // A wrong label is the managers' to report.
     let _ = labels::apply(&mut labelled, stored);
-    let feature = Feature::of_service(stored, &labelled);
-    let Some(Feature { name, level }) = feature.filter(|it| it.level >= Feature::DENY_FROM.level)
-    else {
-        return Ok(());
-    };
-    match client.nodes().await?.iter().find(|node| node.feature_level() < level) {
-        Some(node) => anyhow::bail!(
-            "{name} needs a newer release on node {}: upgrade or remove that node first",
-            node.hostname()
-        ),
-        None => Ok(()),
+    let features = Feature::begun_by(stored, &labelled);
+    for feature in features.filter(|it| it.level >= Feature::DENY_FROM.level) {
+        if let Some(node) = client.nodes().await?.iter().find(|node| feature.is_blocked_by(node)) {
+            anyhow::bail!(
+                "{} needs a newer release on node {}: upgrade or remove that node first",
+                feature.name,
+                node.hostname()
+            );
+        }
     }
+    Ok(())
 }

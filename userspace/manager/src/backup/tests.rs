@@ -83,7 +83,11 @@ fn a_foreign_file_another_key_and_a_newer_version_are_named() {
     );
     let mut newer = good.clone();
     newer[8] = 2;
-    assert_eq!(text(&newer, &key()), "this backup is of version 2, this release reads 1");
+    assert_eq!(
+        text(&newer, &key()),
+        "this backup is of version 2, which this release cannot read: install the release \
+         that wrote it"
+    );
     let first = HEADER + shoal_identity::stream::HEADER + PIECE + shoal_identity::seal::TAG;
     assert_eq!(
         text(&bytes(30_000)[..first], &key()),

@@ -33,8 +33,9 @@ use tokio::sync::{oneshot, watch};
 use self::place::{OsPlace, Place};
 use self::writer::Writer;
 use crate::files::{Disk, Os};
+use crate::format::Unsupported;
 use crate::types::Identity;
-use crate::types::{Entry, LogId, TypeConfig, Vote, encode};
+use crate::types::{Entry, LogId, TypeConfig, Vote, encode, encode_entry};
 use crate::vault::Vault;
 
 mod place;
@@ -48,10 +49,8 @@ const PURGED: &str = "purged";
 const COMMITTED: &str = "committed";
 /// Whose log it is.
 const OWNER: &str = "owner";
-/// What the other records are written in; the one that is not sealed.
+/// The highest version of any record so far; the one that is not sealed.
 const FORMAT: &str = "format";
-/// The format that this release writes and reads.
-pub const VERSION: u32 = 1;
 
 /// Bytes of entries that go to a follower in one message: a small part of what a message may hold,
 /// and stored well within the time that a follower has.
@@ -80,8 +79,8 @@ pub enum OpenError {
     #[error("missing")]
     Missing,
     /// Of another release.
-    #[error("of version {0}, this release reads {VERSION}")]
-    Version(u32),
+    #[error(transparent)]
+    Version(#[from] Unsupported),
     /// The file is not a log, another manager's, or broken.
     #[error("{0}")]
     Damaged(String),
@@ -330,7 +329,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         {
             let mut memory = self.memory.lock();
             for entry in entries {
-                encoded.push((entry.log_id.index, encode(&entry)?));
+                encoded.push((entry.log_id.index, encode_entry(&entry)?));
                 memory.entries.insert(entry.log_id.index, entry);
             }
         }

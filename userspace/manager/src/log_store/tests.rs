@@ -182,7 +182,10 @@ async fn a_missing_foreign_or_newer_log_and_a_file_that_is_none_are_named() {
     let database = Database::open(&path).unwrap();
     writer::set_format(&database, 9).unwrap();
     drop(database);
-    assert_eq!(text(&vault, &owner()), "of version 9, this release reads 1");
+    assert_eq!(
+        text(&vault, &owner()),
+        "of version 9, which this release cannot read: install the release that wrote it"
+    );
 
     std::fs::write(&path, [7; 8192]).unwrap();
     assert!(matches!(LogStore::open(&path, &vault, &owner()), Err(OpenError::Damaged(_))));

@@ -17,11 +17,12 @@ use tokio::sync::watch;
 use tracing::{error, info, warn};
 
 use super::{
-    Beginning, COMMITTED, Command, FORMAT, LOOP, Memory, OWNER, OpenError, PURGED, Place, VERSION,
-    VOTE, Waiter, Write, stopped,
+    Beginning, COMMITTED, Command, FORMAT, LOOP, Memory, OWNER, OpenError, PURGED, Place, VOTE,
+    Waiter, Write, stopped,
 };
+use crate::format;
 use crate::types::Identity;
-use crate::types::{Entry, LogId, decode, encode};
+use crate::types::{Entry, LogId, decode, encode, encode_entry};
 use crate::vault::Vault;
 
 const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
@@ -141,7 +142,7 @@ impl Writer {
             let entries: Vec<Entry> = memory.entries.values().cloned().collect();
             (Beginning { owner: self.owner.clone(), purged, vote }, entries, committed)
         };
-        let rows = entries.iter().map(|entry| Ok((entry.log_id.index, encode(entry)?)));
+        let rows = entries.iter().map(|entry| Ok((entry.log_id.index, encode_entry(entry)?)));
         let rows = rows.collect::<io::Result<_>>()?;
         let writes = [Write::Restart(Box::new(beginning)), Write::Entries(rows)];
         let database = self.place.fresh()?;
@@ -172,6 +173,7 @@ pub(super) fn commit(
         for write in writes {
             match write {
                 Write::Entries(entries) => {
+                    raise_format(&mut meta, entries)?;
                     for (index, bytes) in entries {
                         log.insert(index, vault.seal(&place(*index), bytes).as_slice())?;
                     }
@@ -194,6 +196,21 @@ pub(super) fn commit(
     Ok(())
 }
 
+/// Raises the file's version to that of new entries. An older release then reports the version,
+/// instead of calling the log damaged and advising to delete it.
+fn raise_format(
+    meta: &mut Table<'_, &'static str, &'static [u8]>,
+    entries: &[(u64, Vec<u8>)],
+) -> Result<(), redb::Error> {
+    let versions = entries.iter().filter_map(|(_, bytes)| bytes.first().copied());
+    let needed = versions.max().map_or(format::BASE, u32::from);
+    let stored = meta.get(FORMAT)?.and_then(|it| it.value().try_into().ok());
+    if stored.map(u32::from_le_bytes) < Some(needed) {
+        meta.insert(FORMAT, needed.to_le_bytes().as_slice())?;
+    }
+    Ok(())
+}
+
 fn begin(
     vault: &Vault,
     meta: &mut Table<'_, &'static str, &'static [u8]>,
@@ -211,7 +228,7 @@ fn begin(
             meta.insert(key, vault.seal(&field(key), &bytes?).as_slice())?;
         }
     }
-    meta.insert(FORMAT, VERSION.to_le_bytes().as_slice())?;
+    meta.insert(FORMAT, format::BASE.to_le_bytes().as_slice())?;
     Ok(())
 }
 
@@ -260,8 +277,7 @@ pub(super) fn load(
 ) -> Result<Memory, OpenError> {
     let stored = read(database)?;
     match stored.format.as_deref().map(<[u8; 4]>::try_from) {
-        Some(Ok(version)) if u32::from_le_bytes(version) == VERSION => {}
-        Some(Ok(version)) => return Err(OpenError::Version(u32::from_le_bytes(version))),
+        Some(Ok(version)) => format::check(u32::from_le_bytes(version))?,
         Some(Err(_)) | None => return Err(OpenError::Damaged("not a manager's log".into())),
     }
     let unsealed = |context: &str, bytes: &[u8]| {

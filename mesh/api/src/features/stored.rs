@@ -1,0 +1,93 @@
+//! The feature level that stored data needs of managers. It does not concern workers.
+//!
+//! It decides the format of log entries, snapshots and backups, and which nodes may become
+//! managers. A new kind of object, or a new field that must not be lost, gets its level here.
+
+use super::{Feature, highest};
+use crate::balancing::DEFAULT_WEIGHT;
+use crate::{
+    Address, Batch, Change, Cluster, ClusterSpec, Config, DenyList, Kind, Network, Node, Secret,
+    Service, Task, change,
+};
+
+/// The level of data that this release cannot decode.
+const UNKNOWN: u32 = u32::MAX;
+
+/// Data that managers store.
+pub trait ManagerLevel {
+    /// The lowest feature level of a manager that stores this without loss. For an object, this
+    /// covers its fields; its [`Kind`] has a level of its own.
+    fn manager_level(&self) -> u32 {
+        0
+    }
+}
+
+impl ManagerLevel for Kind {
+    fn manager_level(&self) -> u32 {
+        match self {
+            Self::Cluster
+            | Self::Node
+            | Self::Service
+            | Self::Task
+            | Self::Network
+            | Self::Secret
+            | Self::Config => 0,
+            Self::Address => Feature::ADDRESS.level,
+            Self::DenyList => Feature::DENY_FROM.level,
+        }
+    }
+}
+
+impl ManagerLevel for Secret {}
+impl ManagerLevel for Config {}
+impl ManagerLevel for Address {}
+impl ManagerLevel for DenyList {}
+
+impl ManagerLevel for Cluster {
+    fn manager_level(&self) -> u32 {
+        highest(self.spec.as_ref().and_then(|it| Feature::of_cluster(&ClusterSpec::default(), it)))
+    }
+}
+
+impl ManagerLevel for Node {
+    fn manager_level(&self) -> u32 {
+        highest((self.weight() != DEFAULT_WEIGHT).then_some(Feature::WEIGHT))
+    }
+}
+
+impl ManagerLevel for Service {
+    fn manager_level(&self) -> u32 {
+        let specs = self.spec.iter().chain(&self.previous_spec);
+        highest(specs.flat_map(|spec| Feature::begun_by(None, spec)))
+    }
+}
+
+impl ManagerLevel for Task {
+    fn manager_level(&self) -> u32 {
+        self.spec.as_ref().map_or(0, |spec| spec.node_level())
+    }
+}
+
+impl ManagerLevel for Network {
+    fn manager_level(&self) -> u32 {
+        highest(self.spec.as_ref().filter(|it| it.is_encrypted()).map(|_| Feature::ENCRYPTION))
+    }
+}
+
+impl ManagerLevel for Change {
+    fn manager_level(&self) -> u32 {
+        let known = self.change.as_ref().and_then(|change| match change {
+            change::Change::Put(object) => object.manager_level(),
+            change::Change::Remove(removal) => {
+                Some(Kind::try_from(removal.kind).ok()?.manager_level())
+            }
+        });
+        known.unwrap_or(UNKNOWN)
+    }
+}
+
+impl ManagerLevel for Batch {
+    fn manager_level(&self) -> u32 {
+        self.changes.iter().map(Change::manager_level).max().unwrap_or(0)
+    }
+}
