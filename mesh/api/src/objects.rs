@@ -231,6 +231,12 @@ impl Service {
 }
 
 impl Node {
+    /// Whether neither its daemon nor its host has responded since a forced recovery.
+    #[must_use]
+    pub fn is_missing_since_recovery(&self) -> bool {
+        self.status.as_ref().is_some_and(|status| status.missing_since_recovery)
+    }
+
     /// The node's state, as last observed.
     #[must_use]
     pub fn state(&self) -> NodeState {

@@ -3,7 +3,7 @@
 //! The founder brings all that is random, like the root, the tokens and the unlock key, since its
 //! own certificate is issued by that root before there is a manager. After `--force-new-cluster`
 //! the store is made to agree with Raft's membership: one manager remains, all other nodes are
-//! workers, and nothing else changes.
+//! workers, and count as missing until they respond.
 
 use std::fmt;
 
@@ -11,7 +11,7 @@ use ipnetwork::Ipv4Network;
 use shoal_api::id::IdSource;
 use shoal_api::{
     Cluster, ClusterSpec, Cursors, JoinRequest, ManagerStatus, Network, NetworkSpec, Node,
-    NodeRole, RootCa, validate,
+    NodeRole, NodeState, RootCa, validate,
 };
 
 use crate::answer::WriteAnswer;
@@ -20,6 +20,7 @@ use crate::draft::Draft;
 use crate::encryption;
 use crate::membership;
 use crate::networks;
+use crate::node_failure::MISSING;
 use crate::refusal::Refusal;
 
 /// What the first manager brings to found a cluster.
@@ -154,6 +155,9 @@ pub(crate) fn force_new(
         other.spec.get_or_insert_default().set_role(NodeRole::Worker);
         draft.put(other);
     }
+    if node.manager.as_ref().is_none_or(|manager| manager.raft_id != raft_id) {
+        mark_others_missing(draft, &node.id);
+    }
     let mut cluster = Cluster::clone(draft.cluster().unwrap_or(&cluster));
     let last = cluster.last.get_or_insert_default();
     last.raft_id = last.raft_id.max(raft_id);
@@ -167,4 +171,22 @@ pub(crate) fn force_new(
     let id = node.id.clone();
     draft.put(node);
     Ok(WriteAnswer::Joined(id))
+}
+
+/// The stored states of the other nodes date from before the disaster.
+fn mark_others_missing(draft: &mut Draft<'_>, own_id: &str) {
+    let was_up = |node: &Node| match node.state() {
+        NodeState::Ready => true,
+        NodeState::Unknown => node.silent_since().is_some(),
+        NodeState::Down => false,
+    };
+    let others = draft.nodes().filter(|node| node.id != own_id && was_up(node));
+    for mut node in others.map(|node| Node::clone(node)).collect::<Vec<_>>() {
+        let status = node.status.get_or_insert_default();
+        status.set_state(NodeState::Unknown);
+        status.message = MISSING.into();
+        status.silent_since_ns = draft.now().nanos();
+        status.missing_since_recovery = true;
+        draft.put(node);
+    }
 }

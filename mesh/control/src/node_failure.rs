@@ -3,7 +3,8 @@
 //! Missed heartbeats show nothing but that the leader does not hear the daemon. The evidence about
 //! the host comes from the other nodes, which probe its kernel over the data path and report the
 //! results with their own heartbeats. If most nodes are silent at once, the likelier cause is that
-//! the managers are cut off, so no evidence counts.
+//! the managers are cut off, so no evidence counts. That does not hold for nodes that have been
+//! missing since a forced recovery: the operator has said that hosts were lost.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
@@ -30,6 +31,8 @@ pub(crate) const MASS_FAILURE_INTERVAL: Duration = Duration::from_secs(30);
 pub(crate) const UNREACHABLE: &str = "heartbeat failure";
 /// The message of a node whose daemon alone is away.
 pub(crate) const HOST_RESPONDS: &str = "no heartbeat, but the host responds to probes";
+/// The message of a node that a forced recovery has not found yet.
+pub(crate) const MISSING: &str = "no response since the forced recovery";
 const MOST_SILENT: &str = "no heartbeat from most nodes: the managers may be cut off";
 const NO_EVIDENCE: &str = "no heartbeat, and no node has probed the host";
 
@@ -167,6 +170,11 @@ impl FailureClassifier {
         let responds = can_be_probed && now.since(known.reached) < window;
         let is_lost = can_be_probed && !responds && now.since(known.unreachable) < fresh(period);
         let restarts = silence < RESTART && self.restarting.contains(&Id::of(&node.id));
+        if node.is_missing_since_recovery() && !responds {
+            // A survivor may not answer probes from a new address before it has reconnected.
+            let is_down = now >= self.settled_at && (is_lost || !can_be_probed);
+            return if is_down { Verdict::Down } else { Verdict::Wait };
+        }
         if !is_lost && (restarts || now < self.settled_at) {
             return Verdict::Wait;
         }

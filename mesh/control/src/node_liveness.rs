@@ -113,8 +113,13 @@ impl NodeLiveness {
 
     /// How many nodes were not heard after `since`, and how many there are. Those that are down do
     /// not count.
-    pub(crate) fn silent_of_all(&self, since: Timestamp) -> (usize, usize) {
-        self.nodes.values().fold((0, 0), |(silent, all), (liveness, _)| match liveness {
+    pub(crate) fn silent_of_all(
+        &self,
+        since: Timestamp,
+        counts: impl Fn(&Id) -> bool,
+    ) -> (usize, usize) {
+        let nodes = self.nodes.iter().filter(|(id, _)| counts(id));
+        nodes.fold((0, 0), |(silent, all), (_, (liveness, _))| match liveness {
             Liveness::Alive { seen, .. } => (silent + usize::from(*seen <= since), all + 1),
             Liveness::Silent { .. } => (silent + 1, all + 1),
             Liveness::Down(_) => (silent, all),

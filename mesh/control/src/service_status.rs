@@ -1,7 +1,8 @@
 //! Service status: the running and desired task counts that `service ls` shows.
 //!
-//! A running task counts unless its node is down, whatever its desired state is. So an update that
-//! starts the new task first shows one more for a moment.
+//! A running task counts unless its node is down or has been missing since a forced recovery,
+//! whatever its desired state is. So an update that starts the new task first shows one more for a
+//! moment.
 //!
 //! Source: `SwarmKit`, manager/controlapi/service.go, `ListServiceStatuses`.
 
@@ -17,7 +18,9 @@ pub fn service_statuses<'s>(
     store: &Store,
     services: impl IntoIterator<Item = &'s Service>,
 ) -> Vec<ServiceStatus> {
-    let down = store.nodes().filter(|node| node.state() == NodeState::Down);
+    let down = store
+        .nodes()
+        .filter(|node| node.state() == NodeState::Down || node.is_missing_since_recovery());
     let down: BTreeSet<&str> = down.map(|node| node.id.as_str()).collect();
     services.into_iter().map(|service| of(store, service, &down)).collect()
 }

@@ -106,7 +106,8 @@ impl Dispatcher {
     }
 
     fn count_silent(&mut self, store: &Store, context: &mut StepContext<'_>) {
-        let (silent, all) = self.liveness.silent_of_all(self.now - fresh(period(store)));
+        let counts = |id: &Id| !store.node(id).is_some_and(|it| it.is_missing_since_recovery());
+        let (silent, all) = self.liveness.silent_of_all(self.now - fresh(period(store)), counts);
         // Agents need as long to give up on a dead leader.
         let is_new = self.now < self.began + period(store).saturating_mul(HEARTBEATS_MISSED);
         if silent * 2 <= all || is_new {
@@ -180,6 +181,7 @@ fn set_state(draft: &mut Draft<'_>, id: &Id, state: NodeState, message: &str) {
         state: state.into(),
         message: message.into(),
         silent_since_ns: since.nanos(),
+        missing_since_recovery: false,
         ..node.status.clone().unwrap_or_default()
     };
     draft.put(Node { status: Some(status), ..Node::clone(node) });

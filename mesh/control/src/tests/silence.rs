@@ -352,3 +352,29 @@ fn the_replacement_of_a_task_with_a_volume_stays_on_its_node_unless_that_is_drai
     bed.update_node(&home, |spec| spec.set_availability(NodeAvailability::Drain));
     assert_eq!((bed.tasks_on("db", &home), bed.live("db").len()), (0, 1));
 }
+
+#[test]
+fn after_a_forced_recovery_tasks_on_lost_hosts_do_not_count_and_are_replaced_within_seconds() {
+    let mut bed = Bed::upgraded(7);
+    bed.deploy(spec("web", 7, &[]));
+    let running =
+        |bed: &Bed| crate::service_statuses(&bed.store, [&bed.service("web")])[0].running_tasks;
+    let node = super::node_request("n1", shoal_api::NodeRole::Manager);
+    bed.step(vec![Input::ForceNew { id: 1, node, raft_id: 2 }]);
+    assert_eq!(running(&bed), 1);
+    // The manager restarts, n2 reconnects late, and of n3 only the host responds.
+    bed.control = Control::new(&bed.store, IdSource::seeded(8), bed.now, &BTreeMap::new());
+    bed.upgrade("n1");
+    let away = ["n2", "n4", "n5", "n6", "n7"];
+    bed.live_through(8_000, &["n3"], &away);
+    let survivors = bed.live("web").into_iter().filter(|task| task.node_id.as_str() <= "n3");
+    let survivors: Vec<_> = survivors.map(|task| task.id).collect();
+    bed.upgrade("n2");
+    bed.live_through(4_000, &["n3"], &away[1..]);
+    for lost in &away[1..] {
+        assert_eq!((bed.state(lost), bed.tasks_on("web", lost)), (NodeState::Down, 0));
+    }
+    assert_eq!((running(&bed), survivors.len(), bed.wanted("web").len()), (3, 3, 7));
+    assert!(survivors.iter().all(|id| bed.wanted("web").contains(id)));
+    assert!(!bed.log.iter().any(|line| line.contains("cut off")), "{:?}", bed.log);
+}
