@@ -3,7 +3,9 @@
 //! While an update waits as a canary, the service's spec is the new one and its previous spec the
 //! *stable* one. [`UpdateStatus::stable_version`] says so. The orchestrators run both.
 
-use std::collections::{BTreeMap, VecDeque};
+mod tally;
+
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +15,7 @@ use shoal_api::{
     Service, Task, TaskSample, TaskState, UpdateServiceRequest, UpdateState, UpdateStatus,
 };
 
+use self::tally::{Count, Tally, WINDOW};
 use crate::answer::WriteAnswer;
 use crate::draft::Draft;
 use crate::id::Id;
@@ -21,9 +24,7 @@ use crate::orchestrator::canaries::ROLLED_BACK;
 use crate::refusal::Refusal;
 use crate::services;
 
-/// Failures count for so long.
-const WINDOW: Duration = Duration::from_secs(60);
-/// Fewer failures within it say too little, whatever their share.
+/// Fewer failures within the window say too little, whatever their share.
 const FAILURES_MIN: f64 = 5.0;
 /// The most time that one sample stands for.
 const SAMPLE_MAX: Duration = Duration::from_secs(15);
@@ -71,22 +72,14 @@ pub(crate) fn failure_limit(service: &Service) -> Option<u32> {
 #[derive(Debug, Default)]
 pub(crate) struct CanaryWatch {
     /// By service, and the canaries' spec version or the stable one.
-    counts: BTreeMap<(Id, u64), VecDeque<Count>>,
+    counts: BTreeMap<(Id, u64), Tally>,
     /// When each task has last reported.
     heard_at: BTreeMap<Id, Timestamp>,
 }
 
-/// The connections of one sample.
-#[derive(Debug)]
-struct Count {
-    at: Timestamp,
-    attempts: f64,
-    failures: f64,
-}
-
 impl CanaryWatch {
     /// Takes a node's samples, and rolls back the canaries that fail too often. Those of other
-    /// nodes' tasks are ignored.
+    /// nodes' tasks, and of ended ones, are ignored.
     pub(crate) fn heard(
         &mut self,
         draft: &mut Draft<'_>,
@@ -95,18 +88,8 @@ impl CanaryWatch {
     ) -> Vec<LogLine> {
         let now = draft.now();
         self.heard_at.retain(|_, at| now.since(*at) < WINDOW);
-        self.counts.retain(|_, counts| {
-            counts.retain(|count| now.since(count.at) < WINDOW);
-            !counts.is_empty()
-        });
+        self.counts.retain(|_, tally| tally.expire(now));
         samples.iter().filter_map(|sample| self.judge(draft, node_id, sample)).collect()
-    }
-
-    /// Failures and attempts.
-    fn sum(&self, key: (Id, u64)) -> [f64; 2] {
-        let counts = self.counts.get(&key).into_iter().flatten();
-        let failures: f64 = counts.clone().map(|count| count.failures).sum();
-        [failures, counts.map(|count| count.attempts).sum::<f64>().max(failures)]
     }
 
     fn judge(
@@ -115,7 +98,9 @@ impl CanaryWatch {
         node_id: &str,
         sample: &TaskSample,
     ) -> Option<LogLine> {
-        let task = draft.task(&sample.task_id).filter(|task| task.node_id == node_id)?;
+        let task = draft
+            .task(&sample.task_id)
+            .filter(|task| task.node_id == node_id && !task.state().is_terminal())?;
         let service = draft.service(&task.service_id)?.clone();
         let limit = failure_limit(&service)?;
         let [stable, canaries] =
@@ -125,16 +110,19 @@ impl CanaryWatch {
         let since = self.heard_at.insert(Id::of(&task.id), now);
         let seconds = now.since(since.unwrap_or(Timestamp(task.running_at_ns))).min(SAMPLE_MAX);
         let (rates, seconds) = (sample.usage?.sanitized(), seconds.as_secs_f64());
-        self.counts.entry(key).or_default().push_back(Count {
-            at: now,
-            attempts: (rates.accepted + rates.refused) * seconds,
-            failures: (rates.refused + rates.task_resets) * seconds,
-        });
-        let [failures, attempts] = self.sum(Some(key).filter(|key| *key == canaries)?);
+        self.counts.entry(key).or_default().add(
+            Id::of(node_id),
+            now,
+            Count {
+                attempts: (rates.accepted + rates.refused) * seconds,
+                failures: (rates.refused + rates.task_resets) * seconds,
+            },
+        );
+        let tally = self.counts.get(&key).filter(|_| key == canaries)?;
+        let Count { failures, attempts } = tally.total();
         // What clients make every version refuse or reset is not the canary's fault.
-        let [usual, of] = self.sum(stable);
-        let is_borne =
-            failures <= attempts * (usual / of.max(1.0) + f64::from(limit) / f64::from(WHOLE));
+        let usual = self.counts.get(&stable).map_or(0.0, Tally::uninflated_share);
+        let is_borne = tally.undiluted_share() <= usual + f64::from(limit) / f64::from(WHOLE);
         // Without room, the next sample decides the same.
         if failures.round() < FAILURES_MIN || is_borne || !draft.has_room() {
             return None;
