@@ -2943,6 +2943,9 @@ pub struct UpdateServiceRequest {
     /// Lets an update that waits as a canary replace all tasks. `spec` is ignored.
     #[prost(bool, tag = "6")]
     pub promote: bool,
+    /// Resumes a paused update or rollback, even though `spec` does not change the tasks.
+    #[prost(bool, tag = "7")]
+    pub resume: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpdateServiceResponse {

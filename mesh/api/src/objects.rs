@@ -223,6 +223,21 @@ impl crate::TaskSpec {
 }
 
 impl Service {
+    /// What to tell the user if a write has left the service's update paused.
+    #[must_use]
+    pub fn paused_warning(&self) -> Option<String> {
+        let status = self.update_status.as_ref().filter(|status| status.state().is_paused())?;
+        let name = self.name();
+        let resume = format!("`shoal service update {name}` without options resumes it");
+        let undo = format!("`shoal service rollback {name}` undoes it");
+        let next = match status.state() {
+            _ if status.stable_version != 0 => undo,
+            crate::UpdateState::Paused if !status.rebalances => format!("{undo}, and {resume}"),
+            _ => resume,
+        };
+        Some(format!("the change is applied, but the failed update of {name} stays paused: {next}"))
+    }
+
     /// The spec's name; empty while there is no spec.
     #[must_use]
     pub fn name(&self) -> &str {

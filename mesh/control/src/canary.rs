@@ -56,6 +56,7 @@ pub(crate) fn promote(
         state: UpdateState::Updating.into(),
         started_at_ns: draft.now().nanos(),
         message: "update in progress".into(),
+        previous_version: service.stable_version().unwrap_or_default(),
         ..UpdateStatus::default()
     };
     let id = service.id.clone();

@@ -434,6 +434,12 @@ pub enum Refusal {
          {service}`; `shoal service update --canary none` rolls it out all the same"
     )]
     CanaryUnproven { service: String },
+    /// An edit outside the task spec would replace tasks by the version that has failed.
+    #[error(
+        "the update of service {service} is paused, and changing {what} would replace running \
+         tasks: run `shoal service rollback {service}` first, or add --force to replace them"
+    )]
+    UpdatePaused { service: String, what: &'static str },
     /// There is nothing to promote.
     #[error(
         "service {service} has no canary: `shoal service update --canary 5%` starts one if \
@@ -504,6 +510,7 @@ impl Refusal {
             | Self::WireguardPortInUse
             | Self::NothingEncrypted
             | Self::NoRebalance { .. }
+            | Self::UpdatePaused { .. }
             | Self::NoCanary { .. }
             | Self::CanaryUnproven { .. }
             | Self::CanaryImpossible { .. }

@@ -6,6 +6,9 @@
 //!
 //! Source: `SwarmKit`, manager/controlapi/service.go.
 
+mod rollback_target;
+mod unfinished;
+
 use std::collections::BTreeSet;
 
 use shoal_api::id::IdSource;
@@ -15,9 +18,11 @@ use shoal_api::{
     UpdateServiceRequest, UpdateState, UpdateStatus, labels, names, validate,
 };
 
+use self::rollback_target::with_tasks_of;
+use self::unfinished::{History, Unfinished};
 use crate::answer::WriteAnswer;
 use crate::draft::Draft;
-use crate::orchestrator::dirty::stands_for;
+use crate::orchestrator::dirty::{same_nodes, stands_for};
 use crate::orchestrator::job_status;
 use crate::refusal::Refusal;
 use crate::store::Store;
@@ -102,16 +107,17 @@ pub(crate) fn update(
     let old = service.spec.clone().unwrap_or_default();
     let stands = stands_for(&old, &spec);
     let id = service.id.clone();
-    // New bounds neither resume a paused update nor take the place of what it would roll back to.
-    let is_aside = !request.rollback
-        && service.update_status.as_ref().is_some_and(|it| it.state().is_unfinished())
-        && changes_only_autoscaling(&old, &spec);
     let status = update_status(draft, &service, &spec, request.rollback);
-    let (update_status, previous_spec) = match (is_aside, request.rollback) {
-        (true, _) => (service.update_status.clone(), service.previous_spec.clone()),
+    let (update_status, previous_spec) = if request.rollback {
         // A canary was never meant for all tasks, so no second rollback leads to it.
-        (_, true) => (status, Some(old).filter(|_| service.stable_version().is_none())),
-        _ => beside_canary(&service, &spec, status)?,
+        (status, Some(old).filter(|_| service.stable_version().is_none()))
+    } else {
+        let fresh = beside_canary(&service, &spec, status)?;
+        match Unfinished::of(&service) {
+            Some(update) if changes_tasks(&old, &spec) => update.supersede(&spec, fresh)?,
+            Some(update) => update.keep(&spec, request.resume.then(|| draft.now()))?,
+            None => fresh,
+        }
     };
     networks::needs_ingress_network(draft, &spec)?;
     secrets::are_there(draft, &spec)?;
@@ -138,11 +144,12 @@ fn beside_canary(
     service: &Service,
     spec: &ServiceSpec,
     status: Option<UpdateStatus>,
-) -> Result<(Option<UpdateStatus>, Option<ServiceSpec>), Refusal> {
+) -> Result<History, Refusal> {
     let old = service.spec.clone().unwrap_or_default();
     let stable = service.stable_spec().unwrap_or(&old);
     if stands_for(stable, spec) {
-        return Ok((status, Some(old)));
+        let previous_version = service.spec_version;
+        return Ok((status.map(|status| UpdateStatus { previous_version, ..status }), Some(old)));
     }
     let waits = spec.balancing().canary != 0;
     if let Some(why) = canary_obstacle(service, stable, spec).filter(|_| waits) {
@@ -158,19 +165,6 @@ fn beside_canary(
         _ => status,
     };
     Ok((status, Some(if waits { with_tasks_of(stable, spec) } else { stable.clone() })))
-}
-
-/// What a canary is rolled back to. All but the tasks applies to both versions from the start, and
-/// stays: a rollback days later must not lift a ban, or turn canaries off.
-fn with_tasks_of(stable: &ServiceSpec, spec: &ServiceSpec) -> ServiceSpec {
-    let mut spec = ServiceSpec { task: stable.task.clone(), ..spec.clone() };
-    for key in [labels::STACK_IMAGE, labels::API] {
-        match stable.labels.get(key) {
-            Some(value) => spec.labels.insert(key.to_owned(), value.clone()),
-            None => spec.labels.remove(key),
-        };
-    }
-    spec
 }
 
 /// Why a spec cannot be tried beside the stable one.
@@ -197,11 +191,6 @@ fn canary_obstacle(
     } else {
         None
     }
-}
-
-fn changes_only_autoscaling(old: &ServiceSpec, new: &ServiceSpec) -> bool {
-    let ServiceSpec { autoscale, replicas, labels, .. } = old.clone();
-    autoscale != new.autoscale && *old == ServiceSpec { autoscale, replicas, labels, ..new.clone() }
 }
 
 /// Restores the registry's login. Users are never shown it, so an edited spec comes back with an
@@ -237,7 +226,9 @@ fn update_status(
     }
     let (state, message) = if rollback {
         (UpdateState::RollbackStarted, "manually requested rollback")
-    } else if replaces(service, spec) {
+    } else if service.stable_version().is_some()
+        || service.spec.as_ref().is_none_or(|old| changes_tasks(old, spec))
+    {
         (UpdateState::Updating, "update in progress")
     } else {
         return None;
@@ -246,19 +237,18 @@ fn update_status(
         state: state.into(),
         started_at_ns: draft.now().nanos(),
         message: message.into(),
+        previous_version: if rollback {
+            0
+        } else {
+            service.stable_version().unwrap_or(service.spec_version)
+        },
         ..UpdateStatus::default()
     })
 }
 
-/// Whether the new spec may find tasks that do not fit it: tasks of an older spec, tasks on nodes
-/// that it does not want, or tasks left by an update that did not finish.
-fn replaces(service: &Service, spec: &ServiceSpec) -> bool {
-    let old = service.spec.clone().unwrap_or_default();
-    let platforms = |spec: &ServiceSpec| spec.placement().map(|it| it.platforms.clone());
-    !stands_for(&old, spec)
-        || old.constraints() != spec.constraints()
-        || platforms(&old).unwrap_or_default() != platforms(spec).unwrap_or_default()
-        || service.update_status.as_ref().is_some_and(|it| it.state().is_unfinished())
+/// Whether tasks of the old spec may not fit the new one, or be on nodes that it does not want.
+fn changes_tasks(old: &ServiceSpec, new: &ServiceSpec) -> bool {
+    !stands_for(old, new) || !same_nodes(old, new)
 }
 
 pub(crate) fn remove(

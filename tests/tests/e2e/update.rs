@@ -82,10 +82,15 @@ fn update_drain_and_pause(letter: &str, order: &str) {
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(1), "{text}");
     assert!(text.contains("service update paused: update paused due to failure"), "{text}");
+    let ban = ["service", "update", "--quiet", "--deny-from-add", "203.0.113.7", "web"];
+    let output = cluster.must(cluster.lab.shoal_output("n1", &ban));
+    let text = String::from_utf8_lossy(&output.stderr);
+    assert!(text.contains("is applied, but the failed update of web stays paused"), "{text}");
     assert_eq!(cluster.must(update_state(&cluster)), "paused");
     let healthy = running(&cluster).len();
     assert!(healthy >= REPLICAS - 2, "{healthy} tasks run");
     cluster.shoal(&["service", "rollback", "--quiet", "web"]);
+    assert!(cluster.shoal(&["service", "inspect", "--pretty", "web"]).contains("203.0.113.7"));
     assert_eq!(cluster.must(update_state(&cluster)), "rollback_completed");
     cluster.wait("all tasks to run", 60, || {
         let now = running(&cluster).len();

@@ -24,20 +24,28 @@ pub(crate) const ROLLED_BACK: &str = "canary rolled back";
 pub(crate) enum Track {
     /// The service's.
     Present,
-    /// The stable one while the service has canaries, else the service's.
+    /// The stable one while the service has canaries or a paused update, else the service's.
     Stable,
 }
 
 impl<K: SlotKey> ServicePass<'_, '_, K> {
     /// The track of a task's replacement.
     pub(super) fn track_of(&self, task: &Task) -> Track {
-        if self.service.is_canary(task) { Track::Present } else { Track::Stable }
+        let is_stable = match self.service.stable_version() {
+            Some(_) => !self.service.is_canary(task),
+            None => self.before_pause().is_some() && self.predates_update(task),
+        };
+        if is_stable { Track::Stable } else { Track::Present }
     }
 
     /// The service as the tasks of a track know it, if that is not as it is.
     pub(super) fn service_of(&self, track: Track) -> Option<Service> {
-        let spec_version = self.service.stable_version().filter(|_| track == Track::Stable)?;
-        let spec = Some(self.service.stable_spec()?.clone());
+        if track == Track::Present {
+            return None;
+        }
+        let stable = self.service.stable_version().zip(self.service.stable_spec());
+        let (spec_version, spec) = stable.or_else(|| self.before_pause())?;
+        let spec = Some(spec.clone());
         Some(Service { spec, spec_version, previous_spec: None, ..Service::clone(&self.service) })
     }
 

@@ -13,8 +13,19 @@ use shoal_api::{ContainerSpec, PortConfig, Service, ServiceSpec, Task, TaskSpec,
 
 /// Whether tasks of the old spec are up to date under the new one. The spec version stays then.
 pub(crate) fn stands_for(old: &ServiceSpec, new: &ServiceSpec) -> bool {
+    same_tasks(old, new) && ports_stand(old.ports(), new.ports())
+}
+
+/// The same, regardless of ports.
+pub(crate) fn same_tasks(old: &ServiceSpec, new: &ServiceSpec) -> bool {
     essence(old.task.as_deref()) == essence(new.task.as_deref())
-        && ports_stand(old.ports(), new.ports())
+}
+
+/// Whether both specs have the same constraints and platforms.
+pub(crate) fn same_nodes(old: &ServiceSpec, new: &ServiceSpec) -> bool {
+    let platforms = |spec: &ServiceSpec| spec.placement().map(|it| it.platforms.clone());
+    old.constraints() == new.constraints()
+        && platforms(old).unwrap_or_default() == platforms(new).unwrap_or_default()
 }
 
 /// Whether a task is up to date with its service's present spec, on whichever node it is.
@@ -34,7 +45,7 @@ fn essence(spec: Option<&TaskSpec>) -> TaskSpec {
 }
 
 /// * `old` - ports as a spec wants them, or as a task has them: with the host's ports chosen.
-fn ports_stand(old: &[PortConfig], new: &[PortConfig]) -> bool {
+pub(super) fn ports_stand(old: &[PortConfig], new: &[PortConfig]) -> bool {
     let host = |ports: &[PortConfig]| {
         let mut host: Vec<_> = single_ports(ports).filter(PortConfig::is_host).collect();
         host.sort_by_key(|port| (port.protocol, port.target_port, port.published_port));

@@ -22,6 +22,7 @@ mod cron;
 pub(crate) mod dirty;
 mod global;
 mod jobs;
+mod paused;
 mod reconciler;
 mod replicated;
 pub(crate) mod restart;

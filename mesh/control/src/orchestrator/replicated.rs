@@ -59,8 +59,9 @@ fn fill(pass: &mut ServicePass<'_, '_, u64>) {
     if pass.slots.filled() <= replicas {
         return pass.slots.forget_scale_down();
     }
+    let mut expendable = pass.expendable_slots().into_iter();
     while pass.slots.filled() > replicas {
-        let Some(slot) = pass.slots.next_to_remove() else { return };
+        let Some(slot) = expendable.next().or_else(|| pass.slots.next_to_remove()) else { return };
         if !pass.empty(slot) {
             return;
         }

@@ -142,7 +142,7 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
                 self.retire(slot, other, head);
             }
             fresh = self.tasks_of(slot);
-            fresh.retain(|task| self.track_of(task) == self.track_of(head));
+            fresh.retain(|task| self.service.is_canary(task) == self.service.is_canary(head));
             if !fresh.iter().any(|task| task.id == head.id && is_wanted(task)) {
                 // Another task takes its place, in the room of an older one.
                 return;
@@ -394,10 +394,13 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
     /// Puts a task into an empty slot. It waits for older tasks that are still stopping.
     pub(crate) fn fill(&mut self, slot: K) {
         let tasks = self.tasks_of(slot);
-        if !tasks.is_empty() || self.service.stable_version().is_some() {
+        if !tasks.is_empty()
+            || self.service.stable_version().is_some()
+            || self.before_pause().is_some()
+        {
             let stopping = tasks.iter().any(|task| !is_stopped(self.draft, task));
             let entry = if stopping { Entry::After(Duration::ZERO) } else { Entry::AtOnce };
-            self.create(slot, entry, false, Track::Stable);
+            self.create(slot, entry, false, self.track_of_empty_slot());
             return self.settle(slot);
         }
         // The same as [`settle`](Self::settle) would store, without reading the tasks.

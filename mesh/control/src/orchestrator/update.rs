@@ -8,8 +8,7 @@
 //!
 //! * An update begins by counting the slots that are out of date. If there are none, it is
 //!   complete.
-//! * A paused update replaces no more tasks. If tasks end meanwhile, their replacements are of the
-//!   present spec, as in `SwarmKit`.
+//! * A paused update replaces no more tasks: see [`super::paused`].
 //! * An update that waits as a canary replaces none either: see [`super::canaries`].
 //! * An automatic rollback restores the previous spec. It is never rolled back itself. Tasks that
 //!   are still of that spec stay.
@@ -204,6 +203,7 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
             slots: 0,
             failed: 0,
             stable_version: 0,
+            previous_version: 0,
             ..self.status()
         });
         self.put(service);

@@ -173,7 +173,7 @@ fn an_update_keeps_the_chosen_replicas_and_holds_them_until_it_ends() {
 fn new_bounds_leave_a_paused_update_paused_and_its_rollback_intact() {
     let mut web = Scaled::new(0, 0.0);
     web.carry(200.0, REPORT);
-    let (bed, good) = (&mut web.bed, Scaled::new(0, 0.0).bed.service("web").spec);
+    let (bed, mut good) = (&mut web.bed, Scaled::new(0, 0.0).bed.service("web").spec);
     bed.update("web", |spec| spec.task.as_mut().unwrap().force_update += 1).unwrap();
     bed.pass(Duration::from_secs(2));
     let old = bed.all("web").into_iter().find(|task| task.desired_state() > TaskState::Running);
@@ -183,6 +183,7 @@ fn new_bounds_leave_a_paused_update_paused_and_its_rollback_intact() {
     let paused = bed.service("web").update_status.unwrap();
     assert_eq!(paused.state(), shoal_api::UpdateState::Paused);
     bed.update("web", |spec| spec.autoscale.as_mut().unwrap().max_replicas = 30).unwrap();
+    good.as_mut().unwrap().autoscale.as_mut().unwrap().max_replicas = 30;
     let service = bed.service("web");
     assert_eq!((service.update_status, service.previous_spec), (Some(paused), good));
 }

@@ -21,6 +21,7 @@ mod long_life;
 mod membership;
 mod networks;
 mod node_input;
+mod paused;
 mod ports;
 mod reaper;
 mod rebalance;
@@ -287,6 +288,7 @@ impl Bed {
             rollback: false,
             rebalance: false,
             promote: false,
+            resume: false,
         }))
     }
 

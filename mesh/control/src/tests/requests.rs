@@ -60,6 +60,7 @@ fn a_stale_version_is_out_of_sequence() {
         rollback: false,
         rebalance: false,
         promote: false,
+        resume: false,
     };
     let write = write::Write::UpdateService(stale);
     bed.check_refused(write, RefusalKind::OutOfSequence, "update out of sequence");
@@ -78,6 +79,7 @@ fn of_two_updates_from_one_version_in_one_step_one_holds() {
             rollback: false,
             rebalance: false,
             promote: false,
+            resume: false,
         };
         let write = shoal_api::Write { write: Some(write::Write::UpdateService(request)) };
         crate::Input::Write { id, write }
@@ -180,6 +182,7 @@ fn rollback(bed: &Bed, name: &str) -> write::Write {
         rollback: true,
         rebalance: false,
         promote: false,
+        resume: false,
     })
 }
 

@@ -151,6 +151,7 @@ fn what_a_service_refers_to_must_be_there_and_stays() {
         spec: None,
         rebalance: false,
         promote: false,
+        resume: false,
     };
     bed.check_refused(write::Write::UpdateService(back), invalid, "secret not found: key");
 }

@@ -103,6 +103,7 @@ fn change(world: &mut World, service: &Service, edit: impl FnOnce(&mut Service))
         rollback: false,
         rebalance: false,
         promote: false,
+        resume: false,
     }));
 }
 

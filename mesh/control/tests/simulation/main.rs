@@ -132,6 +132,7 @@ fn chaos_is_chaos() {
     assert!(seen.joined > 12 && seen.removed > 3 && seen.demoted > 8, "{seen:?}");
     assert!(seen.forced > 3 && seen.copied > 3 && seen.called_off > 2, "{seen:?}");
     assert!(seen.completed > 12 && seen.paused > 2 && seen.rolled_back > 0, "{seen:?}");
+    assert!(seen.edited_paused > 12, "{seen:?}");
     assert!(seen.asked_back > 2 && seen.misplaced > 4 && seen.doubled > 12, "{seen:?}");
     assert!(seen.waited > 12 && seen.finished_jobs > 12 && seen.calm > 4, "{seen:?}");
     assert!(seen.rolled_over > 8 && seen.superseded > 2 && seen.unanswered > 12, "{seen:?}");

@@ -33,6 +33,8 @@ pub struct Seen {
     pub completed: u32,
     /// Updates and rollbacks that failed and were paused.
     pub paused: u32,
+    /// Edits outside the task spec while an update was paused.
+    pub edited_paused: u32,
     /// Updates that failed and were rolled back.
     pub rolled_back: u32,
     /// Rollbacks that a user asked for.
@@ -69,6 +71,7 @@ impl Seen {
         self.unanswered += other.unanswered;
         self.completed += other.completed;
         self.paused += other.paused;
+        self.edited_paused += other.edited_paused;
         self.rolled_back += other.rolled_back;
         self.asked_back += other.asked_back;
         self.misplaced += other.misplaced;

@@ -9,7 +9,7 @@ use shoal_api::{
 use shoal_control::Store;
 
 use crate::dice::Dice;
-use crate::specs;
+use crate::{oracle, specs};
 
 /// A network that some services are on, in the clusters that have it.
 pub const NETWORK: &str = "back";
@@ -77,9 +77,30 @@ pub fn wish(store: &Store, dice: &mut Dice) -> Option<Write> {
                 rollback,
                 rebalance: false,
                 promote: false,
+                resume: false,
             })
         }
     })
+}
+
+/// Now and then, an edit outside the task spec of a service whose update is paused.
+pub fn edit_paused(store: &Store, dice: &mut Dice) -> Option<Write> {
+    let mut paused = store.services().filter(|it| oracle::update_state(it).is_paused());
+    let service = paused.find(|_| dice.one_in(15))?;
+    let mut spec = service.spec.clone()?;
+    if dice.one_in(4) {
+        spec.endpoint.get_or_insert_default().allow_from =
+            vec![format!("10.{}.0.0/16", dice.below(9))];
+    }
+    let task = spec.task.clone();
+    specs::edit(&mut spec, dice);
+    Some(Write::UpdateService(UpdateServiceRequest {
+        service_id: service.id.clone(),
+        version: service.version(),
+        spec: Some(ServiceSpec { task, ..spec }),
+        resume: dice.one_in(12),
+        ..UpdateServiceRequest::default()
+    }))
 }
 
 /// Gives the tasks some of the secrets that exist.

@@ -147,6 +147,9 @@ impl World {
             && let Some(wish) = user::wish(&self.store, &mut self.dice)
         {
             inputs.push(self.input(wish));
+        } else if let Some(edit) = user::edit_paused(&self.store, &mut self.dice) {
+            self.seen.edited_paused += 1;
+            inputs.push(self.input(edit));
         }
         let due = self.control.deadline().is_some_and(|at| at <= self.now);
         if !inputs.is_empty() || due {
@@ -205,6 +208,13 @@ impl World {
     }
 
     fn step(&mut self, inputs: Vec<Input>, commits: bool) {
+        let edits = inputs.iter().filter_map(|input| match input {
+            Input::Write {
+                write: Write { write: Some(write::Write::UpdateService(it)) }, ..
+            } => Some(it.clone()),
+            _ => None,
+        });
+        self.memory.edits = edits.collect();
         let step = self.control.step(&self.store, inputs, self.now);
         if let Some(batch) = &step.batch {
             (self.quiet, self.idle) = (0, 0);

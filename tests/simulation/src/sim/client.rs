@@ -60,6 +60,7 @@ pub(super) async fn run(world: Arc<World>, number: u32) {
                     rollback: false,
                     rebalance: false,
                     promote: false,
+                    resume: false,
                 };
                 let write = write::Write::UpdateService(request);
                 ask(&world, number, host, &name, Op::Update(from, mark), write).await;

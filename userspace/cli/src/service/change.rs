@@ -18,6 +18,8 @@ pub enum Change {
     Rebalance,
     /// The rest of an update that waits as a canary.
     Promote,
+    /// The same, with a paused update resumed.
+    Resume,
 }
 
 /// Reads the service that a word means, lets `edit` say what it becomes and writes that; again
@@ -50,9 +52,16 @@ pub async fn change(
             Change::Rollback => request.rollback = true,
             Change::Rebalance => request.rebalance = true,
             Change::Promote => request.promote = true,
+            Change::Resume => (request.resume, request.spec) = (true, service.spec.clone()),
         }
         match control.update_service(request).await {
-            Ok(answer) => return Ok(answer.into_inner().service.unwrap_or_default()),
+            Ok(answer) => {
+                let written = answer.into_inner().service.unwrap_or_default();
+                if let Some(warning) = written.paused_warning() {
+                    eprintln!("WARNING: {warning}");
+                }
+                return Ok(written);
+            }
             Err(status) if attempt < ATTEMPTS && out_of_sequence(&status) => {}
             Err(status) => return Err(status.into()),
         }

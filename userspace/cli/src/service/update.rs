@@ -69,6 +69,10 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
         anyhow::ensure!(edit == Edit::default(), "other flags may not be combined with --rollback");
         return self::rollback(client, OneService { wait, service }).await;
     }
+    if edit == Edit::default() {
+        let changed = change::change(client, &service, |_| Ok(Change::Resume)).await?;
+        return finish(client, changed, &service, Operation::Change, wait).await;
+    }
     let named = edit.added.network_names().chain(edit.removed.network_names());
     networks::identify(client, named).await?;
     if let Some(image) = edit.image.as_mut().filter(|_| edit.flags.pins_image()) {

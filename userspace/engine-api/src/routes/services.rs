@@ -196,7 +196,7 @@ async fn update(
     };
     let seen = query.version("service")?;
     let service: Service = daemon.find(&id).await?;
-    let (spec, warnings) = match rollback {
+    let (spec, mut warnings) = match rollback {
         true => (None, Vec::new()),
         false => {
             let stored = service.spec.as_ref();
@@ -211,8 +211,10 @@ async fn update(
         rollback,
         rebalance: false,
         promote: false,
+        resume: false,
     };
-    daemon.control().update_service(request).await?;
+    let written = daemon.control().update_service(request).await?.into_inner().service;
+    warnings.extend(written.and_then(|service| service.paused_warning()));
     let warnings = Some(warnings).filter(|warnings| !warnings.is_empty());
     Ok(ok(&json!({ "Warnings": warnings })))
 }

@@ -102,6 +102,7 @@ async fn a_watch_of_one_kind_shows_its_objects_before_and_after() {
         rollback: false,
         rebalance: false,
         promote: false,
+        resume: false,
     };
     host.control().update_service(update).await.unwrap();
     for (events, shows_old) in [(&mut with_old, true), (&mut without, false)] {
@@ -214,6 +215,7 @@ async fn a_login_for_a_registry_is_told_to_nobody_who_reads() {
         rollback: false,
         rebalance: false,
         promote: false,
+        resume: false,
     };
     let updated = control.update_service(update).await.unwrap().into_inner();
     let services = control.list_services(ListRequest {}).await.unwrap().into_inner();

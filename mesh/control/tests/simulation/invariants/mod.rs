@@ -8,6 +8,7 @@ mod jobs;
 mod members;
 mod not_misled;
 mod ownership;
+mod paused;
 mod placement;
 mod restarts;
 mod slots;
@@ -19,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use shoal_api::time::Timestamp;
-use shoal_api::{Batch, Service, Task, change, object};
+use shoal_api::{Batch, Service, Task, UpdateServiceRequest, change, object};
 use shoal_control::Store;
 
 use crate::agent::Agent;
@@ -29,6 +30,8 @@ use crate::world::World;
 /// What earlier checks remember.
 #[derive(Debug, Default)]
 pub struct Memory {
+    /// The updates of services that the last step was given.
+    pub edits: Vec<UpdateServiceRequest>,
     forward: forward::Memory,
     members: members::Memory,
     told: Told,
@@ -80,9 +83,10 @@ pub fn committed(commit: &Commit<'_>, agents: &[Agent], memory: &mut Memory) {
     }
     ownership::check(commit, agents);
     slots::check(commit, &memory.told);
+    paused::check(commit, &memory.edits);
     placement::check(commit);
     restarts::check(commit, &memory.told, &mut memory.restarts);
-    updates::check(commit, &memory.told, &mut memory.updates);
+    updates::check(commit, &memory.told, &memory.edits, &mut memory.updates);
 }
 
 pub fn always(world: &mut World) {

@@ -5,7 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use shoal_api::time::Timestamp;
-use shoal_api::{FailureAction, NodeAvailability, NodeState, Service, TaskState, UpdateState};
+use shoal_api::{
+    FailureAction, NodeAvailability, NodeState, Service, ServiceSpec, TaskState,
+    UpdateServiceRequest, UpdateState,
+};
 
 use super::{Commit, Told};
 use crate::oracle::{self, SlotTuple, is_wanted, update_state};
@@ -16,10 +19,16 @@ pub struct Memory {
     begun: BTreeMap<(String, u64), BTreeSet<SlotTuple>>,
 }
 
-pub fn check(commit: &Commit<'_>, told: &Told, memory: &mut Memory) {
+pub fn check(
+    commit: &Commit<'_>,
+    told: &Told,
+    edits: &[UpdateServiceRequest],
+    memory: &mut Memory,
+) {
     for (before, service) in &commit.services {
         if let Some(before) = before {
-            follows(commit, before, service);
+            let is_edited = edits.iter().any(|it| it.service_id == service.id && !it.rollback);
+            follows(commit, before, service, is_edited);
         }
         bears(service);
     }
@@ -110,13 +119,19 @@ fn is_moved(commit: &Commit<'_>, slot: &SlotTuple) -> bool {
 }
 
 /// Checks that one state of an update may follow another.
-fn follows(commit: &Commit<'_>, before: &Service, after: &Service) {
+fn follows(commit: &Commit<'_>, before: &Service, after: &Service, is_edited: bool) {
+    // An edit in the batch of an automatic rollback is part of the spec that is restored.
+    let program = |spec: &Option<ServiceSpec>| {
+        spec.as_ref()?.task.as_ref().map(|task| (task.container.clone(), task.force_update))
+    };
+    let is_restored = after.spec == before.previous_spec
+        || is_edited && program(&after.spec) == program(&before.previous_spec);
     let start =
         |service: &Service| service.update_status.as_ref().map_or(0, |status| status.started_at_ns);
     let (was, is) = (update_state(before), update_state(after));
     if is == UpdateState::RollbackStarted && (was != is || start(before) != start(after)) {
         // Or an update began and failed in one batch.
-        let back = [&before.previous_spec, &before.spec].contains(&&after.spec);
+        let back = is_restored || after.spec == before.spec;
         assert!(back, "{} rolls back to {:?}", after.name(), after.spec);
         assert!(after.spec_version >= before.spec_version);
     }
@@ -127,7 +142,7 @@ fn follows(commit: &Commit<'_>, before: &Service, after: &Service) {
     use UpdateState as S;
     let may = match was {
         // The update failed before it had replaced anything.
-        S::Updating if is == S::RollbackCompleted => after.spec == before.previous_spec,
+        S::Updating if is == S::RollbackCompleted => is_restored,
         S::Updating => matches!(is, S::Updating | S::Paused | S::Completed | S::RollbackStarted),
         S::RollbackStarted => {
             matches!(is, S::RollbackStarted | S::RollbackPaused | S::RollbackCompleted)

@@ -102,7 +102,8 @@ async fn follow(
                 convergence.as_ref().is_some_and(|it| it.lack().is_some() || it.wanted.is_none());
             let (line, stays) = match convergence {
                 None => (Err("it was removed".to_owned()), false),
-                Some(convergence) if !awaited.changed && convergence.converged() => {
+                // The tasks of a paused update may all run, but not as the file says.
+                Some(it) if !awaited.changed && it.converged() && !it.update.0.is_paused() => {
                     left.remove(name);
                     return false;
                 }
