@@ -24,7 +24,7 @@ pub enum ManagerError {
     /// that comes back under its old id without its log could undo what it has acknowledged.
     #[error(
         "{} is damaged: {reason}; if other managers are online, remove all of this node's state \
-         and join again, else bring it back from a backup",
+         except the directory `volumes` and join again, else bring it back from a backup",
         path.display()
     )]
     Damaged {
@@ -37,7 +37,8 @@ pub enum ManagerError {
     /// acknowledged.
     #[error(
         "{} is missing, but this manager has run before; if other managers are online, remove all \
-         of this node's state and join again, else bring it back from a backup",
+         of this node's state except the directory `volumes` and join again, else bring it back \
+         from a backup",
         path.display()
     )]
     Lost {
