@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use shoal_tests::cluster::Cluster;
 use shoal_tests::lab::asker::Asker;
+use shoal_tests::lab::tasks::Task;
 use shoal_tests::lab::wrk::Loads;
 use shoal_tests::needs_root;
 
@@ -33,9 +34,16 @@ fn service(cluster: &Cluster, order: &str, on_failure: &str) -> String {
     format!("{binary} no-such-command")
 }
 
-/// Ids of the tasks that run.
+/// The running tasks of a service.
+fn tasks_of(cluster: &Cluster, service: &str) -> Vec<Task> {
+    let mut tasks = cluster.lab.tasks();
+    tasks.retain(|task| task.name.split('.').next() == Some(service));
+    tasks
+}
+
+/// Ids of the tasks of `web` that run.
 fn running(cluster: &Cluster) -> BTreeSet<String> {
-    cluster.lab.tasks().into_iter().map(|task| task.id).collect()
+    tasks_of(cluster, "web").into_iter().map(|task| task.id).collect()
 }
 
 /// The ids of six running tasks, none of which is among `old`.
@@ -151,22 +159,31 @@ fn form_with_former(cluster: &mut Cluster, former: PathBuf) {
 fn restart_daemons(cluster: &Cluster) {
     let tasks = running(cluster);
     for host in cluster.lab.nodes() {
-        cluster.must(cluster.lab.kill(&host));
-        cluster.must(cluster.lab.start(&host));
-        cluster.wait("all nodes to be ready", 30, || {
-            let nodes = cluster.lab.shoal_json(&host, &["node", "ls", "--format", "json"])?;
-            let ready = nodes.iter().filter(|node| node["Status"] == "Ready").count();
-            ensure!(ready == 3, "{nodes:?}");
-            Ok(())
-        });
+        restart_daemon(cluster, &host);
         assert_eq!(running(cluster), tasks, "tasks run on");
     }
+}
+
+fn restart_daemon(cluster: &Cluster, host: &str) {
+    cluster.must(cluster.lab.kill(host));
+    cluster.must(cluster.lab.start(host));
+    cluster.wait("all nodes to be ready", 30, || {
+        let nodes = cluster.lab.shoal_json(host, &["node", "ls", "--format", "json"])?;
+        let ready = nodes.iter().filter(|node| node["Status"] == "Ready").count();
+        ensure!(ready == 3, "{nodes:?}");
+        Ok(())
+    });
+}
+
+/// Creates the service `db`: one task with a named volume.
+fn database(cluster: &Cluster) -> Vec<Task> {
+    cluster.shells("db", &["--mount", "type=volume,source=data,target=/mnt"])
 }
 
 fn drain(cluster: &Cluster, host: &str) {
     cluster.shoal(&["node", "update", "--availability", "drain", host]);
     cluster.wait("the drained host to be empty", 60, || {
-        let tasks = cluster.lab.tasks();
+        let tasks = tasks_of(cluster, "web");
         let left = tasks.iter().filter(|task| task.host == host).count();
         ensure!(left == 0 && tasks.len() == REPLICAS, "{tasks:?}");
         Ok(())
@@ -264,6 +281,7 @@ fn no_request_fails_while_host_after_host_is_upgraded_from_a_former_release() {
     let mut cluster = Cluster::hosts("ug", 3);
     let new = cluster.lab.binary().to_owned();
     form_with_former(&mut cluster, former);
+    let db = database(&cluster);
     service(&cluster, "start-first", "pause");
     let first = all_new(&cluster, &BTreeSet::new());
     let loads = cluster.must(Loads::start(&cluster.lab, &[PORT]));
@@ -272,6 +290,8 @@ fn no_request_fails_while_host_after_host_is_upgraded_from_a_former_release() {
     restart_daemons(&cluster);
     cluster.shoal(&["service", "update", "--quiet", "--env-add", "VERSION=2", "web"]);
     all_new(&cluster, &first);
+    assert_eq!(tasks_of(&cluster, "db"), db, "the same process has the volume");
+    cluster.shoal(&["service", "rm", "db"]);
     drain(&cluster, "n3");
     cluster.shoal(&["node", "update", "--availability", "active", "n3"]);
     let third = running(&cluster);
@@ -280,6 +300,25 @@ fn no_request_fails_while_host_after_host_is_upgraded_from_a_former_release() {
     cluster.shoal(&["service", "update", "--quiet", "--env-add", "VERSION=3", "web"]);
     all_new(&cluster, &third);
     cluster.must(loads.none_failed());
+}
+
+#[test]
+fn a_manager_goes_back_to_a_former_release_while_the_upgrade_is_unfinished() {
+    needs_root!();
+    let Some(former) = former_release() else { return };
+    let mut cluster = Cluster::hosts("ub", 3);
+    let new = cluster.lab.binary().to_owned();
+    form_with_former(&mut cluster, former.clone());
+    cluster.shoal(&["update", "--dispatcher-heartbeat", "5s"]);
+    let db = database(&cluster);
+    for (binary, label) in [(new, "release=new"), (former, "release=former")] {
+        cluster.lab.run_binary(binary);
+        for host in ["n2", "n1"] {
+            restart_daemon(&cluster, host);
+        }
+        cluster.shoal(&["service", "update", "--detach", "--label-add", label, "db"]);
+    }
+    assert_eq!(tasks_of(&cluster, "db"), db);
 }
 
 #[test]

@@ -12,9 +12,10 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use prost::Message as _;
 use shoal_api::{
-    CreateConfigRequest, CreateNetworkRequest, CreateSecretRequest, CreateServiceRequest,
-    FileReference, FileSpec, IssuedCertificate, ListRequest, NetworkAttachmentConfig, NetworkSpec,
-    NodeRole, PortConfig, SigningCa,
+    AddressSpec, CreateAddressRequest, CreateConfigRequest, CreateNetworkRequest,
+    CreateSecretRequest, CreateServiceRequest, FileReference, FileSpec, IssuedCertificate,
+    ListRequest, Mount, MountType, NetworkAttachmentConfig, NetworkSpec, NodeRole, PortConfig,
+    ServiceMode, SigningCa, UpdateDenyListRequest,
 };
 use shoal_identity::{BackupKey, Csr, Identity, Root, csr};
 use shoal_manager::backup::{self, NodeFiles};
@@ -29,6 +30,10 @@ const RELEASE: &str =
 /// What lies in a manager's directory, and in the fixture.
 const FILES: [&str; 4] = ["vault", "manager", "raft.redb", "snapshot"];
 const SERVICES: usize = 25;
+/// Services that a leader rewrites by itself: one with a named volume, and a scheduled job.
+const REWRITTEN: [&str; 2] = ["db", "nightly"];
+/// What [`additions`] gave; since 0.2.
+const ADDITIONS: &str = "additions";
 
 fn fixture(release: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(release)
@@ -74,11 +79,61 @@ async fn create_with_every_kind_of_object(host: &Host, name: &str) {
     control.create_service(CreateServiceRequest { spec: Some(spec) }).await.unwrap();
 }
 
+/// The objects and options that 0.2 added, and a service with a named volume.
+async fn create_additions(host: &Host, name: &str) {
+    let mut control = host.control();
+    let ips = vec!["192.0.2.80".into()];
+    let address = AddressSpec { name: "front".into(), ips, ..AddressSpec::default() };
+    control.create_address(CreateAddressRequest { spec: Some(address) }).await.unwrap();
+    let add = vec!["203.0.113.7".into(), "2001:db8::/32".into()];
+    control.update_deny_list(UpdateDenyListRequest { add, remove: Vec::new() }).await.unwrap();
+    let options = [("encrypted".into(), String::new())].into();
+    let network = NetworkSpec { name: "private".into(), options, ..NetworkSpec::default() };
+    control.create_network(CreateNetworkRequest { spec: Some(network) }).await.unwrap();
+
+    let [mut web, mut db, mut job] = [name, REWRITTEN[0], REWRITTEN[1]].map(|name| spec(name, 1));
+    let options = "publish.9000=127.0.0.1 deny-from=198.51.100.0/24 limit-rate=100/s \
+        limit-client-rate=10/s prefer=node slow-start=10s canary=10% canary-max-failures=5% \
+        reschedule-after=1m scale-on=connections=200 replicas-max=3 api=read-only";
+    for (key, value) in options.split(' ').map(|option| option.split_once('=').unwrap()) {
+        web.labels.insert(format!("shoal.{key}"), value.into());
+    }
+    let port = PortConfig { published_port: 9000, target_port: 80, ..PortConfig::default() };
+    web.endpoint.as_mut().unwrap().ports.push(port);
+    let container = web.task.as_mut().unwrap().container.as_mut().unwrap();
+    container.devices.push("/dev/fuse".parse().unwrap());
+    container.privileges.get_or_insert_default().no_new_privileges = true;
+    let (source, target) = ("data".into(), "/data".into());
+    let mount = Mount { r#type: MountType::Volume.into(), source, target, ..Mount::default() };
+    db.task.as_mut().unwrap().container.as_mut().unwrap().mounts.push(mount);
+    job.set_mode(ServiceMode::ReplicatedJob);
+    job.labels.insert("shoal.schedule".into(), "@daily".into());
+    for spec in [web, db, job] {
+        control.create_service(CreateServiceRequest { spec: Some(spec) }).await.unwrap();
+    }
+}
+
+/// The part of them that [`objects`] leaves out, encoded.
+async fn additions(host: &Host) -> Vec<u8> {
+    let mut control = host.control();
+    let mut encoded =
+        control.list_addresses(ListRequest {}).await.unwrap().get_ref().encode_to_vec();
+    encoded.extend(control.get_deny_list(ListRequest {}).await.unwrap().get_ref().encode_to_vec());
+    let services = control.list_services(ListRequest {}).await.unwrap().into_inner().services;
+    for service in services.into_iter().filter(|it| REWRITTEN.contains(&it.name())) {
+        let spec = service.spec.unwrap();
+        encoded.extend(spec.task.unwrap().container.as_ref().unwrap().encode_to_vec());
+        encoded.extend(spec.schedule.unwrap_or_default().encode_to_vec());
+    }
+    encoded
+}
+
 /// All services, networks, secrets and configs, encoded: a field that is lost makes it differ.
 async fn objects(host: &Host) -> Vec<u8> {
     let mut control = host.control();
     let services = control.list_services(ListRequest {}).await.unwrap().into_inner().services;
-    let services = services.into_iter().filter(|service| service.name() != "zzz");
+    let services =
+        services.into_iter().filter(|it| it.name() != "zzz" && !REWRITTEN.contains(&it.name()));
     let mut encoded: Vec<u8> = services.flat_map(|service| service.encode_to_vec()).collect();
     encoded.extend(control.list_networks(ListRequest {}).await.unwrap().get_ref().encode_to_vec());
     encoded.extend(control.list_secrets(ListRequest {}).await.unwrap().get_ref().encode_to_vec());
@@ -99,10 +154,12 @@ async fn bless() {
     fs::write(directory.join("root.key"), &root.key_pem).unwrap();
     host.run(Manager::init(host.config(), founding), listener).await;
     create_with_every_kind_of_object(&host, &names()[0]).await;
-    for name in &names()[1..] {
+    create_additions(&host, &names()[1]).await;
+    for name in &names()[2..] {
         host.create(name).await.unwrap();
     }
     fs::write(directory.join("objects"), objects(&host).await).unwrap();
+    fs::write(directory.join(ADDITIONS), additions(&host).await).unwrap();
     let snapshot = host.state_dir().join("snapshot");
     eventually("there is a snapshot", || async { snapshot.exists().then_some(()) }).await;
     let files = NodeFiles { record: b"{}".to_vec(), ..NodeFiles::default() };
@@ -145,6 +202,10 @@ async fn serves(host: &Host, directory: &Path) {
     eventually("it leads and writes", || async { host.writes("zzz").await }).await;
     let mut wanted = names();
     wanted.push("zzz".into());
+    if let Ok(kept) = fs::read(directory.join(ADDITIONS)) {
+        assert_eq!(additions(host).await, kept);
+        wanted.splice(..0, REWRITTEN.map(str::to_owned));
+    }
     assert_eq!(host.services().await.unwrap(), wanted);
     // The fixture of 0.1 has services only.
     if directory != fixture("0.1") {
