@@ -14,6 +14,7 @@ mod exec;
 mod figures;
 mod files;
 mod host_network;
+mod host_settings;
 mod images;
 mod ingress;
 mod lab;
