@@ -22,6 +22,7 @@ mod filters;
 mod find;
 mod logs;
 mod native;
+mod quota;
 mod read_only;
 mod request;
 mod response;

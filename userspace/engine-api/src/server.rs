@@ -32,6 +32,7 @@ use crate::drain::ReadToEnd;
 use crate::engine::Engine;
 use crate::error::Error;
 use crate::execs::{Enter, Execs};
+use crate::quota::{self, Quotas};
 use crate::stall::{IsStream, Watched};
 use crate::{read_only, routes, version};
 
@@ -72,7 +73,8 @@ pub(crate) async fn serve_at_most(
     engine: Option<PathBuf>,
     enter: Enter,
 ) -> Infallible {
-    accept(router(services, engine, enter), clients_max, listener, |_| true).await
+    let router = router(services, engine, enter);
+    accept(clients_max, listener, |_| Some(router.clone())).await
 }
 
 /// What the clients of a socket may do.
@@ -86,21 +88,25 @@ pub enum Access {
 
 /// Like [`serve`], for a socket that tasks mount.
 ///
-/// * `admits` - whether a client is served at all.
+/// * `task_of` - a number that identifies a client's task; `None` refuses the client.
 pub async fn serve_tasks(
     listener: UnixListener,
     (services, engine, enter): (Routes, PathBuf, Enter),
     access: Access,
-    admits: impl Fn(&UnixStream) -> bool,
+    task_of: impl Fn(&UnixStream) -> Option<u64>,
 ) -> Infallible {
     let router = router(services, Some(engine), enter);
-    let router = match access {
-        Access::Full => router,
-        Access::ReadOnly => {
-            Router::new().fallback_service(router).layer(middleware::from_fn(read_only::guard))
+    let mut quotas = Quotas::new();
+    let admit = move |client: &UnixStream| {
+        let task = task_of(client)?;
+        if access == Access::Full {
+            return Some(router.clone());
         }
+        let quota = middleware::from_fn_with_state(quotas.connect(task)?, quota::enforce);
+        let limited = Router::new().fallback_service(router.clone()).layer(quota);
+        Some(limited.layer(middleware::from_fn(read_only::guard)))
     };
-    accept(router, CLIENTS_MAX, listener, admits).await
+    accept(CLIENTS_MAX, listener, admit).await
 }
 
 fn router(services: Routes, engine: Option<PathBuf>, enter: Enter) -> Router {
@@ -108,11 +114,11 @@ fn router(services: Routes, engine: Option<PathBuf>, enter: Enter) -> Router {
     routes::all(Daemon { services, engine, enter, execs, is_for_others: false })
 }
 
+/// * `admit` - the routes for a client; `None` refuses it.
 async fn accept(
-    router: Router,
     clients_max: usize,
     listener: UnixListener,
-    admits: impl Fn(&UnixStream) -> bool,
+    mut admit: impl FnMut(&UnixStream) -> Option<Router>,
 ) -> Infallible {
     let places = Arc::new(Semaphore::new(clients_max));
     let mut clients = JoinSet::new();
@@ -125,15 +131,15 @@ async fn accept(
         let place = places.clone().acquire_owned().await.expect("nobody closes it");
         while clients.try_join_next().is_some() {}
         let stream = match listener.accept().await {
-            Ok((stream, _)) if admits(&stream) => stream,
-            Ok(_) => continue,
+            Ok((stream, _)) => stream,
             Err(error) => {
                 warn!(%error, "a client of the Engine API cannot be taken");
                 tokio::time::sleep(PAUSE).await;
                 continue;
             }
         };
-        let (router, crowded) = (router.clone(), crowded.clone());
+        let Some(router) = admit(&stream) else { continue };
+        let crowded = crowded.clone();
         clients.spawn(async move {
             converse(router, stream, crowded).await;
             drop(place);

@@ -6,7 +6,7 @@
 use std::fs::{DirBuilder, File, Permissions};
 use std::io;
 use std::os::fd::AsRawFd as _;
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
@@ -47,16 +47,18 @@ impl TaskSocket {
     /// Answers until aborted.
     pub fn serve(self, services: Routes, engine: PathBuf, enter: Enter) -> JoinHandle<()> {
         let Self { path, listener, access } = self;
-        let admits = move |client: &UnixStream| {
+        let task_of = move |client: &UnixStream| {
             let pid = client.peer_cred().ok().and_then(|peer| peer.pid());
             let admitted = pid.is_some_and(|pid| shoal_shim::has_mounted(pid, &path));
             if !admitted {
                 warn!(?pid, "refuses a client of the Engine API that has not mounted docker.sock");
+                return None;
             }
-            admitted
+            // All processes of a task share its mount namespace.
+            Some(std::fs::metadata(format!("/proc/{}/ns/mnt", pid?)).ok()?.ino())
         };
         let backend = (services, engine, enter);
-        let serving = async move { match serve_tasks(listener, backend, access, admits).await {} };
+        let serving = async move { match serve_tasks(listener, backend, access, task_of).await {} };
         tokio::spawn(supervise("engine-api-tasks", serving))
     }
 }
