@@ -25,6 +25,7 @@ mod exec;
 mod filter;
 mod firewall;
 mod flows;
+pub mod http_server;
 mod human;
 mod image;
 mod info;

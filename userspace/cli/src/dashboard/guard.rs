@@ -4,9 +4,10 @@
 //! pointed at the loopback (DNS rebinding), and `Origin` every other page in the user's browser.
 
 use hyper::header::{AUTHORIZATION, HOST, ORIGIN};
-use hyper::http::uri::Authority;
 use hyper::{HeaderMap, Method, StatusCode};
 use subtle::ConstantTimeEq as _;
+
+use crate::http_server::host_address;
 
 pub struct Guard(String);
 
@@ -34,12 +35,7 @@ impl Guard {
         let text = |name| headers.get(name).map(|value| value.to_str().unwrap_or_default());
         let host = text(HOST).unwrap_or_default();
         // On any port: SSH may forward another one.
-        let is_loopback = |it: Authority| {
-            ["127.0.0.1", "localhost", "[::1]"]
-                .iter()
-                .any(|name| it.host().eq_ignore_ascii_case(name))
-        };
-        if !host.parse().is_ok_and(is_loopback) {
+        if !host_address(host.as_bytes()).is_some_and(|it| it.is_loopback()) {
             return Err((
                 StatusCode::FORBIDDEN,
                 "the dashboard is served only as 127.0.0.1 or localhost",

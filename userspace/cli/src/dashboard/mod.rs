@@ -24,11 +24,11 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use serde_json::json;
 use shoal_api::SummaryRequest;
 use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
 
 use self::api::Api;
 use self::guard::Guard;
 use crate::client::{Client, needs_upgrade};
+use crate::http_server::{self, Authenticated};
 use crate::{say, sentence};
 
 /// Connections at a time; a browser opens six.
@@ -80,27 +80,29 @@ pub async fn run(client: Client, args: Args) -> anyhow::Result<()> {
         "Open this address in a browser; Ctrl-C ends the dashboard.\n\
          From another machine, forward the port first: ssh -L {port}:127.0.0.1:{port} THIS_HOST"
     );
-    let (server, places) =
-        (Arc::new((guard, Api::start(client))), Arc::new(Semaphore::new(CLIENTS_MAX)));
-    loop {
-        let place = Arc::clone(&places).acquire_owned().await?;
-        let (stream, _) = listener.accept().await.context("cannot accept a connection")?;
+    let server = Arc::new((guard, Api::start(client)));
+    let serve = |stream, authenticated| {
         let server = Arc::clone(&server);
-        tokio::spawn(async move {
-            let (guard, api) = &*server;
+        async move {
+            let ((guard, api), authenticated) = (&*server, &authenticated);
             let service = service_fn(|request| async move {
-                Ok::<_, Infallible>(respond(&request, guard, api).await)
+                Ok::<_, Infallible>(respond(&request, guard, api, authenticated).await)
             });
             let mut http = http1::Builder::new();
             http.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
             // A browser that goes away is no news.
             let _ = http.serve_connection(TokioIo::new(stream), service).await;
-            drop(place);
-        });
-    }
+        }
+    };
+    match http_server::accept(listener, CLIENTS_MAX, serve).await {}
 }
 
-async fn respond(request: &Request<Incoming>, guard: &Guard, api: &Api) -> Response<Full<Bytes>> {
+async fn respond(
+    request: &Request<Incoming>,
+    guard: &Guard,
+    api: &Api,
+    authenticated: &Authenticated,
+) -> Response<Full<Bytes>> {
     let failure = |status, message: &str| {
         response(status, "application/json", json!({ "Message": message }).to_string())
     };
@@ -109,6 +111,9 @@ async fn respond(request: &Request<Incoming>, guard: &Guard, api: &Api) -> Respo
     if let Err((status, message)) = guard.check(request.method(), request.headers(), call.is_some())
     {
         return failure(status, message);
+    }
+    if call.is_some() {
+        authenticated.set();
     }
     let name = if path == "/" { "index.html" } else { path.trim_start_matches('/') };
     if let Some((_, kind, text)) = FILES.iter().find(|(file, ..)| *file == name) {

@@ -3,46 +3,40 @@
 //! Service names and traffic are nobody's business but the operator's, so an address beyond the
 //! loopback is refused without a token or client certificates.
 
-use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::path::Path;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
-use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE};
+use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue, WWW_AUTHENTICATE};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use shoal_cli::config::Config;
+use shoal_cli::http_server::{self, Authenticated, host_address};
 use shoal_loops::End;
 use shoal_metrics::{CLASSIC_CONTENT_TYPE, classic};
 use subtle::ConstantTimeEq as _;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tracing::{debug, info};
 
 use super::Metrics;
 use crate::daemon::client_tls;
 
-/// Connections at a time. The oldest without credentials makes room, or else the oldest of all.
+/// Connections at a time.
 const CLIENTS_MAX: usize = 64;
 /// For a TLS handshake, and from a response to the next request's headers.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// After a connection that could not be accepted, as when no file descriptor is free.
-const PAUSE: Duration = Duration::from_millis(100);
 /// The shortest token: nothing limits how fast one is guessed.
 const TOKEN_MIN: usize = 16;
 const TEXT: &str = "text/plain; charset=utf-8";
-
-/// Set once a connection has shown its credentials.
-type Admitted = Arc<OnceLock<()>>;
 
 /// The open port.
 pub struct Server {
@@ -88,23 +82,8 @@ impl Server {
         if let Ok(addr) = listener.local_addr() {
             info!(%addr, "serves metrics");
         }
-        let (mut clients, mut by_age) =
-            (JoinSet::new(), VecDeque::<(AbortHandle, Admitted)>::new());
-        loop {
-            let Ok((stream, _)) = listener.accept().await else {
-                sleep(PAUSE).await;
-                continue;
-            };
-            while clients.try_join_next().is_some() {}
-            by_age.retain(|(client, _)| !client.is_finished());
-            if by_age.len() == CLIENTS_MAX {
-                let stranger = by_age.iter().position(|(_, admitted)| admitted.get().is_none());
-                by_age.remove(stranger.unwrap_or(0)).iter().for_each(|(client, _)| client.abort());
-            }
-            let admitted = Admitted::default();
-            let client = self.guard.clone().greet(stream, metrics.clone(), Arc::clone(&admitted));
-            by_age.push_back((clients.spawn(client), admitted));
-        }
+        let serve = |stream, admitted| self.guard.clone().greet(stream, metrics.clone(), admitted);
+        match http_server::accept(listener, CLIENTS_MAX, serve).await {}
     }
 }
 
@@ -123,7 +102,7 @@ fn token(file: &Path) -> anyhow::Result<Arc<str>> {
 }
 
 impl Guard {
-    async fn greet(self, stream: TcpStream, metrics: Metrics, admitted: Admitted) {
+    async fn greet(self, stream: TcpStream, metrics: Metrics, admitted: Authenticated) {
         let Some(tls) = &self.tls else { return self.converse(stream, &metrics, &admitted).await };
         match timeout(IDLE_TIMEOUT, tls.accept(stream)).await {
             Ok(Ok(stream)) => self.converse(stream, &metrics, &admitted).await,
@@ -136,7 +115,7 @@ impl Guard {
         &self,
         stream: impl AsyncRead + AsyncWrite + Unpin,
         metrics: &Metrics,
-        admitted: &Admitted,
+        admitted: &Authenticated,
     ) {
         let service = service_fn(|request| async move {
             Ok::<_, Infallible>(self.respond(request, metrics, admitted).await)
@@ -152,7 +131,7 @@ impl Guard {
         &self,
         request: Request<Incoming>,
         metrics: &Metrics,
-        admitted: &Admitted,
+        admitted: &Authenticated,
     ) -> Response<Full<Bytes>> {
         if !self.admits(request.headers().get(AUTHORIZATION)) {
             let text = "send the token of metrics_token_file as `Authorization: Bearer TOKEN`\n";
@@ -160,7 +139,11 @@ impl Guard {
             refusal.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
             return refusal;
         }
-        admitted.get_or_init(|| ());
+        if !self.serves_host(request.headers().get(HOST)) {
+            let text = "use localhost or an IP address in the URL, or set metrics_token_file\n";
+            return response(StatusCode::FORBIDDEN, TEXT, text.into());
+        }
+        admitted.set();
         match (request.method(), request.uri().path()) {
             (&Method::GET | &Method::HEAD, "/metrics") => {
                 let text = metrics.text().await;
@@ -186,6 +169,13 @@ impl Guard {
             },
             _ => response(StatusCode::NOT_FOUND, TEXT, "use GET /metrics or GET /targets\n".into()),
         }
+    }
+
+    /// Without credentials, only this keeps out the pages in a browser on this host.
+    fn serves_host(&self, host: Option<&HeaderValue>) -> bool {
+        self.token.is_some()
+            || self.tls.is_some()
+            || host.is_none_or(|host| host_address(host.as_bytes()).is_some())
     }
 
     fn admits(&self, authorization: Option<&HeaderValue>) -> bool {
@@ -237,6 +227,19 @@ mod tests {
         }
         for token in ["", "short\n", "two words of enough length"] {
             assert!(bind("0.0.0.0", Some(token.as_bytes())).err().unwrap().contains("at least 16"));
+        }
+    }
+
+    #[test]
+    fn a_dns_name_is_served_only_with_credentials() {
+        let serves = |token, host| {
+            bind("127.0.0.1", token).unwrap().serves_host(Some(&HeaderValue::from_static(host)))
+        };
+        for host in ["localhost:9377", "127.0.0.2", "[::1]:1"] {
+            assert!(serves(None, host), "{host}");
+        }
+        for host in ["example.org:9377", "127.0.0.1.example.org", "localhost.example.org"] {
+            assert!(!serves(None, host) && serves(Some(b"0123456789abcdef"), host), "{host}");
         }
     }
 
