@@ -69,26 +69,28 @@ impl Machine {
         checked("cp", &copy.output()?)?;
         let name = file.file_name().context("a file has a name")?;
         fs::copy(file, root.join("root").join(name))?;
-        fs::create_dir(&cgroup)?;
-        // systemd-nspawn makes the machine's cgroups below its own.
-        let mut boot = Command::new("sh");
-        boot.args(["-c", "echo $$ > \"$0/cgroup.procs\"; exec \"$@\""]).arg(&cgroup);
-        boot.args(["setpriv", "--pdeathsig", "KILL", "systemd-nspawn", "--quiet", "--boot"]);
-        boot.args(["--register=no", "--keep-unit", "--private-network", "--console=pipe"]);
-        // A daemon may do here what it may on a host.
-        boot.arg("--capability=all");
-        boot.arg("--system-call-filter=bpf perf_event_open @mount @keyring");
-        boot.arg(format!("--machine={NAME}")).arg("--directory").arg(&root);
-        boot.env("SYSTEMD_NSPAWN_API_VFS_WRITABLE", "yes");
-        boot.env("SYSTEMD_NSPAWN_UNIFIED_HIERARCHY", "1");
-        let log = fs::File::create(root.with_extension("log"))?;
-        boot.stdin(Stdio::null()).stderr(log.try_clone()?).stdout(log);
-        let container = boot.spawn().context("cannot run sh")?;
-        let machine = Self { root, cgroup, container };
-        wait_for("a machine to boot", UNIT_TIMEOUT, || machine.run("systemctl is-system-running"))?;
-        // On a host, the first systemd does this.
-        machine.run("mkdir -p /sys/fs/bpf && mount -t bpf bpf /sys/fs/bpf")?;
+        let machine = Self { container: spawn(&root, &cgroup)?, root, cgroup };
+        machine.await_boot()?;
         Ok(machine)
+    }
+
+    /// Reboots it in order. Its network is new afterwards.
+    ///
+    /// # Errors
+    /// It does not go down, or does not come up.
+    pub fn reboot(&mut self) -> Result<()> {
+        self.run("systemctl poweroff --no-block")?;
+        let is_off = || self.container.try_wait()?.context("it runs");
+        wait_for("a machine to power off", UNIT_TIMEOUT, is_off)?;
+        wait_for("a cgroup to empty", UNIT_TIMEOUT, || remove_cgroup(&self.cgroup))?;
+        self.container = spawn(&self.root, &self.cgroup)?;
+        self.await_boot()
+    }
+
+    fn await_boot(&self) -> Result<()> {
+        wait_for("a machine to boot", UNIT_TIMEOUT, || self.run("systemctl is-system-running"))?;
+        // On a host, the first systemd does this.
+        self.run("mkdir -p /sys/fs/bpf && mount -t bpf bpf /sys/fs/bpf").map(drop)
     }
 
     /// Installs Debian's Docker Engine, which then runs with its default settings.
@@ -129,6 +131,24 @@ impl Drop for Machine {
             eprintln!("a machine is left: {error:#}");
         }
     }
+}
+
+fn spawn(root: &Path, cgroup: &Path) -> Result<Child> {
+    fs::create_dir(cgroup)?;
+    // systemd-nspawn makes the machine's cgroups below its own.
+    let mut boot = Command::new("sh");
+    boot.args(["-c", "echo $$ > \"$0/cgroup.procs\"; exec \"$@\""]).arg(cgroup);
+    boot.args(["setpriv", "--pdeathsig", "KILL", "systemd-nspawn", "--quiet", "--boot"]);
+    boot.args(["--register=no", "--keep-unit", "--private-network", "--console=pipe"]);
+    // A daemon may do here what it may on a host.
+    boot.arg("--capability=all");
+    boot.arg("--system-call-filter=bpf perf_event_open @mount @keyring");
+    boot.arg(format!("--machine={NAME}")).arg("--directory").arg(root);
+    boot.env("SYSTEMD_NSPAWN_API_VFS_WRITABLE", "yes");
+    boot.env("SYSTEMD_NSPAWN_UNIFIED_HIERARCHY", "1");
+    let log = fs::File::create(root.with_extension("log"))?;
+    boot.stdin(Stdio::null()).stderr(log.try_clone()?).stdout(log);
+    boot.spawn().context("cannot run sh")
 }
 
 fn remove(root: &Path, cgroup: &Path) -> Result<()> {

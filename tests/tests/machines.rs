@@ -2,10 +2,12 @@
 //! NICs: the tour of `vagrant/README.md`, word by word, and what it does to the NICs.
 
 use std::path::PathBuf;
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use shoal_tests::lab::checked;
 use shoal_tests::machines::{CARDS, CLIENT, CLIENT_ADDR, Machines, wait_for, why_not};
 use shoal_tests::{debian, needs_root};
 
@@ -220,6 +222,55 @@ fn the_kernels_wireguard_serves_through_a_reboot_and_against_a_userspace_peer() 
     serves("userspace");
     run("n1", "shoal update --encrypt none");
     ask(machines, &Machines::addr("n1")).unwrap();
+}
+
+/// Packs this machine's PostgreSQL with its libraries, as a task's root.
+const PACK_POSTGRES: &str = "cd /usr/lib/postgresql/$(ls /usr/lib/postgresql | tail -n 1)
+    files=$(echo /bin/sh $PWD/bin/postgres $PWD/bin/initdb $PWD/bin/psql \
+        $PWD/lib/plpgsql.so $PWD/lib/dict_snowball.so)
+    tar -chf \"$0\" --hard-dereference $files /usr/share/postgresql /usr/share/zoneinfo/UTC \
+        $(ldd $files | grep -o '/[^ ]* ' | sort -u)";
+
+#[test]
+fn postgres_shuts_down_cleanly_at_a_reboot_and_keeps_its_rows() {
+    needs_root!();
+    let Some(package) = package() else { return };
+    let dir = tempfile::tempdir().unwrap();
+    let archive = dir.path().join("postgres.tar");
+    let packed = Command::new("sh").args(["-ec", PACK_POSTGRES]).arg(&archive).output();
+    checked("tar", &packed.unwrap()).unwrap();
+    let machines = &Machines::owned("reboot").with_file(archive);
+    let run = |lines: &str| machines.run("n1", lines).unwrap_or_else(|error| panic!("{error:#}"));
+    let eventually = |lines: &str| {
+        wait_for(lines, VERIFIER_TIMEOUT, || machines.run("n1", lines)).unwrap_or_else(|error| {
+            panic!("{error:#}\n{}", run("shoal service logs db; journalctl -u 'shoal*' -o cat"))
+        })
+    };
+    machines.up(1, &["virtio-net-pci"], &package).unwrap();
+    machines.provision("n1").unwrap();
+    run("shoal init --advertise-addr eth1");
+    let bin = run("mkdir -p /srv/pg/etc && cd /srv/pg && tar -xmf /root/postgres.tar &&
+         cp /etc/passwd /etc/group etc && install -d -o nobody data && echo usr/lib/postgresql/*/bin");
+    run(&format!(
+        "shoal service create --detach --name db -p 5432:5432 --user nobody \
+         --stop-signal INT --stop-grace-period 2m --restart-condition on-failure \
+         --mount type=volume,src=rows,dst=/data -e PGDATA=/data/pg -e TZ=UTC rootfs:/srv/pg /bin/sh -ec '
+         test -e $PGDATA || /{bin}/initdb --no-sync --locale C --auth trust
+         echo host all all all trust >$PGDATA/pg_hba.conf
+         exec /{bin}/postgres -h 0.0.0.0 -k /data'"
+    ));
+    let psql = format!("chroot /srv/pg /{bin}/psql -h 127.0.0.1 -U nobody -d postgres -Atc");
+    eventually(&format!("{psql} 'SELECT 1'"));
+    // Crash recovery would empty an unlogged table.
+    run(&format!("{psql} 'CREATE UNLOGGED TABLE orders AS SELECT generate_series(1, 1000)'"));
+
+    machines.reboot("n1").unwrap();
+    assert_eq!(eventually(&format!("{psql} 'SELECT count(*) FROM orders'")), "1000");
+    let log = eventually("shoal service logs --raw db");
+    println!("{log}\n{}", run("journalctl -b -1 -u 'shoal*' -n 20 -o cat"));
+    // SIGTERM would be a "smart" request.
+    assert!(log.contains("received fast shutdown request"));
+    assert!(log.contains("database system is shut down") && !log.contains("recovery"));
 }
 
 #[test]

@@ -173,3 +173,56 @@ fn ensure_refused(response: Result<String>) -> Result<()> {
     ensure!(error.contains("Failed to connect"), "{error}");
     Ok(())
 }
+
+/// Writes its start and its clean stop to the file `$0`. It needs SIGUSR1, and then 3 s.
+const SLOW_TO_STOP: &str = r#"trap "sleep 3; echo stop >>$0; exit 0" USR1
+    echo start >>$0; sleep 1d & wait"#;
+
+#[test]
+fn tasks_stop_gracefully_at_a_shutdown_with_and_without_a_daemon_and_come_back() {
+    shoal_tests::needs_root!();
+    let Some((mut machine, _)) = boot() else { return };
+    let run = |line: &str| machine.run(line).unwrap();
+    run(CLIENT);
+    machine.install_engine().unwrap();
+    // A grace period may be longer than the unit's timeout.
+    run("dpkg --install /root/*.deb && mkdir /run/systemd/system/shoal.service.d &&
+         printf '[Service]\\nTimeoutStopSec=3\\n' >/run/systemd/system/shoal.service.d/stop.conf &&
+         systemctl daemon-reload && systemctl start shoal && shoal init");
+    run("tar -C / -ch bin/sh bin/sleep $(ldd /bin/sh | grep -o '/[^ ]*') \
+         | docker import - localhost:1/shell");
+    for (name, image, flags) in [
+        ("native", "rootfs:/", "--stop-signal USR1"),
+        ("docker", "localhost:1/shell", "--stop-signal USR1 --mode global"),
+        ("killed", "localhost:1/shell", "--stop-signal CONT --stop-grace-period 1s"),
+    ] {
+        run(&format!(
+            "shoal service create --quiet --name {name} {flags} --update-monitor 0s \
+             --restart-condition on-failure --restart-max-attempts 1 --restart-delay 0s \
+             --mount type=bind,src=/srv,dst=/srv {image} /bin/sh -c '{SLOW_TO_STOP}' /srv/{name}"
+        ));
+    }
+    let has_run = |machine: &Machine, reboots: usize| {
+        let clean = "start stop ".repeat(reboots) + "start";
+        let expected = format!("{clean}, {clean}, {}start", "start ".repeat(reboots));
+        wait_for(&expected, Duration::from_secs(60), || {
+            let found = machine.run("cd /srv; echo $(cat native), $(cat docker), $(cat killed)")?;
+            ensure!(found == expected, "{found}\n{}", machine.run("journalctl -u 'shoal*' -o cat")?);
+            Ok(())
+        })
+        .unwrap();
+    };
+    run("systemctl stop shoal && systemctl restart shoal-tasks && systemctl start shoal");
+    has_run(&machine, 0);
+
+    let broken = "systemctl stop shoal; echo mistake >/etc/shoal/shoal.toml";
+    for (reboots, before, by_unit) in [(1, "true", 0), (2, broken, 3)] {
+        machine.run(before).unwrap();
+        machine.reboot().unwrap();
+        machine.run(CLIENT).unwrap();
+        machine.run(": >/etc/shoal/shoal.toml; systemctl start shoal").unwrap();
+        has_run(&machine, reboots);
+        let log = machine.run("journalctl -u shoal-tasks -o cat").unwrap();
+        assert_eq!(log.matches("stopping the task").count(), by_unit, "{log}");
+    }
+}

@@ -2023,6 +2023,8 @@ pub enum Obstacle {
     DiskReadOnly = 2,
     /// Its Docker Engine, by which it runs tasks, does not answer.
     NoRuntime = 3,
+    /// Its host is shutting down.
+    ShuttingDown = 4,
 }
 impl Obstacle {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -2035,6 +2037,7 @@ impl Obstacle {
             Self::DiskFull => "OBSTACLE_DISK_FULL",
             Self::DiskReadOnly => "OBSTACLE_DISK_READ_ONLY",
             Self::NoRuntime => "OBSTACLE_NO_RUNTIME",
+            Self::ShuttingDown => "OBSTACLE_SHUTTING_DOWN",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2044,6 +2047,7 @@ impl Obstacle {
             "OBSTACLE_DISK_FULL" => Some(Self::DiskFull),
             "OBSTACLE_DISK_READ_ONLY" => Some(Self::DiskReadOnly),
             "OBSTACLE_NO_RUNTIME" => Some(Self::NoRuntime),
+            "OBSTACLE_SHUTTING_DOWN" => Some(Self::ShuttingDown),
             _ => None,
         }
     }

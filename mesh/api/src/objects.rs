@@ -111,6 +111,7 @@ impl Obstacle {
             Self::DiskFull => "its disk is full",
             Self::DiskReadOnly => "its disk is read-only",
             Self::NoRuntime => "its Docker Engine does not answer",
+            Self::ShuttingDown => "its host is shutting down",
         }
     }
 }

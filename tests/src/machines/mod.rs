@@ -59,6 +59,8 @@ pub struct Machines {
     netns: String,
     /// They go with this value, or with the next sweep where its process was killed.
     is_owned: bool,
+    /// Copied to `/root` of each.
+    files: Vec<PathBuf>,
 }
 
 /// File with the process that machines belong to.
@@ -111,7 +113,12 @@ impl Machines {
     /// Those of this name, whether or not they run.
     #[must_use]
     pub fn named(name: &str) -> Self {
-        Self { dir: all().join(name), netns: format!("shoal-vm-{name}"), is_owned: false }
+        Self {
+            dir: all().join(name),
+            netns: format!("shoal-vm-{name}"),
+            is_owned: false,
+            files: Vec::new(),
+        }
     }
 
     /// Those of a test, which go with it.
@@ -120,6 +127,13 @@ impl Machines {
         let mut machines = Self::named(name);
         machines.is_owned = true;
         machines
+    }
+
+    /// Machines that are made from now on have this file in `/root`.
+    #[must_use]
+    pub fn with_file(mut self, file: PathBuf) -> Self {
+        self.files.push(file);
+        self
     }
 
     /// Names of the machines that were made.
@@ -297,6 +311,22 @@ impl Machines {
         let Some(pid) = self.pid(name) else { bail!("{name} does not run") };
         let pid = nix::unistd::Pid::from_raw(pid);
         nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL)?;
+        self.await_power_off(name)
+    }
+
+    /// Shuts a machine down in order, and boots it again.
+    ///
+    /// # Errors
+    /// It does not go down, or does not come up.
+    pub fn reboot(&self, name: &str) -> Result<()> {
+        // The shutdown may stop the service that would send the response.
+        let _ = self.run(name, "systemctl poweroff --no-block");
+        self.await_power_off(name)?;
+        self.start(name)?;
+        self.wait(name)
+    }
+
+    fn await_power_off(&self, name: &str) -> Result<()> {
         wait_for("a machine to end", COMMAND, || {
             ensure!(self.pid(name).is_none(), "{name} runs");
             Ok(())
@@ -389,6 +419,9 @@ impl Machines {
         fs::write(root.join("etc/apt/sources.list"), "")?;
         fs::copy(which("wireguard-go")?, root.join("usr/local/bin/wireguard-go"))?;
         fs::copy(package, root.join("root/shoal.deb"))?;
+        for file in &self.files {
+            fs::copy(file, root.join("root").join(file.file_name().context("a file has a name")?))?;
+        }
         let mut make = Command::new("mke2fs");
         make.args(["-q", "-t", "ext4", "-d"]).arg(&root).arg(&disk).arg(DISK_SIZE);
         checked("mke2fs", &make.output()?)?;

@@ -3,6 +3,7 @@
 
 mod health;
 mod scale;
+mod shutdown;
 mod tasks;
 mod traffic;
 

@@ -26,6 +26,13 @@ impl Conditions {
         });
     }
 
+    /// Marks a task as draining, unless it has a condition already.
+    pub(crate) fn drain(&self, task_id: &str) {
+        self.0.send_modify(|tasks| {
+            tasks.entry(task_id.to_owned()).or_insert(Condition::Draining);
+        });
+    }
+
     pub(crate) fn subscribe(&self) -> watch::Receiver<ByTask> {
         self.0.subscribe()
     }

@@ -1,10 +1,11 @@
-//! Removal of a node's tasks when it leaves its cluster.
+//! The end of a node's tasks without an agent: when the node leaves its cluster, and when its host
+//! shuts down.
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use shoal_api::Task;
+use shoal_api::{Task, TaskState, TaskStatus};
 use shoal_images::{Images, remove_tree};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -14,9 +15,10 @@ use crate::disk::TaskFiles;
 use crate::executor::docker::{self, Docker, attached};
 use crate::executor::mixed::{Mixed, Runtime};
 use crate::executor::native::{self, Native};
-use crate::executor::{Controller, Executor, ExecutorError, RunState};
+use crate::executor::{Controller, Executor, ExecutorError, KILL_TIMEOUT, RunState};
+use crate::host_shutdown;
 use crate::layout::{LEDGER, MANAGERS, ROUTES, STARTING, TASKS};
-use crate::worker::KILL_TIMEOUT;
+use crate::observations::now_ns;
 
 /// Removes the tasks of a node whose agent does not run, and what the agent keeps on disk, as
 /// [`Agent::remove_all`](crate::Agent::remove_all) does: each task is asked to stop and has its
@@ -32,6 +34,39 @@ pub async fn remove_tasks(
     cgroup_root: Option<PathBuf>,
     images: Images,
     docker_socket: PathBuf,
+) -> Result<(), StartError> {
+    let remove = |mut controller: Box<dyn Controller>, task, _| async move {
+        stop(&mut *controller, &task).await?;
+        controller.forget().await
+    };
+    end_each(state_dir, cgroup_root, images, docker_socket, remove).await?;
+    remove_files(state_dir);
+    Ok(())
+}
+
+/// Stops the tasks of a host that shuts down while no agent runs, each with its stop signal and
+/// grace period. The next agent reports them. The arguments are those of [`remove_tasks`].
+///
+/// # Errors
+/// When the directory of the tasks cannot be read.
+pub async fn stop_tasks(
+    state_dir: &Path,
+    cgroup_root: Option<PathBuf>,
+    images: Images,
+    docker_socket: PathBuf,
+) -> Result<(), StartError> {
+    let files = TaskFiles::at(state_dir.join(TASKS));
+    let end = |controller, task, status| stop_for_shutdown(controller, task, status, files.clone());
+    end_each(state_dir, cgroup_root, images, docker_socket, end).await
+}
+
+/// Runs `end` for all tasks on disk at once, each for no longer than the task may take to stop.
+async fn end_each<F: Future<Output = Result<(), ExecutorError>> + Send + 'static>(
+    state_dir: &Path,
+    cgroup_root: Option<PathBuf>,
+    images: Images,
+    docker_socket: PathBuf,
+    end: impl Fn(Box<dyn Controller>, Task, TaskStatus) -> F,
 ) -> Result<(), StartError> {
     let tasks_dir = state_dir.join(TASKS);
     let error = |source| StartError { path: tasks_dir.clone(), source };
@@ -59,11 +94,11 @@ pub async fn remove_tasks(
             Mixed { native, docker, tasks_dir: tasks_dir.clone(), runtime: Runtime::Native };
         let mut stopping = JoinSet::new();
         let files = TaskFiles::open(tasks_dir.clone()).map_err(error)?;
-        for (task, _) in files.load().map_err(error)? {
-            let controller = executor.controller(&task);
+        for (task, status) in files.load().map_err(error)? {
+            let ending = end(executor.controller(&task), task.clone(), status);
             stopping.spawn(async move {
                 let grace = task.spec.clone().unwrap_or_default().stop_grace_period();
-                match timeout(grace + KILL_TIMEOUT, remove(controller, &task)).await {
+                match timeout(grace + KILL_TIMEOUT, ending).await {
                     Ok(Ok(())) => {}
                     Ok(Err(error)) => {
                         tracing::warn!(task.id = %task.id, %error, "the task is not cleaned up");
@@ -76,7 +111,6 @@ pub async fn remove_tasks(
         }
         while stopping.join_next().await.is_some() {}
     }
-    remove_files(state_dir);
     Ok(())
 }
 
@@ -99,13 +133,43 @@ pub(crate) fn remove_files(state_dir: &Path) {
     }
 }
 
-async fn remove(mut controller: Box<dyn Controller>, task: &Task) -> Result<(), ExecutorError> {
+async fn stop_for_shutdown(
+    mut controller: Box<dyn Controller>,
+    task: Task,
+    status: TaskStatus,
+    files: TaskFiles,
+) -> Result<(), ExecutorError> {
+    if task.attached_container().is_some()
+        || matches!(controller.inspect().await?, RunState::Absent | RunState::Ended(_))
+    {
+        return Ok(());
+    }
+    tracing::info!(task.id = %task.id, task.name = %task.name(), "stopping the task");
+    // Before the signal: if this process is killed, exit code 0 must not pass for a completion.
+    if !status.state().is_terminal() {
+        let status = TaskStatus {
+            state: TaskState::Shutdown.into(),
+            timestamp_ns: now_ns(),
+            message: host_shutdown::MESSAGE.into(),
+            err: String::new(),
+            ..status
+        };
+        if let Err(error) = files.put_status(&task.id, &status) {
+            tracing::warn!(task.id = %task.id, %error, "cannot write the task's status");
+        }
+    }
+    stop(&mut *controller, &task).await
+}
+
+async fn stop(controller: &mut dyn Controller, task: &Task) -> Result<(), ExecutorError> {
     if let RunState::Running { .. } = controller.inspect().await? {
         controller.shutdown().await?;
         let grace = task.spec.clone().unwrap_or_default().stop_grace_period();
-        // Whoever is left after it is killed below.
-        let _ = timeout(grace, controller.wait()).await;
+        if timeout(grace, controller.wait()).await.is_err() {
+            // Removing a container that still runs would delete its logs.
+            controller.terminate().await?;
+            controller.wait().await?;
+        }
     }
-    controller.remove().await?;
-    controller.forget().await
+    controller.remove().await
 }

@@ -19,6 +19,7 @@ pub mod executor;
 pub mod files;
 mod handshakes;
 mod host_dns;
+mod host_shutdown;
 mod kernel;
 mod layout;
 mod leaving;
@@ -73,10 +74,11 @@ use crate::executor::docker::{self, Docker};
 use crate::executor::mixed::Mixed;
 pub use crate::executor::mixed::Runtime;
 use crate::executor::native::{self, Native};
+pub use crate::host_shutdown::HostShutdown;
 use crate::kernel::Setup;
 pub use crate::kernel::{Counters, Health, Kernel, KernelError};
 use crate::layout::{LEDGER, MANAGERS, STARTING, TASKS};
-pub use crate::leaving::remove_tasks;
+pub use crate::leaving::{remove_tasks, stop_tasks};
 pub use crate::lookup::{LookupError, RunningTask, own_tasks, running_task};
 use crate::managers::Managers;
 use crate::notifications::Notifications;
@@ -101,9 +103,6 @@ use crate::worker::Worker;
 
 /// How long a daemon that stops waits for the leader to hear of it.
 const RESTART_NOTICE_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long a host that shuts down serves on: until the other nodes avoid its tasks, and with a
-/// health port, until load balancers with the usual settings have noticed.
-const SHUTDOWN: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
 
 /// Why the agent did not start.
 #[derive(Debug, thiserror::Error)]
@@ -132,6 +131,7 @@ pub struct Agent {
     sampler: Sampler,
     alone_since: watch::Receiver<Option<SystemTime>>,
     restart_notice: watch::Sender<RestartNotice>,
+    host_shutdown: HostShutdown,
 }
 
 impl Agent {
@@ -272,6 +272,7 @@ impl Agent {
             peers: peers.clone(),
             restart_notice: restart_notice.clone(),
         };
+        let host_shutdown = session.host_shutdown();
         let (remove, removed) = oneshot::channel();
         Ok(Self {
             kernel,
@@ -288,6 +289,7 @@ impl Agent {
             sampler,
             alone_since,
             restart_notice,
+            host_shutdown,
         })
     }
 
@@ -364,12 +366,10 @@ impl Agent {
         }
     }
 
-    /// For a host that shuts down: turns new connections away from the node and its tasks, and
-    /// returns when that has had its time.
-    pub async fn shed_traffic(&self) {
-        self.peers.shut_down();
-        let has_health_port = self.kernel.health().port.is_some();
-        tokio::time::sleep(if has_health_port { SHUTDOWN.1 } else { SHUTDOWN.0 }).await;
+    /// What to run when the host shuts down, to be kept apart from the agent.
+    #[must_use]
+    pub fn host_shutdown(&self) -> HostShutdown {
+        self.host_shutdown.clone()
     }
 
     /// Raft index of the plan that the kernel holds; 0 before the first one.

@@ -61,13 +61,26 @@ impl Obstacles {
     pub(crate) async fn to_image(&self, image: &str) -> Obstacle {
         let found = self.disks.look(false).await;
         if found != Obstacle::None {
-            self.tell.send_if_modified(|told| std::mem::replace(told, found) != found);
+            publish(&self.tell, found);
             return found;
         }
         let told = *self.seen.borrow();
         let needs_none = told == Obstacle::NoRuntime && is_directory(image);
-        if needs_none { Obstacle::None } else { told }
+        // A task's status is reported again after the boot, when the shutdown is over.
+        if needs_none || told == Obstacle::ShuttingDown { Obstacle::None } else { told }
     }
+
+    /// The host is shutting down. No other finding replaces that.
+    pub(crate) fn shut_down(&self) {
+        publish(&self.tell, Obstacle::ShuttingDown);
+    }
+}
+
+/// Returns whether the node's obstacle has changed.
+fn publish(tell: &watch::Sender<Obstacle>, found: Obstacle) -> bool {
+    tell.send_if_modified(|told| {
+        *told != Obstacle::ShuttingDown && std::mem::replace(told, found) != found
+    })
 }
 
 async fn look(engine: Option<PathBuf>, disks: Disks, tell: watch::Sender<Obstacle>) -> End {
@@ -87,12 +100,11 @@ async fn look(engine: Option<PathBuf>, disks: Disks, tell: watch::Sender<Obstacl
         }
         let told = *tell.borrow();
         let now = debounce.debounce(told, found, Instant::now());
-        if told != now {
+        if told != now && publish(&tell, now) {
             match now.sentence() {
                 "" => tracing::info!("new tasks can run here again"),
                 why => tracing::warn!(why, "no new tasks can run here"),
             }
-            tell.send_replace(now);
         }
     }
 }

@@ -25,6 +25,7 @@ pub(crate) struct Reporter {
 struct Shared {
     tasks: Mutex<BTreeMap<String, Entry>>,
     news: Notify,
+    acknowledged: Notify,
 }
 
 #[derive(Debug)]
@@ -87,6 +88,14 @@ impl Reporter {
             {
                 entry.acknowledged = true;
             }
+        }
+        self.shared.acknowledged.notify_one();
+    }
+
+    /// Waits until a manager has every status.
+    pub(crate) async fn flushed(&self) {
+        while self.shared.tasks.lock().values().any(|entry| !entry.acknowledged) {
+            self.shared.acknowledged.notified().await;
         }
     }
 }

@@ -34,6 +34,7 @@ pub use self::placeholder::hold_session;
 use crate::backoff::Backoff;
 use crate::data_path::DataPath;
 use crate::dial::connect_any;
+use crate::host_shutdown::HostShutdown;
 use crate::kernel::Kernel;
 use crate::managers::Managers;
 use crate::notifications::Notifications;
@@ -77,6 +78,16 @@ pub(crate) struct Session {
 }
 
 impl Session {
+    pub(crate) fn host_shutdown(&self) -> HostShutdown {
+        HostShutdown {
+            signal: self.worker.shutdown.clone(),
+            obstacles: Arc::clone(&self.obstacles),
+            peers: self.peers.clone(),
+            kernel: self.kernel.clone(),
+            reporter: self.reporter.clone(),
+        }
+    }
+
     /// Keeps a session open until the tasks of this node are to be removed, and removes them then.
     pub(crate) async fn run(mut self, remove: oneshot::Receiver<()>) -> End {
         let removed = tokio::select! {

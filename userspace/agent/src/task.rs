@@ -26,6 +26,7 @@ use crate::eviction::{DiskMonitor, DiskPressure, Writer};
 use crate::executor::health::{Monitor, Unhealthy};
 use crate::executor::{Controller, Executor, ExecutorError, Exit, RunState};
 use crate::handshakes;
+use crate::host_shutdown::{self, ShutdownSignal};
 use crate::kernel::{Kernel, KernelError};
 use crate::network::{self, NetworkError};
 use crate::observations::{Observations, now_ns};
@@ -74,6 +75,9 @@ pub(crate) struct TaskLoop {
     pub(crate) volumes: Volumes,
     /// From before the command's start to its end.
     pub(crate) volume_guard: Option<VolumeGuard>,
+    pub(crate) shutdown: ShutdownSignal,
+    /// For the host's shutdown, which stops the task without the managers.
+    pub(crate) set_desired: watch::Sender<DesiredTask>,
 }
 
 /// How a task ends.
@@ -90,6 +94,25 @@ struct End {
 impl TaskLoop {
     /// Runs until the task is removed.
     pub(crate) async fn run(mut self) {
+        let (id, conditions) = (self.task.id.clone(), self.sinks.conditions.clone());
+        let shutdown = self.shutdown.clone().follow(id, self.set_desired.clone(), conditions);
+        tokio::select! {
+            () = self.run_to_end() => {}
+            never = shutdown => match never {},
+        }
+        self.reached(DesiredState::Remove).await;
+        self.forget().await;
+        if let Err(error) = self.sinks.files.remove(&self.task.id) {
+            tracing::warn!(task.id = %self.task.id, %error, "a removed task's files are left");
+        }
+        self.sinks.reporter.forget(&self.task.id);
+        self.sinks.observations.forget(&self.task.id);
+        self.sinks.conditions.set(&self.task.id, None);
+        tracing::debug!(task.id = %self.task.id, "task removed");
+    }
+
+    /// Runs until the task has ended and is cleaned up.
+    async fn run_to_end(&mut self) {
         if !self.status.state().is_terminal() {
             if self.status.state() >= TaskState::Starting {
                 self.volume_guard = Some(self.volumes.keep(&self.task, &self.desired));
@@ -103,15 +126,6 @@ impl TaskLoop {
         // It would keep the task's namespace.
         self.name_server = None;
         self.clean().await;
-        self.reached(DesiredState::Remove).await;
-        self.forget().await;
-        if let Err(error) = self.sinks.files.remove(&self.task.id) {
-            tracing::warn!(task.id = %self.task.id, %error, "a removed task's files are left");
-        }
-        self.sinks.reporter.forget(&self.task.id);
-        self.sinks.observations.forget(&self.task.id);
-        self.sinks.conditions.set(&self.task.id, None);
-        tracing::debug!(task.id = %self.task.id, "task removed");
     }
 
     async fn live(&mut self) -> End {
@@ -366,7 +380,9 @@ impl TaskLoop {
                 wait(&mut *self.controller, id).await
             }
         };
-        End::shutdown(exit.code)
+        let end = End::shutdown(exit.code);
+        let cause = self.shutdown.has_begun().then_some(host_shutdown::MESSAGE);
+        End { message: cause.or(end.message), ..end }
     }
 
     /// Tells that a task is unhealthy, which takes it out of the rings, and stops it.

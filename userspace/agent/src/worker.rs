@@ -18,16 +18,14 @@ use crate::backoff::Backoff;
 use crate::desired_state::{DesiredState, DesiredTask};
 use crate::disk::usable_id;
 use crate::eviction::DiskMonitor;
-use crate::executor::{Executor, api_socket};
+use crate::executor::{Executor, KILL_TIMEOUT, api_socket};
+use crate::host_shutdown::ShutdownSignal;
 use crate::kernel::Kernel;
 use crate::obstacle::Obstacles;
 use crate::secrets::Secrets;
 use crate::task::{Sinks, TaskLoop};
 use crate::volumes::Volumes;
 
-/// How long a task may take to be gone once it is killed: a node must be able to leave although one
-/// cannot be.
-pub(crate) const KILL_TIMEOUT: Duration = Duration::from_secs(20);
 /// First and longest delay before a task is taken over again whose loop has failed.
 const AGAIN: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
@@ -44,6 +42,7 @@ pub(crate) struct Worker {
     secrets: Secrets,
     desired: HashMap<String, watch::Sender<DesiredTask>>,
     loops: JoinSet<()>,
+    pub(crate) shutdown: ShutdownSignal,
 }
 
 impl Worker {
@@ -68,6 +67,7 @@ impl Worker {
             secrets,
             desired,
             loops,
+            shutdown: ShutdownSignal::default(),
         }
     }
 
@@ -148,6 +148,10 @@ impl Worker {
         if status.state().is_terminal() {
             return;
         }
+        // The managers move it when the node is down, or assign it again after the boot.
+        if self.shutdown.has_begun() {
+            return;
+        }
         if !usable_id(&task.id) {
             tracing::error!(task.id = %task.id, "a task's id cannot be used; it is not run");
             return;
@@ -185,12 +189,12 @@ impl Worker {
 
     fn start(&mut self, mut task: Task, status: TaskStatus) {
         let (desired, wanted) = watch::channel(DesiredTask::of(&task));
-        self.desired.insert(task.id.clone(), desired);
+        self.desired.insert(task.id.clone(), desired.clone());
         let refusal = self.fill_in(&mut task).err();
         let (executor, kernel) = (Arc::clone(&self.executor), self.kernel.clone());
         let (sinks, secrets) = (self.sinks.clone(), self.secrets.clone());
         let (eviction, obstacles) = (Arc::clone(&self.eviction), Arc::clone(&self.obstacles));
-        let volumes = self.volumes.clone();
+        let (volumes, shutdown) = (self.volumes.clone(), self.shutdown.clone());
         let take_over = move |status| TaskLoop {
             task: task.clone(),
             refusal: refusal.clone(),
@@ -207,6 +211,8 @@ impl Worker {
             obstacles: Arc::clone(&obstacles),
             volumes: volumes.clone(),
             volume_guard: None,
+            shutdown: shutdown.clone(),
+            set_desired: desired.clone(),
         };
         self.loops.spawn(attend(take_over, status));
     }

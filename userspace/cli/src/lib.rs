@@ -190,6 +190,9 @@ enum Verb {
     /// shoal-xdp.service before the network is up.
     #[command(hide = true)]
     AttachXdp,
+    /// Stop this host's tasks if it is shutting down; run by shoal-tasks.service.
+    #[command(hide = true)]
+    StopTasks,
     /// Write the man pages to a directory.
     #[command(hide = true)]
     Manual(manual::Args),
@@ -209,6 +212,8 @@ pub struct HostVerbs {
     pub daemon: fn(Config) -> anyhow::Result<()>,
     /// `shoal attach-xdp`.
     pub attach_xdp: fn(&Config) -> anyhow::Result<()>,
+    /// `shoal stop-tasks`.
+    pub stop_tasks: fn(&Config) -> anyhow::Result<()>,
 }
 
 /// Parses the command line, does what it says and tells how it went.
@@ -242,6 +247,15 @@ fn run(cli: Cli, host: HostVerbs) -> anyhow::Result<()> {
                 cli.config.as_deref(),
                 &env,
             )?);
+        }
+        Verb::StopTasks => {
+            let load = |file| config::load(config::Flags::default(), None, file, &env);
+            // An error in the settings may be why no daemon runs.
+            let config = load(cli.config.as_deref()).or_else(|error| {
+                eprintln!("using the default settings: {}", sentence(&error));
+                load(Some("/dev/null".as_ref()))
+            });
+            return (host.stop_tasks)(&config?);
         }
         Verb::Completion(args) => {
             completion::run(&args, &mut Cli::command());
@@ -290,6 +304,7 @@ fn run(cli: Cli, host: HostVerbs) -> anyhow::Result<()> {
             Verb::Trace(args) => trace::run(&client, args).await,
             Verb::Daemon { .. }
             | Verb::AttachXdp
+            | Verb::StopTasks
             | Verb::Completion(_)
             | Verb::Manual(_)
             | Verb::Reference(_)

@@ -13,5 +13,9 @@ fn main() -> ExitCode {
     if arguments.nth(1).is_some_and(|verb| verb == "shim") {
         shoal_shim::main(arguments)
     }
-    shoal_cli::main(shoal_cli::HostVerbs { daemon: daemon::main, attach_xdp: daemon::attach_xdp })
+    shoal_cli::main(shoal_cli::HostVerbs {
+        daemon: daemon::main,
+        attach_xdp: daemon::attach_xdp,
+        stop_tasks: daemon::stop_tasks,
+    })
 }

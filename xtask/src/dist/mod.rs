@@ -20,8 +20,9 @@ use crate::shell::{root, run, target};
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Files of the source, and where they go.
-const FILES: [(&str, &str); 9] = [
+const FILES: [(&str, &str); 10] = [
     ("packaging/shoal.service", "usr/lib/systemd/system/shoal.service"),
+    ("packaging/shoal-tasks.service", "usr/lib/systemd/system/shoal-tasks.service"),
     ("packaging/shoal-xdp.service", "usr/lib/systemd/system/shoal-xdp.service"),
     ("packaging/shoal.toml", "etc/shoal/shoal.toml"),
     ("packaging/debian/copyright", "usr/share/doc/shoal/copyright"),

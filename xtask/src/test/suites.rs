@@ -56,7 +56,7 @@ pub enum Needs {
 }
 
 /// In the order from fast to slow.
-pub const SUITES: [Suite; 18] = [
+pub const SUITES: [Suite; 19] = [
     Suite {
         name: "unit",
         tests: "not (binary(=datapath_kernel) | binary(=kernels) | binary(/^e2e/) \
@@ -90,6 +90,8 @@ pub const SUITES: [Suite; 18] = [
             "docs/installation.md",
             "examples/monitoring",
             "userspace/node/src/daemon/advertise.rs",
+            "userspace/agent/src/host_shutdown.rs",
+            "userspace/agent/src/leaving.rs",
             "tests/src/debian.rs",
             "tests/tests/package.rs",
         ]),
@@ -155,7 +157,7 @@ pub const SUITES: [Suite; 18] = [
     },
     Suite {
         name: "vm",
-        tests: "binary(=machines) - test(/^(the_tour|the_kernels_wireguard|an_igb)/)",
+        tests: "binary(=machines) - test(/^(the_tour|the_kernels_wireguard|an_igb|postgres)/)",
         when: When::Changed(&[
             "packaging",
             "xtask/src/dist",
@@ -243,6 +245,15 @@ pub const SUITES: [Suite; 18] = [
         needs_root: true,
         tests_per_cpu: 1,
         budget: 660,
+    },
+    Suite {
+        name: "reboot",
+        tests: "binary(=machines) & test(/^postgres/)",
+        when: When::OnRequest,
+        needs: Needs::Machines { release: false },
+        needs_root: true,
+        tests_per_cpu: 1,
+        budget: 600,
     },
     Suite {
         name: "tour",

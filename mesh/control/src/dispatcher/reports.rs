@@ -8,10 +8,11 @@
 
 use std::collections::VecDeque;
 
-use shoal_api::{Obstacle, TaskState, TaskStatusUpdate};
+use shoal_api::{Obstacle, Task, TaskState, TaskStatusUpdate};
 
 use crate::answer::WriteAnswer;
 use crate::draft::{BATCH_OBJECTS, Draft};
+use crate::orchestrator::is_wanted;
 use crate::refusal::Refusal;
 use crate::sessions::Sessions;
 use crate::{node_input, node_registration};
@@ -136,7 +137,7 @@ fn report_one(draft: &mut Draft<'_>, node_id: &str, update: &TaskStatusUpdate) -
     let is_remark =
         status.state() == TaskState::Running && task.misplaced.is_empty() && status.err != known;
     let is_news = status.state() > task.state() || (status.state() == task.state() && is_remark);
-    if !theirs || !is_news {
+    if !theirs || !is_news || status.state() == TaskState::Shutdown && awaits_reboot(draft, task) {
         return false;
     }
     let now = draft.now();
@@ -152,4 +153,17 @@ fn report_one(draft: &mut Draft<'_>, node_id: &str, update: &TaskStatusUpdate) -
         task.status = Some(status);
     });
     true
+}
+
+/// Whether a task keeps its slot although its host's shutdown has stopped it. If its end were
+/// stored, it would be replaced on another node at once, without the wait that the evictor gives
+/// it. The node reports the end again after its boot.
+fn awaits_reboot(draft: &Draft<'_>, task: &Task) -> bool {
+    let spec = draft.service(&task.service_id).and_then(|service| service.spec.as_ref());
+    let waits = match spec.and_then(shoal_api::ServiceSpec::reschedule_after_ns) {
+        Some(after_ns) => after_ns > 0,
+        None => task.spec.as_ref().is_some_and(|spec| spec.has_local_volume()),
+    };
+    let node = draft.node(&task.node_id);
+    waits && is_wanted(task) && node.is_some_and(|it| it.obstacle() == Obstacle::ShuttingDown)
 }

@@ -114,6 +114,7 @@ impl Needs {
         let Some(node) = node else { return Some(Filter::Ready) };
         match node.obstacle() {
             Obstacle::None => {}
+            Obstacle::ShuttingDown => return Some(Filter::Ready),
             Obstacle::DiskFull => return Some(Filter::DiskFull),
             Obstacle::DiskReadOnly => return Some(Filter::DiskReadOnly),
             Obstacle::NoRuntime if self.from_directory => {}

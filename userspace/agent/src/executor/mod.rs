@@ -19,6 +19,7 @@ use std::fmt;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::pin::Pin;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::Stream;
@@ -26,6 +27,10 @@ use prost::bytes::Bytes;
 use shoal_api::{HealthConfig, LogOptions, Task};
 
 use crate::logs::Record;
+
+/// How long a task may take to be gone once it is killed: a node must be able to leave although one
+/// cannot be.
+pub(crate) const KILL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Why a controller could not do what was asked: a sentence for the task's error column.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

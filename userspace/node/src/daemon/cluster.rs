@@ -226,16 +226,18 @@ impl Cluster {
         }
     }
 
-    /// Tells the cluster that the daemon is about to end: for a restart, or with its host.
-    pub async fn announce_stop(&self, host_shuts_down: bool) {
-        let running = self.0.running.lock().await;
-        match &running.agent {
-            Some(agent) if host_shuts_down => {
-                info!("the host shuts down: new connections go to other nodes");
-                agent.shed_traffic().await;
-            }
-            Some(agent) => agent.announce_restart().await,
-            None => {}
+    /// Tells the cluster that the daemon is about to end, and is expected back.
+    pub async fn announce_restart(&self) {
+        if let Some(agent) = &self.0.running.lock().await.agent {
+            agent.announce_restart().await;
+        }
+    }
+
+    /// For a host that shuts down: moves traffic away, then stops the tasks.
+    pub async fn stop_tasks(&self) {
+        let shutdown = self.0.running.lock().await.agent.as_ref().map(Agent::host_shutdown);
+        if let Some(shutdown) = shutdown {
+            shutdown.run().await;
         }
     }
 

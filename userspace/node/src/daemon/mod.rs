@@ -2,8 +2,9 @@
 //!
 //! Takes the state directory's lock, opens the local socket, goes on with what the state says (data
 //! plane, manager, agent, in this order), serves, and ends at SIGTERM or SIGINT. Tasks and
-//! forwarding stay as they are when it ends, however it ends. It ends by itself, too, when a loop
-//! has failed that it cannot do without ([`shoal_loops`]): its service manager starts it again.
+//! forwarding stay as they are when it ends, unless the host shuts down. It ends by itself, too,
+//! when a loop has failed that it cannot do without ([`shoal_loops`]): its service manager starts
+//! it again.
 //!
 //! Whatever fails before it serves is one sentence on stderr and exit code 1.
 
@@ -63,11 +64,34 @@ pub fn attach_xdp(config: &Config) -> anyhow::Result<()> {
     if matches!(config.xdp, Xdp::Off | Xdp::Generic) {
         return Ok(());
     }
-    tracing_subscriber::fmt().with_writer(std::io::stderr).with_ansi(false).without_time().init();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = start_helper()?;
     let list = state::xdp_boot_list(&config.state_dir);
     runtime.block_on(shoal_dataplane::attach_at_boot(&config.pin_dir, &list))?;
     Ok(())
+}
+
+/// `shoal stop-tasks`: if the host is shutting down, stops the tasks that no daemon has stopped.
+///
+/// # Errors
+/// A daemon runs, or the state directory cannot be read.
+pub fn stop_tasks(config: &Config) -> anyhow::Result<()> {
+    start_helper()?.block_on(async {
+        // Its unit is also stopped by the package's removal, and by `systemctl restart 'shoal*'`.
+        if !notify::host_shuts_down().await {
+            info!("the host is not shutting down, so tasks keep running");
+            return Ok(());
+        }
+        shoal_agent::files::allow_many();
+        let state = StateDir::open(&config.state_dir)?;
+        let (cgroups, docker) = (host::cgroup_root(config), config.docker_socket.clone());
+        Ok(shoal_agent::stop_tasks(state.path(), cgroups, images::of(config), docker).await?)
+    })
+}
+
+/// Sets up the log and the runtime of a command that a systemd unit runs once.
+fn start_helper() -> std::io::Result<tokio::runtime::Runtime> {
+    tracing_subscriber::fmt().with_writer(std::io::stderr).with_ansi(false).without_time().init();
+    tokio::runtime::Builder::new_current_thread().enable_all().build()
 }
 
 /// Runs the daemon until it is told to stop.
@@ -137,13 +161,20 @@ async fn run(config: Config) -> anyhow::Result<()> {
         _ = interrupt.recv() => None,
         reason = shoal_loops::failed() => Some(reason),
     };
-    info!("daemon ends; tasks and forwarding stay");
+    let host_shuts_down = reason.is_none() && service_manager.shuts_down().await;
+    match host_shuts_down {
+        true => info!("the host shuts down: new connections go to other nodes, then tasks stop"),
+        false => info!("daemon ends; tasks and forwarding stay"),
+    }
     service_manager.stopping();
     tidying.abort();
     moving.abort();
     let _ = moving.await;
     if reason.is_none() {
-        cluster.announce_stop(service_manager.shuts_down().await).await;
+        match host_shuts_down {
+            true => service_manager.extend_timeout_during(cluster.stop_tasks()).await,
+            false => cluster.announce_restart().await,
+        }
         cluster.stop().await;
     } else if tokio::time::timeout(END, cluster.stop()).await.is_err() {
         warn!("a part of the daemon does not end in order");

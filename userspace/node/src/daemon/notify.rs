@@ -15,6 +15,8 @@ use tracing::warn;
 
 /// How long the service manager may take to tell its state.
 const STATE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How much more time the daemon asks for at once.
+const EXTENSION: Duration = Duration::from_secs(60);
 
 /// Who waits for news; nobody does where the daemon was started by hand.
 pub struct ServiceManager(Option<PathBuf>);
@@ -37,13 +39,18 @@ impl ServiceManager {
 
     /// Whether the whole host is stopping. The signal to the daemon is the same as for a restart.
     pub async fn shuts_down(&self) -> bool {
-        if self.0.is_none() {
-            return false;
+        self.0.is_some() && tokio::time::timeout(STATE_TIMEOUT, host_shuts_down()).await == Ok(true)
+    }
+
+    /// Keeps the unit's stop timeout from expiring during work that has its own deadline.
+    pub async fn extend_timeout_during(&self, work: impl Future<Output = ()>) {
+        let mut work = std::pin::pin!(work);
+        loop {
+            self.tell(&format!("EXTEND_TIMEOUT_USEC={}", EXTENSION.as_micros()));
+            if tokio::time::timeout(EXTENSION / 4, &mut work).await.is_ok() {
+                return;
+            }
         }
-        let mut systemctl = Command::new("systemctl");
-        let state = systemctl.arg("is-system-running").kill_on_drop(true).output();
-        let state = tokio::time::timeout(STATE_TIMEOUT, state).await;
-        state.is_ok_and(|state| state.is_ok_and(|state| state.stdout.trim_ascii() == b"stopping"))
     }
 
     fn tell(&self, news: &str) {
@@ -52,6 +59,13 @@ impl ServiceManager {
             warn!(socket = %socket.display(), news, %error, "cannot tell the service manager");
         }
     }
+}
+
+/// Whether systemd is stopping the whole host.
+pub async fn host_shuts_down() -> bool {
+    let mut systemctl = Command::new("systemctl");
+    let state = systemctl.arg("is-system-running").kill_on_drop(true).output().await;
+    state.is_ok_and(|state| state.stdout.trim_ascii() == b"stopping")
 }
 
 fn send(socket: &Path, news: &str) -> io::Result<()> {
