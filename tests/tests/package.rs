@@ -123,6 +123,39 @@ fn the_package_starts_nothing_unasked_and_tasks_outlive_its_upgrade_and_removal(
     }
 }
 
+#[test]
+fn a_purge_keeps_volumes_and_leaves_nothing_of_a_member_in_the_network() {
+    shoal_tests::needs_root!();
+    let Some((machine, _)) = boot() else { return };
+    let run = |line: &str| machine.run(line).unwrap();
+    let until = |line: &str| wait_for(line, Duration::from_secs(30), || machine.run(line)).unwrap();
+    run(CLIENT);
+    run("ip address add 2001:db8::1/64 dev eth0 nodad");
+    let network = || {
+        until("ip address show dev eth0 | grep fe80 && ! ip address | grep tentative");
+        run("ip -brief address; ip route show table all; tc filter show dev eth0 ingress
+             grep -r . /proc/sys/net/ipv4/conf/lo")
+    };
+    let before = network();
+    let install = "dpkg --install /root/*.deb && systemctl start shoal &&
+                   shoal init --advertise-addr 192.0.2.1";
+    let job = "shoal service create --quiet --mode replicated-job --restart-condition none \
+               --mount type=volume,src=data,dst=/srv rootfs:/ /bin/sh -c";
+    run(install);
+    run(&format!("{job} 'echo kept >/srv/file'"));
+    run("shoal address create front 192.0.2.80 2001:db8::80");
+    run("shoal address create --announce route routed 203.0.113.1 2001:db8:1::1");
+    until("test $(ip address | grep -c 'metric 2377') = 4");
+    until("! grep '^shoal:' /sys/class/net/*/ifalias");
+
+    let said = run("dpkg --purge shoal");
+    assert!(said.contains("volumes are kept in /var/lib/shoal/volumes"), "{said}");
+    assert_eq!(run("ls -A /var/lib/shoal; test ! -e /sys/fs/bpf/shoal"), "volumes");
+    assert_eq!(network(), before);
+    run(install);
+    run(&format!("{job} 'grep kept /srv/file'"));
+}
+
 /// The commands under the README's heading "Install", without their comments.
 fn install_commands() -> Vec<String> {
     let readme =
@@ -207,7 +240,11 @@ fn tasks_stop_gracefully_at_a_shutdown_with_and_without_a_daemon_and_come_back()
         let expected = format!("{clean}, {clean}, {}start", "start ".repeat(reboots));
         wait_for(&expected, Duration::from_secs(60), || {
             let found = machine.run("cd /srv; echo $(cat native), $(cat docker), $(cat killed)")?;
-            ensure!(found == expected, "{found}\n{}", machine.run("journalctl -u 'shoal*' -o cat")?);
+            ensure!(
+                found == expected,
+                "{found}\n{}",
+                machine.run("journalctl -u 'shoal*' -o cat")?
+            );
             Ok(())
         })
         .unwrap();
