@@ -26,14 +26,16 @@ impl Filters {
             return Ok(Self::default());
         }
         let wrong = |what: String| Error::bad(format!("invalid filters: {what}"));
-        let read: BTreeMap<String, Value> =
+        // Go clients encode a nil map or list as `null`.
+        let read: Option<BTreeMap<String, Value>> =
             serde_json::from_str(text).map_err(|error| wrong(error.to_string()))?;
         let mut filters = BTreeMap::new();
-        for (name, values) in read {
+        for (name, values) in read.unwrap_or_default() {
             if !accepted.is_empty() && !accepted.contains(&name.as_str()) {
                 return Err(Error::bad(format!("Invalid filter '{name}'")));
             }
             let values = match values {
+                Value::Null => Default::default(),
                 Value::Object(values) => values.into_iter().map(|(value, _)| value).collect(),
                 Value::Array(values) => {
                     let text = |value| match value {

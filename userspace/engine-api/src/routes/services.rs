@@ -190,7 +190,7 @@ async fn update(
     Json(sent): Json<docker::ServiceSpec>,
 ) -> Result<Response, Error> {
     let rollback = match query.get("rollback") {
-        "" => false,
+        "" | "none" => false,
         "previous" => true,
         other => return Err(Error::bad(format!("unrecognized rollback option {other}"))),
     };

@@ -177,6 +177,18 @@ async fn an_update_names_the_version_that_was_seen() {
 }
 
 #[tokio::test]
+async fn a_query_may_spell_out_a_default() {
+    let fake = ready();
+    let line = "POST /services/web/update?version=7&rollback=none";
+    assert_eq!(fake.ask(line, Some(sent())).await.0, 200);
+    assert!(!fake.asked::<UpdateServiceRequest>("Control/UpdateService").rollback);
+    let all = fake.ask("GET /services", None).await;
+    for query in ["filters=null", "filters=%7B%22name%22:null%7D", "status=false"] {
+        assert_eq!(fake.ask(&format!("GET /services?{query}"), None).await, all, "{query}");
+    }
+}
+
+#[tokio::test]
 async fn a_refused_service_says_why() {
     let fake = ready();
     let check = async |at: &str, value: Value, status: u16, message: &str| {
