@@ -12,7 +12,7 @@ use crate::{
         PREVIOUS_OWNERS, SERVES, Slot, ring_key,
     },
     flow::begins,
-    hash,
+    hash, host_network,
     ip::{Coverage, Family, Ip, tcp_flags},
     packet::Packet,
     protocol::{Protocol, frontend_index},
@@ -107,8 +107,11 @@ fn served_at<T: Tables>(frontend: &Frontend, address: &Address, tables: &T) -> O
     if frontend.service == 0 {
         return None;
     }
-    let own = tables.own_address(address).unwrap_or(0);
-    (own & SERVES != 0 && own & frontend.flags & LEFT_TO_HOST == 0).then_some(own)
+    let known = tables.own_address(address);
+    let own = known.unwrap_or(0);
+    let is_served = own & SERVES != 0 && own & frontend.flags & LEFT_TO_HOST == 0;
+    (is_served || frontend.is_host_network() && host_network::is_local(address, known))
+        .then_some(own)
 }
 
 /// Whether what cannot be carried was meant for a frontend of this node.

@@ -11,6 +11,7 @@ use crate::{
     delivery::deliver,
     echo, floating,
     headers::{UPLINK, read},
+    host_network::evades_screening,
     ingress::{Choice, Miss, Origin, choose, is_for_frontend, opens},
     ip::{Coverage, ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, Ip, ParseError, V4, V6},
     packet::{ethertype, put_macs},
@@ -63,6 +64,11 @@ fn by_port<F: Family, P: Skb, T: Tables>(
         None => {}
         Some(ParseError::Foreign) => {
             return answered(echo::answer_to_task::<F, _, _>(packet, tables));
+        }
+        Some(ParseError::Options | ParseError::Fragment)
+            if evades_screening::<F, _, _>(packet, tables) =>
+        {
+            return (Verdict::DROP, Reason::TcUnscreened);
         }
         // The stack has no listener there and says so, which is better than silence.
         Some(ParseError::Options) => return (Verdict::PASS, Reason::TcOptions),

@@ -35,10 +35,12 @@ pub fn l3_tc<P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
 
 #[inline(always)]
 fn may_be_ours_v4<P: Packet, T: Tables>(packet: &P, tables: &T) -> Option<bool> {
-    let head = packet.head::<20>().filter(|head| head[0] == 0x45)?;
+    let head = packet.head::<20>()?;
+    // Options may hide a screened port.
+    let has_options = head[0] != 0x45;
     let is_later_fragment = u16::from_be_bytes(take(head, 6)) & 0x1fff != 0;
     let is_first_fragment = head[6] & 0x20 != 0;
-    if head[9] == V4::ICMP || is_later_fragment || is_first_fragment {
+    if head[9] == V4::ICMP || is_later_fragment || is_first_fragment || has_options {
         return Some(true);
     }
     let protocol = Protocol::of(head[9])?;
@@ -48,7 +50,7 @@ fn may_be_ours_v4<P: Packet, T: Tables>(packet: &P, tables: &T) -> Option<bool> 
 #[inline(always)]
 fn may_be_ours_v6<P: Packet, T: Tables>(packet: &P, tables: &T) -> Option<bool> {
     let head = packet.head::<44>()?;
-    if head[6] == V6::ICMP || head[6] == FRAGMENT {
+    if head[6] == V6::ICMP || matches!(head[6], 0 | 43 | FRAGMENT | 60) {
         return Some(true);
     }
     Some(is_ours(Protocol::of(head[6])?, u16::from_be_bytes(take(head, 42)), tables))

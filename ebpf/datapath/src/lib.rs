@@ -59,6 +59,7 @@ mod former_task;
 pub mod hash;
 mod headers;
 mod health;
+mod host_network;
 mod host_tc;
 mod icmp_error;
 pub mod ingress;

@@ -303,6 +303,9 @@ reasons! {
     WireguardAnswered = 106, "wireguard_answered", Sent;
     /// TC at WireGuard consumed it: a response to a probe, or a message for the daemon.
     WireguardMessage = 107, "wireguard_message", Consumed;
+    /// TC at the uplink dropped it: IP options or extension headers, for a filtered port on the
+    /// host network.
+    TcUnscreened = 108, "tc_unscreened", Dropped;
 }
 
 impl Reason {

@@ -74,7 +74,8 @@ pub enum Origin {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Miss {
     /// The port is not published here, the address is not one that serves frontends, the task has
-    /// no address of the client's family, or the packet responds to a task's own.
+    /// no address of the client's family, or the packet responds to a task's own. Also a packet
+    /// that is admitted to a port on the host network.
     Foreign,
     /// The service does not allow the client: it must hear nothing.
     NotAllowed,
@@ -125,15 +126,16 @@ pub fn screen<T: ScreeningTables + ?Sized>(
     if arrival.opens && flags & REFUSES_NEW != 0 {
         return Err(Miss::Unreachable);
     }
+    let admitted = if frontend.is_host_network() { Err(Miss::Foreign) } else { Ok(frontend) };
     // A datagram counts once, however many fragments it has.
     if !has(LIMITED) || !arrival.opens || arrival.is_later_fragment {
-        return Ok(frontend);
+        return admitted;
     }
     let charges = arrival.origin == Origin::Network;
     match tables.meter(&client, charges) {
         Admission::OverRate => Err(Miss::OverRate),
         Admission::OverClientRate => Err(Miss::OverClientRate),
-        Admission::Admitted if charges => Ok(frontend),
+        Admission::Admitted if charges => admitted,
         Admission::Admitted => Err(Miss::Uncharged),
     }
 }

@@ -94,6 +94,9 @@ pub trait Skb: Packet {
     /// Puts room for an Ethernet header before a packet without one; false when the kernel refuses.
     fn push_ethernet(&mut self) -> bool;
 
+    /// The four bytes at any offset, most significant first; all ones beyond the end.
+    fn word(&self, at: u32) -> u32;
+
     /// Makes the first bytes readable, where a packet has so many; forgets nothing of it.
     fn reach(&mut self, bytes: u32);
 

@@ -24,7 +24,7 @@ use aya_ebpf::{
         bpf_csum_update, bpf_get_prandom_u32, bpf_l4_csum_replace, bpf_redirect,
         bpf_redirect_neigh, bpf_redirect_peer, bpf_skb_adjust_room, bpf_skb_change_head,
         bpf_skb_change_proto, bpf_skb_change_tail, bpf_skb_change_type, bpf_skb_get_tunnel_key,
-        bpf_skb_set_tunnel_key, bpf_skb_store_bytes,
+        bpf_skb_load_bytes, bpf_skb_set_tunnel_key, bpf_skb_store_bytes,
     },
     programs::TcContext,
 };
@@ -533,6 +533,15 @@ impl shoal_datapath::Skb for Skb {
             // A failure leaves the packet short, which the datapath sees.
             let _ = self.ctx.skb.pull_data(if length < bytes { length } else { bytes });
         }
+    }
+
+    #[inline(always)]
+    fn word(&self, at: u32) -> u32 {
+        let mut word = 0_u32;
+        // SAFETY: the helper checks the offset, and writes as many bytes as it is told.
+        let error = unsafe { bpf_skb_load_bytes(self.skb().cast(), at, (&raw mut word).cast(), 4) };
+        // An error is negative. A branch here would multiply the verifier's paths in a loop.
+        u32::from_be(word) | (error >> 32) as u32
     }
 
     #[inline(always)]

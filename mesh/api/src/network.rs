@@ -186,7 +186,24 @@ impl TaskSpec {
     }
 }
 
+impl crate::Node {
+    /// The subnets that the host reaches without the cluster, and that overlap a network.
+    pub fn subnets_overlapping(&self, network: &Network) -> impl Iterator<Item = Ipv4Network> {
+        let subnets = self.description.iter().flat_map(|it| &it.subnets);
+        let subnets = subnets.filter_map(|subnet| subnet.parse().ok());
+        subnets.filter(|subnet| network.cidr().is_some_and(|cidr| cidr.overlaps(*subnet)))
+    }
+}
+
 impl Task {
+    /// Whether it may listen on published ports of the host network, now or later.
+    #[must_use]
+    pub fn holds_host_network_ports(&self) -> bool {
+        !self.ports.is_empty()
+            && !self.state().is_terminal()
+            && self.predefined_network() == Some(Predefined::Host)
+    }
+
     /// The predefined network that the task has instead of others.
     #[must_use]
     pub fn predefined_network(&self) -> Option<Predefined> {

@@ -26,14 +26,14 @@ use std::time::Duration;
 
 use shoal_api::{
     AssignmentChange, Assignments, AssignmentsType, BackendState, DenyList, EncryptionPhase,
-    RouteAddress, RouteBackend, RouteNetwork, RouteNode, RouteService, RouteVirtualIp,
+    RouteAddress, RouteBackend, RouteNetwork, RouteNode, RouteService, RouteVirtualIp, Task,
     assignment_change::Item,
-    limits::{MOST_BACKENDS, MOST_NODES, MOST_RINGS},
+    limits::{MOST_BACKENDS, MOST_BOUND_PORTS, MOST_NODES, MOST_RINGS},
     validate::ALLOW_FROM_MAX,
 };
 use shoal_datapath::abi::{
-    ALLOWED_MAX, Address, BACKENDS_MAX, Backend, BoundKey, Frontend, Limit, NODES_MAX, Peer,
-    PeerKey, REFUSES_NEW, SERVICES_MAX, Slot, VNI_OVERLAY_MAX, VNI_OVERLAY_MIN,
+    ALLOWED_MAX, Address, BACKENDS_MAX, BOUND_MAX, Backend, BoundKey, Frontend, Limit, NODES_MAX,
+    Peer, PeerKey, REFUSES_NEW, SERVICES_MAX, Slot, VNI_OVERLAY_MAX, VNI_OVERLAY_MIN,
 };
 
 use crate::directory::Directory;
@@ -49,6 +49,7 @@ mod floating;
 mod former;
 mod frontends;
 mod health;
+mod host_network;
 mod problem;
 mod rings;
 mod saved;
@@ -63,6 +64,7 @@ const _: () = assert!(
     MOST_NODES < NODES_MAX && MOST_RINGS < SERVICES_MAX && MOST_BACKENDS < BACKENDS_MAX,
     "each number that the managers allocate fits in the tables"
 );
+const _: () = assert!(MOST_BOUND_PORTS <= BOUND_MAX as usize, "all bound ports fit");
 const _: () = assert!(
     ALLOW_FROM_MAX * SERVICES_MAX as usize <= ALLOWED_MAX as usize,
     "one service's networks never leave another's without room"
@@ -122,6 +124,7 @@ pub struct State {
     services: BTreeMap<u32, RouteService>,
     backends: BTreeMap<u32, RouteBackend>,
     virtual_ips: BTreeMap<u32, RouteVirtualIp>,
+    host_network_tasks: BTreeMap<String, Task>,
     addresses: Vec<RouteAddress>,
     encryption: Option<shoal_api::Encryption>,
     /// The last complete set had no `encryption`, so it is that of an earlier one.
@@ -176,7 +179,7 @@ pub(crate) fn is_same(one: &Backend, other: &Backend) -> bool {
 impl State {
     /// Takes the complete set of assignments, or the next changes.
     ///
-    /// Ignores tasks, secrets and configs, which the caller handles.
+    /// The caller handles tasks, secrets and configs.
     ///
     /// # Errors
     /// [`Gap`] if earlier changes are missing. The state is unchanged then.
@@ -186,6 +189,7 @@ impl State {
             AssignmentsType::Complete => {
                 self.names = Names::default();
                 self.networks.clear();
+                self.host_network_tasks.clear();
                 self.denied = Denied::default();
                 before = Some((
                     take(&mut self.nodes),
@@ -341,6 +345,7 @@ impl State {
                 frontend.flags |= if reach == Some(&Reach::Lost) { REFUSES_NEW } else { 0 };
             }
             self.plan_host_ports(&mut plan);
+            self.plan_host_network(&mut plan);
             let is_healthy = self.plan_health(&mut plan, serves_all);
             frontends::mark_bound(&mut plan);
             self.plan_floating(&mut plan, is_healthy);
@@ -380,7 +385,11 @@ impl State {
                 self.denied.put_shard(list);
                 put(&mut self.deny_lists, list.shard, list, change.remove);
             }
-            Some(Item::Task(_) | Item::Secret(_) | Item::Config(_)) | None => return false,
+            Some(Item::Task(task)) => {
+                self.follow_task(task, change.remove);
+                return false;
+            }
+            Some(Item::Secret(_) | Item::Config(_)) | None => return false,
         }
         true
     }

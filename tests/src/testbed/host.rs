@@ -299,6 +299,11 @@ impl Skb for Buffer {
         true
     }
 
+    fn word(&self, at: u32) -> u32 {
+        let bytes = self.bytes.get(at as usize..).and_then(<[u8]>::first_chunk);
+        bytes.map_or(u32::MAX, |bytes| u32::from_be_bytes(*bytes))
+    }
+
     fn reach(&mut self, _bytes: u32) {}
 
     fn resize(&mut self, bytes: u32) -> bool {

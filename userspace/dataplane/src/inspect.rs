@@ -49,6 +49,9 @@ pub enum Refusal {
     /// The host had the port first.
     #[error("a process of this host has the port, and gets what clients send to it")]
     LeftToHost,
+    /// The port is only screened.
+    #[error("not by the mesh, but its filters admit this client to the task on the host network")]
+    HostNetwork,
     /// The address is another host's, or not meant to serve.
     #[error("the address is none of this node's that serve published ports")]
     Address,
@@ -332,6 +335,7 @@ impl Live {
             return Refusal::NotPublished;
         };
         match self.own_address(&F::wide(ip.destination)) {
+            Some(_) if self.frontend_of(ip).is_host_network() => Refusal::HostNetwork,
             Some(own) if own & SERVES == 0 => Refusal::Address,
             Some(own) if own & frontend.flags & LEFT_TO_HOST != 0 => Refusal::LeftToHost,
             Some(_) if self.frontend_of(ip).service == 0 => Refusal::OtherAddress,

@@ -69,7 +69,11 @@ impl Ports {
         now: Instant,
     ) {
         let not_served = |key: &u32| {
-            let Some(before) = held.frontends.get(key) else { return LEFT_TO_HOST };
+            // The listener is the task itself.
+            if plan.frontends.get(key).is_some_and(Frontend::is_host_network) {
+                return 0;
+            }
+            let Some(before) = taken(held, *key) else { return LEFT_TO_HOST };
             let left = before.flags & LEFT_TO_HOST;
             // On its other addresses, the host may have taken the port since.
             match only_on(held, *key, serving) {
@@ -134,12 +138,14 @@ impl Ports {
 
     /// Binds the TCP ports that are served, and lets go of the others.
     fn reserve(&mut self, plan: &Plan, serving: &BTreeMap<IpAddr, u32>) {
-        self.bound.retain(|key, _| plan.frontends.contains_key(key));
+        self.bound.retain(|key, _| taken(plan, *key).is_some());
         let bound: usize = self.bound.values().map(BTreeMap::len).sum();
         let mut room = most_reserved().saturating_sub(bound);
         let mut too_many = false;
         let tcp = |key: &u32| key >> 16 == Protocol::Tcp.index();
-        for (key, frontend) in plan.frontends.iter().filter(|(key, _)| tcp(key)) {
+        for (key, frontend) in
+            plan.frontends.iter().filter(|(key, it)| tcp(key) && !it.is_host_network())
+        {
             let only_on = only_on(plan, *key, serving);
             let serving = only_on.as_ref().unwrap_or(serving);
             let served = |is_loopback: bool| {
@@ -170,6 +176,11 @@ impl Ports {
         }
         self.too_many = too_many;
     }
+}
+
+/// A port's frontend, if it takes packets away from the host's sockets.
+fn taken(plan: &Plan, key: u32) -> Option<&Frontend> {
+    plan.frontends.get(&key).filter(|frontend| !frontend.is_host_network())
 }
 
 /// The node's addresses on which a port is published, if that is not all.

@@ -27,6 +27,17 @@ impl Frontend {
     /// A port that is published on single addresses only. Its numbers are as [`Self::HEALTH`]'s.
     pub const ONLY_BOUND: Self = Self { flags: HAS_BOUND, ..Self::HEALTH };
 
+    /// In place of a backend: the task is on the host network, so packets are only screened, and
+    /// then passed to the host's stack.
+    pub const HOST_NETWORK: u32 = u32::MAX - 1;
+
+    /// Whether its backend is [`Self::HOST_NETWORK`].
+    #[inline(always)]
+    #[must_use]
+    pub const fn is_host_network(&self) -> bool {
+        self.backend == Self::HOST_NETWORK
+    }
+
     /// Whether it is [`Self::ONLY_BOUND`], whatever addresses are left to the host.
     #[inline(always)]
     #[must_use]

@@ -85,6 +85,8 @@ struct ToldTask {
     desired: TaskState,
     /// The sum of its backend numbers: another one when a network comes or goes.
     backends: u32,
+    /// The node filters those ports until it hears that the task has ended.
+    holds_host_network_ports: bool,
 }
 
 /// The changes to send to one node. Files are sent before the first task that needs them, and are
@@ -329,6 +331,7 @@ impl StorePass<'_> {
         let mut told = ToldTask {
             desired: task.desired_state(),
             backends: task.attachments.iter().map(|it| it.backend).fold(0, u32::wrapping_add),
+            holds_host_network_ports: task.holds_host_network_ports(),
         };
         let is_in_rings = task.state() == TaskState::Running && !task.attachments.is_empty();
         let asked = task.meta.as_ref().map_or(self.now, |meta| Timestamp(meta.updated_at_ns));

@@ -143,7 +143,7 @@ pub(super) fn mark_bound(plan: &mut Plan) {
 }
 
 /// A port's key among the frontends, and its target port.
-fn numbers(port: &PortConfig) -> Option<(u32, u16)> {
+pub(super) fn numbers(port: &PortConfig) -> Option<(u32, u16)> {
     let number = |port: u32| u16::try_from(port).ok().filter(|port| *port != 0);
     let key = frontend_key(Protocol::try_from(port.protocol).ok()?, number(port.published_port)?);
     Some((key, number(port.target_port)?))

@@ -9,8 +9,9 @@ use shoal_datapath::abi::{Backend, Frontend, HAS_LOCAL_RING, LEFT_TO_HOST, Peer,
 use super::{Plan, State};
 
 impl State {
-    /// The complete set of routes. It has no task, secret or config. The addresses of ended tasks
-    /// are in it as removed backends, which [`Self::apply`] ignores.
+    /// The complete set of routes. It has no secret or config, and of tasks only their ports on the
+    /// host network. The addresses of ended tasks are in it as removed backends, which
+    /// [`Self::apply`] ignores.
     #[must_use]
     pub fn save(&self) -> Assignments {
         let addresses = || Item::Addresses(RouteAddresses { all: self.addresses.clone() });
@@ -19,6 +20,7 @@ impl State {
             .chain(self.virtual_ips.values().cloned().map(Item::VirtualIp))
             .chain(self.services.values().cloned().map(Item::Service))
             .chain(self.backends.values().cloned().map(Item::Backend))
+            .chain(self.host_network_tasks.values().cloned().map(Item::Task))
             .chain(self.deny_lists.values().cloned().map(Item::DenyList))
             .chain(self.encryption.map(Item::Encryption))
             .chain((!self.addresses.is_empty()).then(addresses));

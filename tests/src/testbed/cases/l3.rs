@@ -18,8 +18,16 @@ fn bare(name: &'static str, packet: &Packet) -> Case {
 
 /// It reaches `ingress_tc`, and is the host's after all.
 fn framed(name: &'static str, packet: &Packet) -> Case {
+    passed(name, packet, Reason::TcForeign)
+}
+
+fn with_options(name: &'static str, packet: &Packet) -> Case {
+    passed(name, packet, Reason::TcOptions)
+}
+
+fn passed(name: &'static str, packet: &Packet, reason: Reason) -> Case {
     bare(name, packet)
-        .is(Verdict::PASS, Reason::TcForeign)
+        .is(Verdict::PASS, reason)
         .becomes(packet)
         .of_bytes(packet.bytes().len() as u64)
 }
@@ -45,7 +53,8 @@ pub fn cases() -> Vec<Case> {
         bare("the host's own packets stay untouched", &v4().tcp(40_000, 22)),
         bare("also those of IPv6", &v6().udp(40_000, 22)),
         bare("and other protocols", &v4().protocol(47).payload(&[0; 8])),
-        bare("and packets with options", &v4().header_words(6).tcp(40_000, 9090)),
+        with_options("options may hide a screened port", &v4().header_words(6).tcp(40_000, 9090)),
+        with_options("so may extension headers", &v6().protocol(60).payload(&[59; 8])),
         framed("what may answer a task gets a header", &v4().tcp(443, 61_000)),
         framed("also at a spare port", &v6().tcp(443, 2_000)).when(|world| {
             world.marks.insert((Mark::Snat, 2_000));

@@ -11,6 +11,7 @@ mod former_tasks;
 mod fragments;
 mod health;
 mod host;
+mod host_network;
 mod ingress_tc;
 mod ingress_xdp;
 mod ipv6_underlay;
@@ -56,6 +57,7 @@ pub fn all() -> Vec<Case> {
         fragments::cases(),
         allowed::cases(),
         screening::cases(),
+        host_network::cases(),
         bound::cases(),
         snat::cases(),
         host::cases(),

@@ -18,12 +18,12 @@ pub fn cases() -> Vec<Case> {
     [dropped(Hook::IngressXdp, xdp), dropped(Hook::IngressTc, tc), admitted()].concat()
 }
 
-fn syn() -> Packet {
+pub(super) fn syn() -> Packet {
     from_client().tcp_with(SYN, 40_000, 8080)
 }
 
 /// A service, or 0 for the cluster, denies the /24 of an address.
-fn deny(world: &mut World, service: u16, address: Ipv4Addr) {
+pub(super) fn deny(world: &mut World, service: u16, address: Ipv4Addr) {
     world.frontends.values_mut().for_each(|frontend| frontend.flags |= DENIES);
     for (family, address) in [(4, bytes(address)), (6, bytes(beside(address)))] {
         world.denied.insert((Client::BITS - 8, Client { service, family, address }));
@@ -34,7 +34,7 @@ fn deny(world: &mut World, service: u16, address: Ipv4Addr) {
 ///
 /// * `rates` - per second, of the service and of each client.
 /// * `debts` - milliseconds that both have paid for in advance: before the packet, and after it.
-fn limited(case: Case, rates: [u32; 2], [before, after]: [[u64; 2]; 2]) -> Case {
+pub(super) fn limited(case: Case, rates: [u32; 2], [before, after]: [[u64; 2]; 2]) -> Case {
     let mut case = case.when(|world| {
         world.frontends.values_mut().for_each(|frontend| frontend.flags |= LIMITED);
         let limit =

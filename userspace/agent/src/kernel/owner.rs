@@ -157,10 +157,13 @@ impl<L: Lower> Owner<L> {
         match command {
             Command::Assign(assignments, done) => {
                 let before = self.routes.as_ref().map(|routes| routes.index);
+                let screened = self.state.host_network_tasks().clone();
                 let taken = self.state.apply(&assignments);
                 if taken.is_ok() {
                     self.is_assigned = true;
-                    if before != Some(self.state.routes_index()) {
+                    if before != Some(self.state.routes_index())
+                        || screened != *self.state.host_network_tasks()
+                    {
                         self.saved.changed();
                     }
                     self.read_routes();

@@ -104,3 +104,31 @@ fn nodes_agree_on_their_ranks_for_an_ip_and_a_drained_one_comes_last() {
     then(&mut state, drained(2, "n2"));
     assert!(candidacies(&mut state).iter().all(|(_, is_fit)| *is_fit), "all may be drained");
 }
+
+#[test]
+fn a_port_on_the_host_network_is_screened_while_it_has_filters_and_a_task() {
+    use shoal_api::{NetworkAttachmentConfig, TaskSpec, TaskState, TaskStatus};
+
+    let Item::Service(mut edge) = service(6, "edge", &[(Protocol::Tcp, 81, 81)]) else {
+        unreachable!("made as one")
+    };
+    let networks = vec![NetworkAttachmentConfig { target: "host".into(), ..<_>::default() }];
+    let mut task = Task {
+        service_id: edge.service_id.clone(),
+        ports: take(&mut edge.ports),
+        spec: Some(TaskSpec { networks, ..TaskSpec::default() }.into()),
+        ..Task::default()
+    };
+    let mut state = web();
+    let mut flags_after = |item| {
+        then(&mut state, vec![(false, item)]);
+        let plan = state.plan("n1");
+        assert!(State::restore(&state.save(), &plan, "n1").is_some());
+        plan.frontends.get(&81).map(|frontend| frontend.flags)
+    };
+    assert_eq!(flags_after(Item::Service(edge.clone())), None);
+    assert_eq!(flags_after(Item::Task(task.clone())), None);
+    assert_eq!(flags_after(Item::Service(RouteService { rate_limit: 5, ..edge })), Some(LIMITED));
+    task.status = Some(TaskStatus { state: TaskState::Failed.into(), ..TaskStatus::default() });
+    assert_eq!(flags_after(Item::Task(task)), None);
+}

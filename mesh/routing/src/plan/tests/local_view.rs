@@ -80,7 +80,7 @@ fn saved_routes_are_used_only_if_the_kernel_holds_them() {
 #[test]
 fn the_index_of_the_routes_moves_only_when_they_do() {
     let mut state = three();
-    then(&mut state, vec![(false, Item::Task(shoal_api::Task::default()))]);
+    then(&mut state, vec![(false, Item::Task(Task::default()))]);
     state.apply(&Assignments { results_in: 99, ..state.save() }).unwrap();
     assert_eq!((state.index(), state.routes_index()), (99, 10));
     then(&mut state, vec![(true, backend(3, 5, 3, BackendState::Active))]);
