@@ -2928,6 +2928,9 @@ pub struct CreateServiceRequest {
 pub struct CreateServiceResponse {
     #[prost(message, optional, tag = "1")]
     pub service: ::core::option::Option<Service>,
+    /// What the client should show its user, each without a full stop.
+    #[prost(string, repeated, tag = "2")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// `version` is the version that the caller has read.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2955,6 +2958,9 @@ pub struct UpdateServiceRequest {
 pub struct UpdateServiceResponse {
     #[prost(message, optional, tag = "1")]
     pub service: ::core::option::Option<Service>,
+    /// What the client should show its user, each without a full stop.
+    #[prost(string, repeated, tag = "2")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveServiceRequest {
@@ -3106,6 +3112,9 @@ pub struct CreateNetworkRequest {
 pub struct CreateNetworkResponse {
     #[prost(message, optional, tag = "1")]
     pub network: ::core::option::Option<Network>,
+    /// What the client should show its user, each without a full stop.
+    #[prost(string, repeated, tag = "2")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveNetworkRequest {

@@ -68,6 +68,19 @@ pub fn host_ip(text: &str) -> Result<Option<IpAddr>, InvalidAddress> {
     Ok(ip.filter(|ip| !ip.is_unspecified()))
 }
 
+/// Warns of an address of a published port that opens it more widely than it seems to.
+#[must_use]
+pub fn host_ip_warning(text: &str) -> Option<&'static str> {
+    match text {
+        "" => Some("an empty address does not restrict the port: is a variable unset?"),
+        "0.0.0.0" => Some(
+            "0.0.0.0 publishes the port over IPv6, too. Write [::] to mean that, or allow only \
+             IPv4 clients with the allow list 0.0.0.0/0",
+        ),
+        _ => None,
+    }
+}
+
 /// Why no node serves published ports on this IP.
 pub(crate) fn unusable(ip: IpAddr) -> Option<&'static str> {
     match ip {

@@ -7,6 +7,8 @@
 
 mod publish;
 
+use std::collections::BTreeSet;
+
 pub use self::publish::{PUBLISH, bind_ports};
 use crate::duration::{nanos, nanos_or_never};
 use crate::validate::client_network;
@@ -217,6 +219,30 @@ pub fn apply(spec: &mut ServiceSpec, stored: Option<&ServiceSpec>) -> Result<(),
     apply_schedule(spec, stored)?;
     apply_autoscale(spec, stored)?;
     api(spec)
+}
+
+/// A warning for each label `shoal.NAME` that is misspelled, or on the container.
+pub(crate) fn ineffective(spec: &ServiceSpec) -> BTreeSet<String> {
+    let is_ours = |key: &&String| key.to_ascii_lowercase().starts_with("shoal.") && *key != API;
+    let is_option = |key: &str| {
+        key.starts_with(PUBLISH) || key.strip_prefix("shoal.").is_some_and(|it| NAMES.contains(&it))
+    };
+    let known = NAMES.join(", shoal.");
+    let unknown = spec.labels.keys().filter(is_ours).filter(|key| !is_option(key)).map(|key| {
+        let key = escape::terminal(key);
+        format!("the label {key} sets no option. These do: shoal.{known}, {PUBLISH}PORT, {API}")
+    });
+    let container = spec.task.as_ref().and_then(|task| task.container.as_ref());
+    let misplaced = container.into_iter().flat_map(|it| it.labels.keys()).filter(is_ours);
+    let misplaced = misplaced.map(|key| {
+        format!(
+            "{} sets no option as a container label. Use --label, or deploy.labels in a Compose \
+             file",
+            escape::terminal(key)
+        )
+    });
+    // The response must stay small, however many labels a spec has.
+    unknown.chain(misplaced).take(100).collect()
 }
 
 fn apply_autoscale(

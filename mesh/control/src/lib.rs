@@ -72,6 +72,7 @@ mod services;
 mod sessions;
 mod store;
 mod taken_numbers;
+mod warnings;
 
 pub use answer::WriteAnswer;
 pub use bootstrap::Founding;
@@ -86,6 +87,7 @@ pub use samples::{Heard, Samples, scrape_targets, summarize};
 pub use scheduler::schedule_alone;
 pub use service_status::service_statuses;
 pub use store::{Claim, Conflict, Store, Stored, Written};
+pub use warnings::{network_warnings, service_warnings};
 
 #[cfg(test)]
 mod tests;

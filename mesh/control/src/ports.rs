@@ -15,6 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
+use shoal_api::limits::MOST_BOUND_PORTS;
 use shoal_api::{Node, PortConfig, Protocol, Service, single_ports};
 
 use crate::allocator::{cursors, move_cursors};
@@ -55,6 +56,7 @@ pub(crate) fn choose(
     if requested.is_empty() {
         return Ok(chosen);
     }
+    check_bound_count(store, requested, given)?;
     let taken = TakenPorts::of(store, id, requested);
     let mut named = single_ports(requested).filter(|port| port.published_port != 0);
     named.try_for_each(|port| taken.check(&port))?;
@@ -93,6 +95,24 @@ pub(crate) fn choose(
         chosen.ports[index] = with(number);
     }
     Ok(chosen)
+}
+
+/// Checks that the nodes' table has room for a service's additional ports on one address.
+fn check_bound_count(
+    store: &Store,
+    requested: &[PortConfig],
+    given: &[PortConfig],
+) -> Result<(), Refusal> {
+    let count = |ports: &[PortConfig]| -> usize {
+        ports.iter().filter(|it| it.host_ip.is_some()).map(|it| it.ports() as usize).sum()
+    };
+    let added = count(requested).saturating_sub(count(given));
+    let held = store.services().filter(|it| !it.pending_delete).map(|it| count(&it.ports));
+    if added > 0 && added + held.sum::<usize>() > MOST_BOUND_PORTS {
+        let what = "ports that are published on one address";
+        return Err(Refusal::TooMany { what, most: MOST_BOUND_PORTS });
+    }
+    Ok(())
 }
 
 /// The cluster's health port; 0 if it has none.

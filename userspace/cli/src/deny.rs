@@ -1,5 +1,7 @@
 //! `shoal deny add|rm|ls`: the cluster's deny list.
 
+mod enforcement;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
@@ -12,7 +14,7 @@ use shoal_api::{DenyList, ListRequest, UpdateDenyListRequest, deny_list, text};
 
 use crate::client::{Client, needs_upgrade};
 use crate::listing::{Listing, Output};
-use crate::say;
+use crate::{say, sentence, warn};
 
 /// Shards that one request changes at most: all of them would not fit in a Raft entry.
 const SHARDS_TOGETHER: u8 = 32;
@@ -71,13 +73,18 @@ pub async fn run(client: &Client, verb: Verb) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn stored(client: &Client) -> anyhow::Result<BTreeSet<IpNetwork>> {
+/// The entries of the list.
+///
+/// # Errors
+/// What the daemon answered.
+pub async fn stored(client: &Client) -> anyhow::Result<BTreeSet<IpNetwork>> {
     let list =
         client.control().await?.get_deny_list(ListRequest {}).await.map_err(needs_upgrade)?;
     Ok(list.get_ref().shards.iter().flat_map(DenyList::networks).collect())
 }
 
-/// Changes the list, and returns how many entries were added and removed.
+/// Changes the list, and returns how many entries were added and removed. Warns of nodes that
+/// do not enforce the added ones.
 ///
 /// # Errors
 /// The list would be too long, or what the daemon answered.
@@ -117,6 +124,12 @@ pub async fn update(
         }?;
         counts.0 += done.get_ref().added as usize;
         counts.1 += done.get_ref().removed as usize;
+    }
+    if !add.is_empty() {
+        // The ban is stored, so this is no reason to fail.
+        let unknown =
+            |error| vec![format!("cannot tell which nodes have the ban: {}", sentence(&error))];
+        warn::print(enforcement::warnings(client, add).await.unwrap_or_else(unknown));
     }
     Ok(counts)
 }

@@ -59,6 +59,7 @@ mod top;
 mod trace;
 mod usage;
 mod volume;
+mod warn;
 
 use std::path::PathBuf;
 use std::process::ExitCode;

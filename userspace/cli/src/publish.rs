@@ -10,18 +10,31 @@ use shoal_api::{IpAddress, PortConfig, Protocol, PublishMode, address, single_po
 
 /// The ports of one `-p`.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Ports(pub Vec<PortConfig>);
+pub struct Ports(pub Vec<PortConfig>, String);
+
+impl Ports {
+    /// The argument as it was given.
+    pub fn text(&self) -> &str {
+        &self.1
+    }
+
+    /// Warns of an address that restricts less than it seems to.
+    pub fn warning(&self) -> Option<String> {
+        let text = self.text();
+        let mut fields = text.split(',').filter_map(|field| field.split_once('='));
+        let long = fields.find(|(key, _)| matches!(*key, "host_ip" | "host-ip"));
+        let ip = long.map(|(_, ip)| ip).or_else(|| text.rsplitn(3, ':').nth(2))?;
+        address::host_ip_warning(ip).map(|warning| format!("--publish {text}: {warning}"))
+    }
+}
 
 /// Reads one `-p`.
 ///
 /// # Errors
 /// One sentence that says which part is wrong.
 pub fn parse(text: &str) -> Result<Ports, String> {
-    if text.contains('=') {
-        long(text).map(|port| Ports(vec![port]))
-    } else {
-        short(text).map(Ports)
-    }
+    let ports = if text.contains('=') { vec![long(text)?] } else { short(text)? };
+    Ok(Ports(ports, text.to_owned()))
 }
 
 fn long(text: &str) -> Result<PortConfig, String> {

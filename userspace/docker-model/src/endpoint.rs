@@ -49,16 +49,6 @@ impl Adapter<Option<Self>, Option<String>> for IpAddress {
     }
 }
 
-/// The addresses that a port had, also if its target has changed since.
-fn addresses(port: &PortConfig, stored: &[PortConfig]) -> Vec<Option<IpAddress>> {
-    let is_known = port.published_port == 0 || stored.iter().any(|it| it.is_like(port));
-    let is_it = |it: &&PortConfig| {
-        let target_port = if is_known { it.target_port } else { port.target_port };
-        PortConfig { target_port, ..**it }.is_like(port)
-    };
-    stored.iter().filter(is_it).map(|it| it.host_ip).collect()
-}
-
 impl EndpointSpec {
     pub(crate) fn of(spec: cluster::EndpointSpec) -> Self {
         let affinity = non_default(spec.affinity()).map(|it| it.word().to_owned());
@@ -111,22 +101,14 @@ impl EndpointSpec {
             ports: Vec::new(),
             port_names: Texts::new(),
         };
-        let has_bound = stored.ports.iter().any(|port| port.host_ip.is_some());
-        let stored: Vec<_> = cluster::single_ports(&stored.ports).filter(|_| has_bound).collect();
-        let mut restored = HashSet::new();
+        let mut stated = HashSet::new();
         for mut port in ports {
             let (name, is_stated) = (std::mem::take(&mut port.name), port.host_ip.is_some());
             let port: PortConfig = port.try_into()?;
-            // Without its addresses, it would be open on all. Clients also merge ports that differ
-            // in nothing else.
-            let ips = addresses(&port, &stored);
-            if is_stated || ips.iter().all(Option::is_none) {
-                spec.push_port(port, &name);
-            } else if restored.insert(port) {
-                ips.into_iter()
-                    .for_each(|host_ip| spec.push_port(PortConfig { host_ip, ..port }, &name));
-            }
+            stated.extend(is_stated.then_some(port));
+            spec.push_port(port, &name);
         }
+        spec.keep_addresses(&stored.ports, &stated);
         Ok(spec)
     }
 }

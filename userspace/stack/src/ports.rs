@@ -41,6 +41,16 @@ pub(crate) fn long(
     Ok(pairs.into_iter().map(long).collect())
 }
 
+/// Warns of `:8080:80`, which is what an unset variable leaves. The long form has no trace of it.
+pub(crate) fn empty_ip_note(node: &Node, text: &str, what: &str) -> Option<Note> {
+    let (ip, ports) = split_ip(text);
+    ip_note(node, ip, what).filter(|_| ip.is_empty() && ports != text)
+}
+
+fn ip_note(node: &Node, ip: &str, what: &str) -> Option<Note> {
+    address::host_ip_warning(ip).map(|warning| node.at.note(format!("{what}: ports: {warning}")))
+}
+
 /// The published and the target port of each port of `8000-8001:80-81`.
 fn pairs(text: &str) -> Result<Vec<(Option<u16>, u16)>, String> {
     let (published, target) = text.rsplit_once(':').unwrap_or(("", text));
@@ -98,6 +108,11 @@ pub(crate) fn port(node: &Node, what: &str, notes: &mut Vec<Note>) -> Result<Por
         None
     });
     let ip = fields.read("host_ip", |text| address::host_ip(text).map_err(|it| it.to_string()))?;
+    let note = node.text_of("host_ip").and_then(|ip| ip_note(node, ip, what));
+    // Once for a whole range.
+    if note.as_ref() != notes.last() {
+        notes.extend(note);
+    }
     fields.ignore(&[("app_protocol", "Shoal does not look into connections")], notes);
     // The endpoint holds it.
     fields.text("name")?;

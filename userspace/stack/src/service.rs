@@ -2,7 +2,7 @@
 //!
 //! Source: `docker/cli`, cli/compose/convert/service.go.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use shoal_api::{
     BRIDGE, EndpointSpec, FailureAction, FileReference, LogDriver, Mount, NetworkAttachmentConfig,
@@ -73,6 +73,8 @@ const REFUSED: &[(&str, &str)] = &[
 pub struct Service {
     /// What the cluster is asked for.
     pub spec: ServiceSpec,
+    /// The ports whose address is `0.0.0.0` or `::`, and not just left out.
+    pub on_all_addresses: HashSet<PortConfig>,
     /// Names, in the cluster, of the services that this one waits for before it is started.
     pub after: BTreeMap<String, Condition>,
     /// Whether another one waits for its tasks to end.
@@ -142,8 +144,12 @@ pub(crate) fn read(
         ..TaskSpec::default()
     };
     let mut endpoint = EndpointSpec::default();
+    let mut on_all_addresses = HashSet::new();
     for node in fields.list("ports")? {
         let port = ports::port(node, &what, notes)?;
+        if port.host_ip.is_none() && node.text_of("host_ip").is_some_and(|ip| !ip.is_empty()) {
+            on_all_addresses.insert(port);
+        }
         if is_discarded(&task, port) {
             let why = "on the network host, the task listens on its node's own ports";
             notes
@@ -171,7 +177,7 @@ pub(crate) fn read(
     for warning in validate::service_warnings(&spec) {
         notes.push(positions::nearest(node, warning.keys).note(format!("{what}: {warning}")));
     }
-    Ok(Service { spec, after, completes: false, at: node.at.clone() })
+    Ok(Service { spec, on_all_addresses, after, completes: false, at: node.at.clone() })
 }
 
 /// Docker discards the host-mode ports of a task on the network `host`. One that reserves the

@@ -123,7 +123,7 @@ pub const SUITES: [Suite; 19] = [
         name: "xdp",
         tests: "binary(=e2e) & test(/^(mesh|networks|egress|senders|sizes|trace|update)::/) \
                 - test(/former_release/) | test(/::daemons_find_name_address_and_mode/) \
-                | binary(=e2e) & test(/^ingress::(bound|screening::under)/)",
+                | binary(=e2e) & test(/^ingress::(access::filters|bound|screening::under)/)",
         when: When::Rotating("all()"),
         needs: Needs::NativeXdp,
         needs_root: true,

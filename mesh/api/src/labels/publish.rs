@@ -1,7 +1,7 @@
 //! The labels `shoal.publish.PORT`, which name the addresses of a published port. Docker's client
 //! refuses or drops an address in a port itself.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::IpAddr;
 
 use super::{InvalidLabel, words};
@@ -22,50 +22,49 @@ pub fn bind_ports(
     spec: &mut ServiceSpec,
     stored: Option<&ServiceSpec>,
 ) -> Result<(), InvalidLabel> {
-    let labels = spec.labels.iter().filter(|(key, _)| key.starts_with(PUBLISH));
-    for (key, text) in labels.map(|(key, text)| (key.clone(), text.clone())).collect::<Vec<_>>() {
-        let invalid = |why| InvalidLabel::Publish { key: escape::terminal(&key).into_owned(), why };
-        bind_port(spec, stored, &key, &text).map_err(invalid)?;
+    let mut moved: BTreeMap<u32, Ips> = BTreeMap::new();
+    for (key, text) in spec.labels.iter().filter(|(key, _)| key.starts_with(PUBLISH)) {
+        let invalid = |why| InvalidLabel::Publish { key: escape::terminal(key).into_owned(), why };
+        let port = key[PUBLISH.len()..].parse().unwrap_or(0);
+        let given = moved.get(&port).cloned().unwrap_or_else(|| ips_of(spec, port));
+        let old = stored.map(|it| ips_of(it, port)).unwrap_or_default();
+        let was_stored = stored.and_then(|it| it.labels.get(key)) == Some(text);
+        if !was_stored || parse(text).is_ok_and(|ips| ips == old) {
+            moved.extend(new_ips(&given, &old, text).map_err(invalid)?.map(|ips| (port, ips)));
+        }
     }
-    Ok(())
-}
-
-fn bind_port(
-    spec: &mut ServiceSpec,
-    stored: Option<&ServiceSpec>,
-    key: &str,
-    text: &str,
-) -> Result<(), String> {
-    let port = key[PUBLISH.len()..].parse().unwrap_or(0);
-    let (given, old) = (ips_of(spec, port), stored.map(|it| ips_of(it, port)).unwrap_or_default());
-    let was_stored = stored.and_then(|it| it.labels.get(key)).is_some_and(|it| it == text);
-    if was_stored && !parse(text).is_ok_and(|ips| ips == old) {
+    if moved.is_empty() {
         return Ok(());
     }
-    // A typing error must not leave the port open on all addresses.
-    if given.is_empty() {
-        return Err("the service publishes no such port: correct or remove the label".into());
-    }
-    let (wanted, all) = (parse(text)?, Ips::from([None]));
-    if given == wanted {
-        return Ok(());
-    }
-    if given != old && given != all {
-        return Err("the port has another address: change or remove the label".into());
-    }
-    let mut ports: Vec<PortConfig> = Vec::new();
+    // Once for all labels: a range may have 65,535 ports.
+    let (mut ports, mut seen) = (Vec::new(), HashSet::new());
     for entry in single_ports(spec.ports()) {
-        if entry.published_port != port {
-            ports.push(entry);
-        } else if !ports.iter().any(|known| known.is_like(&entry)) {
-            ports.extend(
-                wanted.iter().map(|ip| PortConfig { host_ip: ip.map(Into::into), ..entry }),
-            );
+        let on = |ip: &Option<IpAddr>| PortConfig { host_ip: ip.map(Into::into), ..entry };
+        match moved.get(&entry.published_port) {
+            None => ports.push(entry),
+            Some(ips) if seen.insert(on(&None)) => ports.extend(ips.iter().map(on)),
+            Some(_) => {}
         }
     }
     spec.endpoint.get_or_insert_default().ports = ports;
     spec.join_ports();
     Ok(())
+}
+
+/// The addresses that a label names, unless its port has them already.
+fn new_ips(given: &Ips, old: &Ips, text: &str) -> Result<Option<Ips>, String> {
+    // A typing error must not leave the port open on all addresses.
+    if given.is_empty() {
+        return Err("the service publishes no such port: correct or remove the label".into());
+    }
+    let wanted = parse(text)?;
+    if *given == wanted {
+        return Ok(None);
+    }
+    if given != old && *given != Ips::from([None]) {
+        return Err("the port has another address: change or remove the label".into());
+    }
+    Ok(Some(wanted))
 }
 
 fn ips_of(spec: &ServiceSpec, port: u32) -> Ips {
@@ -116,6 +115,17 @@ mod tests {
         let unlabelled = ServiceSpec { labels: <_>::default(), ..stored.clone() };
         assert_eq!(bound(unlabelled.clone(), Some(&stored)).unwrap(), unlabelled);
         assert_eq!(bound(spec(None), Some(&stored)).unwrap(), spec(None));
+    }
+
+    #[test]
+    fn thousands_of_labels_on_a_long_range_expand_it_once() {
+        let mut many = spec(None);
+        let range = PortConfig { count: 50_000, ..many.ports()[0] };
+        many.endpoint.as_mut().unwrap().ports = vec![range];
+        many.labels = (80..5_080).map(|port| (format!("{PUBLISH}{port}"), "::1".into())).collect();
+        let ports = bound(many, None).unwrap().endpoint.unwrap().ports;
+        let rows: Vec<_> = ports.iter().map(|it| (it.count, it.host_ip.is_some())).collect();
+        assert_eq!(rows, [(45_000, false), (5_000, true)]);
     }
 
     #[test]

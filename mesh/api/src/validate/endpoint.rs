@@ -120,7 +120,9 @@ pub(super) fn check(endpoint: &EndpointSpec) -> Result<(), InvalidEndpoint> {
             return Err(InvalidEndpoint::IngressByName);
         }
         if let Some(ip) = port.ip() {
-            let in_host_mode = port.is_host().then_some("host mode takes no address: use ingress");
+            let in_host_mode = port.is_host().then_some(
+                "host mode takes no address: use ingress, or open the port with the address [::]",
+            );
             if let Some(why) = address::unusable(ip).or(in_host_mode) {
                 return Err(InvalidEndpoint::HostIp { ip, why });
             }

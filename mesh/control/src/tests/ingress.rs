@@ -133,3 +133,29 @@ fn no_node_of_an_older_release_is_in_a_cluster_that_keeps_clients_out() {
     join.description = Some(NodeDescription { feature_level, ..NodeDescription::default() });
     bed.write(Write::Join(join)).unwrap();
 }
+
+#[test]
+fn ports_on_one_address_are_limited_to_what_the_nodes_can_hold() {
+    let mut bed = Bed::upgraded(1);
+    let mut create = |ip, name, count| {
+        let mut spec = on(ip, name);
+        let port = &mut spec.endpoint.as_mut().unwrap().ports[0];
+        (port.published_port, port.count) = (10_000, count);
+        bed.create(spec).map_err(|refusal| refusal.to_string())
+    };
+    create("192.0.2.1", "a", 50_000).unwrap();
+    assert!(create("192.0.2.2", "b", 15_537).unwrap_err().contains("at most 65536 ports"));
+    create("192.0.2.2", "b", 15_536).unwrap();
+}
+
+#[test]
+fn a_filter_on_the_host_network_names_the_nodes_that_ignore_it() {
+    let mut edge = spec("edge", 1, &[(80, 80)]);
+    let host = shoal_api::NetworkAttachmentConfig { target: "host".into(), ..<_>::default() };
+    edge.task.get_or_insert_default().networks.push(host);
+    edge.endpoint.as_mut().unwrap().allow_from = texts("192.0.2.0/24");
+    let edge = shoal_api::Service { spec: Some(edge), ..<_>::default() };
+    let warnings = |bed: Bed| crate::service_warnings(&bed.store, None, &edge).concat();
+    assert!(warnings(Bed::new(1)).contains("open to all clients on nodes of an older release"));
+    assert_eq!(warnings(Bed::upgraded(1)), "");
+}

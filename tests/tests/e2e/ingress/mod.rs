@@ -1,6 +1,7 @@
 //! How clients come in: ports on one address, floating IPs, BGP, deny lists and rate limits;
 //! and how they are shared among tasks.
 
+mod access;
 mod affinity;
 mod balancing;
 mod bgp;

@@ -107,6 +107,7 @@ pub async fn run(client: &Client, args: Create) -> anyhow::Result<()> {
     }
     let request = CreateNetworkRequest { spec: Some(spec) };
     let answer = client.control().await?.create_network(request).await?.into_inner();
+    crate::warn::print(answer.warnings);
     say(&format!("{}\n", answer.network.unwrap_or_default().id));
     Ok(())
 }

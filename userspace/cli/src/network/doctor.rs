@@ -10,7 +10,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::bail;
-use ipnetwork::Ipv4Network;
 use serde_json::{Value, json};
 use shoal_api::{
     Encryption, KernelReport, ListNodesResponse, Network, Node, NodeProgress, NodeState, Obstacle,
@@ -116,7 +115,9 @@ async fn settled(client: &Client) -> anyhow::Result<(Vec<Node>, Vec<Vec<Finding>
         let now = client.cluster().await?.encryption.unwrap_or_default();
         let mut findings = examine(&nodes, &progress, &now);
         examine_managers(&listed, &mut findings);
-        examine_tasks(&nodes, &client.tasks().await?, &mut findings);
+        let tasks = client.tasks().await?;
+        examine_tasks(&nodes, &tasks, &mut findings);
+        examine_filters(client, &nodes, &tasks, &mut findings).await?;
         examine_subnets(&nodes, &client.networks().await?, &mut findings);
         if !may_pass(&findings) || Instant::now() >= deadline {
             return Ok((nodes, findings));
@@ -207,18 +208,40 @@ fn examine_tasks(nodes: &[Node], tasks: &[Task], findings: &mut [Vec<Finding>]) 
     }
 }
 
+/// Whether a node's release ignores the filters of a task on the host network.
+async fn examine_filters(
+    client: &Client,
+    nodes: &[Node],
+    tasks: &[Task],
+    findings: &mut [Vec<Finding>],
+) -> anyhow::Result<()> {
+    let mut tasks: Vec<&Task> = tasks.iter().filter(|it| it.holds_host_network_ports()).collect();
+    if tasks.is_empty() || nodes.iter().all(Node::filters_host_network) {
+        return Ok(());
+    }
+    if crate::deny::stored(client).await?.is_empty() {
+        let mut filtered = client.services().await?;
+        filtered.retain(|it| it.spec.as_ref().is_some_and(|spec| spec.access().is_filtered()));
+        tasks.retain(|task| filtered.iter().any(|it| it.id == task.service_id));
+    }
+    for (node, findings) in nodes.iter().zip(findings).filter(|(it, _)| !it.filters_host_network())
+    {
+        for task in tasks.iter().filter(|task| task.node_id == node.id) {
+            let why = "this release does not filter the host network. Upgrade the node";
+            accuse(findings, format!("task {} is open to all clients: {why}", task.name()));
+        }
+    }
+    Ok(())
+}
+
 /// Whether a host reaches subnets by itself that networks have: new networks keep clear of them,
 /// but a host may join later.
 ///
 /// * `findings` - those of each node.
 fn examine_subnets(nodes: &[Node], networks: &[Network], findings: &mut [Vec<Finding>]) {
     for (node, findings) in nodes.iter().zip(findings) {
-        let subnets = node.description.as_ref().map_or(&[][..], |it| &it.subnets);
-        let subnets = subnets.iter().filter_map(|subnet| subnet.parse::<Ipv4Network>().ok());
-        for (subnet, network) in
-            subnets.flat_map(|subnet| networks.iter().map(move |it| (subnet, it)))
-        {
-            if network.cidr().is_some_and(|cidr| cidr.overlaps(subnet)) {
+        for network in networks {
+            for subnet in node.subnets_overlapping(network) {
                 accuse(
                     findings,
                     format!(

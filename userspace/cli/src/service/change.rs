@@ -56,11 +56,8 @@ pub async fn change(
         }
         match control.update_service(request).await {
             Ok(answer) => {
-                let written = answer.into_inner().service.unwrap_or_default();
-                if let Some(warning) = written.paused_warning() {
-                    eprintln!("WARNING: {warning}");
-                }
-                return Ok(written);
+                crate::warn::print(&answer.get_ref().warnings);
+                return Ok(answer.into_inner().service.unwrap_or_default());
             }
             Err(status) if attempt < ATTEMPTS && out_of_sequence(&status) => {}
             Err(status) => return Err(status.into()),

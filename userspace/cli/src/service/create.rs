@@ -101,7 +101,10 @@ async fn create(client: &Client, mut spec: ServiceSpec, named: bool) -> anyhow::
     for attempt in 1.. {
         let request = CreateServiceRequest { spec: Some(spec.clone()) };
         match control.create_service(request).await {
-            Ok(answer) => return Ok(answer.into_inner().service.unwrap_or_default()),
+            Ok(answer) => {
+                crate::warn::print(&answer.get_ref().warnings);
+                return Ok(answer.into_inner().service.unwrap_or_default());
+            }
             Err(status)
                 if status.code() == Code::AlreadyExists && !named && attempt < NAMES_MAX =>
             {
@@ -132,6 +135,7 @@ pub fn spec(args: Args, variable: impl Fn(&str) -> Option<String>) -> anyhow::Re
     container.args = words.collect();
     args.flags.apply(&mut spec)?;
     let mut added = lists::Added::from(args.given);
+    crate::warn::print(added.warnings());
     // What the command line says counts more than a file.
     for file in args.env_file.iter().rev() {
         added.precede_env(envfile::read(file)?);

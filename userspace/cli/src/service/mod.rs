@@ -4,6 +4,7 @@
 mod change;
 mod convergence;
 pub mod create;
+mod differences;
 mod envfile;
 pub mod feature_gate;
 mod files;
@@ -32,6 +33,7 @@ use crate::resolve::resolve;
 use crate::{logs, say, task};
 
 pub use change::{Change, change};
+pub use differences::differences;
 pub use files::identify as find_files;
 pub use flags::{Wait, later::Later, place};
 pub use ls::{Args as List, run as list};

@@ -5,10 +5,10 @@ use shoal_api::{Platform, Service, ServiceSpec};
 use super::change::{self, Change};
 use super::flags::{Flags, Wait, container, lists, place, task};
 use super::rollout::{self, Operation};
-use super::{files, networks, registry, warnings};
+use super::{differences, files, networks, registry, warnings};
 use crate::client::Client;
 use crate::parse::{self, Words};
-use crate::{login, say};
+use crate::{login, say, warn};
 
 /// Flags and arguments of `shoal service update`.
 #[derive(clap::Args)]
@@ -81,8 +81,11 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     }
     files::identify(client, edit.added.files()).await?;
     let variable = |name: &str| std::env::var(name).ok();
+    let mut before = None;
     let edited = |service: &Service| {
+        before.clone_from(&service.spec);
         let mut spec = service.spec.clone().unwrap_or_default();
+        warn::print(edit.added.warnings().chain(edit.removed.warnings(&spec)));
         edit.apply(&mut spec, variable)?;
         if edit.flags.sends_login() {
             let container = container(&mut spec);
@@ -91,7 +94,7 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
         Ok(Change::Spec(Box::new(spec)))
     };
     let changed = change::change(client, &service, edited).await?;
-    finish(client, changed, &service, Operation::Change, wait).await
+    finish(client, before, changed, &service, Operation::Change, wait).await
 }
 
 /// Puts the spec back that the service had before and waits for its tasks.
@@ -100,8 +103,16 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
 /// There is none, what the daemon answered, or why the rollback stopped.
 pub async fn rollback(client: &Client, args: OneService) -> anyhow::Result<()> {
     let OneService { wait, service } = args;
-    let changed = change::change(client, &service, |_| Ok(Change::Rollback)).await?;
-    finish(client, changed, &service, Operation::Rollback, wait).await
+    let mut before = None;
+    let rollback = |service: &Service| {
+        before.clone_from(&service.spec);
+        Ok(Change::Rollback)
+    };
+    let changed = change::change(client, &service, rollback).await?;
+    if let Some((before, now)) = before.as_ref().zip(changed.spec.as_ref()) {
+        eprintln!("The rollback changes: {}", differences::summary(before, now));
+    }
+    finish(client, before, changed, &service, Operation::Rollback, wait).await
 }
 
 /// Lets a canary update replace all tasks.
@@ -118,25 +129,40 @@ pub async fn promote(client: &Client, args: OneService) -> anyhow::Result<()> {
         Ok(Change::Promote)
     };
     let changed = change::change(client, &service, promotion).await?;
-    finish(client, changed, &service, Operation::Change, wait).await
+    finish(client, changed.spec.clone(), changed, &service, Operation::Change, wait).await
 }
 
 async fn finish(
     client: &Client,
+    before: Option<ServiceSpec>,
     changed: Service,
     word: &str,
     operation: Operation,
     wait: Wait,
 ) -> anyhow::Result<()> {
     if let Some(spec) = &changed.spec {
-        warnings::warn(changed.previous_spec.as_ref(), spec);
+        warnings::warn(before.as_ref(), spec);
         crate::address::warn_of_unknown(client, spec.ports()).await;
     }
     say(&format!("{word}\n"));
     if wait.detach {
         return Ok(());
     }
-    rollout::wait(client, changed, operation, wait.begin()).await
+    let outcome = rollout::wait(client, changed.clone(), operation, wait.begin()).await;
+    if outcome.is_err() {
+        warn_of_automatic_rollback(client, &changed).await;
+    }
+    outcome
+}
+
+/// The managers roll a failed update back as a whole, with the restrictions that it added.
+async fn warn_of_automatic_rollback(client: &Client, written: &Service) {
+    let services = client.services().await.unwrap_or_default();
+    let now = services.iter().find(|it| it.id == written.id).and_then(|it| it.spec.as_ref());
+    if let Some((written, now)) = written.spec.as_ref().zip(now) {
+        let wider = now.access().widenings(&written.access());
+        warn::print(wider.iter().map(|how| format!("service {}: the rollback {how}", now.name)));
+    }
 }
 
 impl Edit {
@@ -251,6 +277,28 @@ mod tests {
         let set = (&*schedule.cron, schedule.zone_name(), schedule.overlap().word());
         assert_eq!(set, ("0 3 * * *", "Asia/Tokyo", "queue"));
         assert_eq!(updated(job, &["--schedule", "none"]).unwrap(), spec());
+    }
+
+    #[test]
+    fn a_removal_that_matches_nothing_is_warned_of() {
+        let words = ["--publish-add", "8080:80", "--allow-from-add", "10.9.0.0/16"];
+        let spec = updated(spec(), &words).unwrap();
+        for (flag, hit, miss) in [
+            ("--publish-rm", "80", "8080"),
+            ("--allow-from-rm", "10.9.0.0/16", "10.9.1.0/24"),
+            ("--env-rm", "A", "B"),
+        ] {
+            let said = edit(&[flag, hit, flag, miss]).edit.removed.warnings(&spec);
+            let text = format!("{flag} {miss} removes nothing");
+            assert!(said.len() == 1 && said[0].starts_with(&text), "{said:?}");
+        }
+    }
+
+    #[test]
+    fn an_address_that_restricts_less_than_it_seems_to_is_warned_of() {
+        let count = |port| edit(&["--publish-add", port]).edit.added.warnings().count();
+        assert_eq!([":81:80", "0.0.0.0:81:80", "target=80,host_ip="].map(count), [1; 3]);
+        assert_eq!(["81:80", "[::]:81:80", "::1:81:80", "host_ip=::,target=80"].map(count), [0; 4]);
     }
 
     #[test]

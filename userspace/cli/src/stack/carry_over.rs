@@ -4,9 +4,31 @@
 //! restricted port would be open to everybody. `round_trip_tests` fails for a new field until the
 //! file states it or it is kept here.
 
+use std::collections::HashSet;
+
 use shoal_api::{
-    ContainerSpec, EndpointSpec, ResourceRequirements, SeccompMode, ServiceSpec, TaskSpec, labels,
+    ContainerSpec, EndpointSpec, PortConfig, ResourceRequirements, SeccompMode, ServiceSpec,
+    TaskSpec, labels, single_ports,
 };
+
+/// Keeps ports on their addresses where the files name none. Returns those ports as text.
+///
+/// * `on_all` - the ports that the files explicitly publish on all addresses.
+pub fn keep_addresses(
+    old: &ServiceSpec,
+    new: &mut ServiceSpec,
+    on_all: &HashSet<PortConfig>,
+) -> Option<String> {
+    let has_label = |port: &PortConfig| {
+        new.labels.contains_key(&format!("{}{}", labels::PUBLISH, port.published_port))
+    };
+    let labelled = single_ports(new.ports()).filter(has_label);
+    // A port that is on all addresses already may lose those that it has besides.
+    let settled = labelled.chain(single_ports(old.ports())).chain(on_all.iter().copied()).collect();
+    let kept = new.endpoint.as_mut()?.keep_addresses(old.ports(), &settled);
+    new.join_ports();
+    kept
+}
 
 /// Copies those fields from the stored spec to the one that the files describe.
 pub fn carry_over(old: &ServiceSpec, new: &mut ServiceSpec) {

@@ -55,3 +55,25 @@ fn a_load_balancing_policy_stays() {
     old.edit_balancing(|policy| policy.canary = 500);
     assert_eq!(deployed(file, &old), old);
 }
+
+#[test]
+fn only_an_explicit_address_opens_a_port() {
+    let read = |rest: &str| stack(&format!("services:\n  web: {{image: a, ports: {rest}}}\n"));
+    let old = read("['127.0.0.1:9000:80']").services.remove(0).spec;
+    for (ports, opens, note) in [
+        ("['9000:80']", false, None),
+        ("[':9000:80']", false, Some("empty address")),
+        ("[{published: 9000, target: 81, host_ip: ''}]", false, Some("empty address")),
+        ("['0.0.0.0:9000:80']", true, Some("IPv6, too")),
+        ("['[::]:9000:80']", true, None),
+        ("['9000:80'], deploy: {labels: {shoal.publish.9000: 0.0.0.0}}", true, None),
+    ] {
+        let mut stack = read(ports);
+        let mut new = stack.services.remove(0);
+        keep_addresses(&old, &mut new.spec, &new.on_all_addresses);
+        carry_over(&old, &mut new.spec);
+        assert_eq!(new.spec.ports()[0].host_ip.is_none(), opens, "{ports}");
+        let notes: String = stack.notes.iter().map(ToString::to_string).collect();
+        assert!(note.map_or(notes.is_empty(), |it| notes.contains(it)), "{ports}: {notes}");
+    }
+}

@@ -15,14 +15,14 @@ use shoal_api::{
 };
 use shoal_stack::{IMAGE_LABEL, Stack};
 
-use super::carry_over::carry_over;
+use super::carry_over::{carry_over, keep_addresses};
 use super::load::{self, Files};
 use super::obstacles;
 use super::plan::{FileStep, Plan, ServiceStep};
 use super::present::Present;
 use crate::client::Client;
 use crate::service::{self, Awaited, Change, Wait};
-use crate::{login, parse, preflight, say, sentence};
+use crate::{login, parse, preflight, say, sentence, warn};
 
 /// Flags and arguments of `shoal stack deploy`.
 #[derive(clap::Args)]
@@ -88,6 +88,7 @@ pub async fn run(client: &Client, args: Args) -> Result<()> {
     for line in plan.stays.iter().chain(&warnings) {
         eprintln!("{line}");
     }
+    warn::print(&plan.warnings);
     for step in &plan.services {
         let stored = step.present.as_ref().and_then(|it| it.spec.as_ref());
         service::feature_gate::check(client, &step.spec, stored).await?;
@@ -165,7 +166,8 @@ async fn act(client: &Client, plan: Plan, wait: Wait) -> Result<()> {
     }
     for spec in plan.networks {
         say(&format!("Creating network {}\n", spec.name));
-        control.create_network(CreateNetworkRequest { spec: Some(spec) }).await?;
+        let created = control.create_network(CreateNetworkRequest { spec: Some(spec) }).await?;
+        warn::print(created.into_inner().warnings);
     }
     for step in plan.files {
         write(client, step).await?;
@@ -214,6 +216,7 @@ async fn deploy(client: &Client, step: ServiceStep) -> Result<Service> {
         say(&format!("Creating service {name}\n"));
         let request = CreateServiceRequest { spec: Some(step.spec) };
         let answer = client.control().await?.create_service(request).await?.into_inner();
+        warn::print(answer.warnings);
         return Ok(answer.service.unwrap_or_default());
     };
     if step.changes.is_empty() {
@@ -224,6 +227,7 @@ async fn deploy(client: &Client, step: ServiceStep) -> Result<Service> {
         let mut spec = step.spec.clone();
         // The plan may be minutes old, and somebody may have restricted a port since.
         if let Some(current) = &current.spec {
+            keep_addresses(current, &mut spec, &step.on_all_addresses);
             carry_over(current, &mut spec);
         }
         Ok(Change::Spec(Box::new(spec)))

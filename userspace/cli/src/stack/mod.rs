@@ -7,7 +7,6 @@
 
 mod carry_over;
 mod deploy;
-mod differences;
 mod list;
 mod load;
 mod obstacles;

@@ -4,19 +4,20 @@
 //! What cannot be done is an error here, before anything is. Services are compared by the names of
 //! what they refer to; ids are put in their place when all of it is there.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use anyhow::{Result, bail};
 use shoal_api::{
-    BRIDGE, FileKind, FileSpec, NetworkSpec, Service, ServiceSpec, escape, labels, validate,
+    BRIDGE, FileKind, FileSpec, NetworkSpec, PortConfig, Service, ServiceSpec, access, escape,
+    labels, validate,
 };
 use shoal_stack::{DATA_LABEL, FILE_LABEL, File, Origin, Stack};
 
-use super::carry_over::carry_over;
-use super::differences::differences;
+use super::carry_over::{carry_over, keep_addresses};
 use super::present::{Present, Stored, is_of};
 use crate::human::natural;
 use crate::listing::table;
+use crate::service::differences;
 
 /// What must be done, in this order.
 #[derive(Debug, Default)]
@@ -33,6 +34,8 @@ pub struct Plan {
     pub names: BTreeMap<FileKind, BTreeMap<String, String>>,
     /// What stays otherwise than the files want it, and why.
     pub stays: Vec<String>,
+    /// How access to services widens, and which restrictions have no effect.
+    pub warnings: Vec<String>,
 }
 
 /// A secret or a config to write.
@@ -48,6 +51,8 @@ pub struct FileStep {
 #[derive(Debug)]
 pub struct ServiceStep {
     pub spec: ServiceSpec,
+    /// The ports that the files explicitly publish on all addresses.
+    pub on_all_addresses: HashSet<PortConfig>,
     /// As it is now.
     pub present: Option<Service>,
     /// What changes in it.
@@ -125,7 +130,7 @@ impl Plan {
             plan.remove_digests(name, kind, present);
         }
         for service in stack.services {
-            let mut spec = service.spec;
+            let (mut spec, on_all_addresses) = (service.spec, service.on_all_addresses);
             plan.rename(&mut spec);
             let known = present.service(&spec.name).cloned();
             if let Some(node) = &present.old_node {
@@ -143,6 +148,12 @@ impl Plan {
                     old.mode().word()
                 ))),
                 Some(old) => {
+                    if let Some(kept) = keep_addresses(old, &mut spec, &on_all_addresses) {
+                        plan.stays.push(format!(
+                            "service {} keeps {kept}: to open a port, give it the address [::]",
+                            spec.name
+                        ));
+                    }
                     carry_over(old, &mut spec);
                     let changes = differences(&present.by_name(old), &spec);
                     // As in Docker, each deployment is another run, unless a schedule decides.
@@ -152,12 +163,21 @@ impl Plan {
             };
             // The managers read the labels `shoal.NAME` in the same way.
             let mut labelled = spec.clone();
-            labels::apply(&mut labelled, known.as_ref().and_then(|known| known.spec.as_ref()))
+            let stored = known.as_ref().and_then(|known| known.spec.as_ref());
+            labels::apply(&mut labelled, stored)
                 .map_err(validate::Invalid::from)
                 .and_then(|()| validate::service_spec(&labelled))
                 .map_err(|why| service.at.error(format!("service {}: {why}", spec.name)))?;
+            plan.warnings.extend(access::warnings(stored, &labelled));
             let (after, completes) = (service.after.into_keys().collect(), service.completes);
-            plan.services.push(ServiceStep { spec, present: known, changes, after, completes });
+            plan.services.push(ServiceStep {
+                spec,
+                on_all_addresses,
+                present: known,
+                changes,
+                after,
+                completes,
+            });
         }
         if prune {
             let wanted = |name: &str| plan.services.iter().any(|step| step.spec.name == name);

@@ -121,9 +121,10 @@ async fn create(
         }
     }
     let spec = request.into_cluster()?;
-    let warnings: Vec<String> = network_warnings(&spec).into_iter().map(|it| it.text).collect();
+    let mut warnings: Vec<String> = network_warnings(&spec).into_iter().map(|it| it.text).collect();
     let request = CreateNetworkRequest { spec: Some(spec) };
     let answer = daemon.control().create_network(request).await?.into_inner();
+    warnings.extend(answer.warnings);
     let network = answer.network.ok_or_else(|| Error::unexpected("network"))?;
     Ok(json(StatusCode::CREATED, &json!({ "Id": network.id, "Warning": warnings.join("; ") })))
 }

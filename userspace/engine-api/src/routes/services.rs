@@ -171,9 +171,11 @@ async fn create(
     Login(login): Login,
     Json(sent): Json<docker::ServiceSpec>,
 ) -> Result<Response, Error> {
-    let (spec, warnings) = complete(&daemon, version, login, sent, None).await?;
+    let (spec, mut warnings) = complete(&daemon, version, login, sent, None).await?;
     let answer = daemon.control().create_service(CreateServiceRequest { spec: Some(spec) }).await?;
-    let service = answer.into_inner().service.ok_or_else(|| Error::unexpected("service"))?;
+    let answer = answer.into_inner();
+    warnings.extend(answer.warnings);
+    let service = answer.service.ok_or_else(|| Error::unexpected("service"))?;
     let mut shown = json!({ "ID": service.id });
     if !warnings.is_empty() {
         shown["Warnings"] = warnings.into();
@@ -213,8 +215,7 @@ async fn update(
         promote: false,
         resume: false,
     };
-    let written = daemon.control().update_service(request).await?.into_inner().service;
-    warnings.extend(written.and_then(|service| service.paused_warning()));
+    warnings.extend(daemon.control().update_service(request).await?.into_inner().warnings);
     let warnings = Some(warnings).filter(|warnings| !warnings.is_empty());
     Ok(ok(&json!({ "Warnings": warnings })))
 }

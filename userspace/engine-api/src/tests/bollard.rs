@@ -18,13 +18,19 @@ use super::fake::enter;
 async fn bollard_reads_and_writes() {
     let fake = manager();
     let line = LogMessage { data: b"hello\n".to_vec(), ..LogMessage::default() };
-    fake.answers("Control/CreateService", CreateServiceResponse { service: Some(service()) })
-        .answers("Control/UpdateService", UpdateServiceResponse { service: Some(service()) })
-        .answers("Control/RemoveService", RemoveServiceResponse {})
-        .answers(
-            "Logs/Subscribe",
-            SubscribeLogsResponse { messages: vec![line], warning: String::new() },
-        );
+    fake.answers(
+        "Control/CreateService",
+        CreateServiceResponse { service: Some(service()), warnings: vec![] },
+    )
+    .answers(
+        "Control/UpdateService",
+        UpdateServiceResponse { service: Some(service()), warnings: vec![] },
+    )
+    .answers("Control/RemoveService", RemoveServiceResponse {})
+    .answers(
+        "Logs/Subscribe",
+        SubscribeLogsResponse { messages: vec![line], warning: String::new() },
+    );
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("socket");
     let listener = UnixListener::bind(&path).unwrap();

@@ -103,17 +103,26 @@ fn good() -> Vec<(&'static str, Value)> {
 fn ready() -> Fake {
     let fake = manager();
     let secret = Some(Secret::default());
-    fake.answers("Control/CreateService", CreateServiceResponse { service: Some(service()) })
-        .answers("Control/UpdateService", UpdateServiceResponse { service: Some(service()) })
-        .answers("Control/CreateSecret", CreateSecretResponse { secret })
-        .answers("Control/CreateConfig", CreateConfigResponse { config: Some(Default::default()) })
-        .answers("Control/UpdateConfig", UpdateConfigResponse::default())
-        .answers("Control/CreateNetwork", CreateNetworkResponse { network: Some(network()) })
-        .answers("Control/UpdateNode", UpdateNodeResponse::default())
-        .answers("Control/UpdateCluster", UpdateClusterResponse::default())
-        .answers("Local/Init", InitResponse::default())
-        .answers("Local/Join", JoinClusterResponse::default())
-        .answers("Local/Unlock", UnlockResponse {});
+    fake.answers(
+        "Control/CreateService",
+        CreateServiceResponse { service: Some(service()), warnings: vec![] },
+    )
+    .answers(
+        "Control/UpdateService",
+        UpdateServiceResponse { service: Some(service()), warnings: vec![] },
+    )
+    .answers("Control/CreateSecret", CreateSecretResponse { secret })
+    .answers("Control/CreateConfig", CreateConfigResponse { config: Some(Default::default()) })
+    .answers("Control/UpdateConfig", UpdateConfigResponse::default())
+    .answers(
+        "Control/CreateNetwork",
+        CreateNetworkResponse { network: Some(network()), warnings: vec![] },
+    )
+    .answers("Control/UpdateNode", UpdateNodeResponse::default())
+    .answers("Control/UpdateCluster", UpdateClusterResponse::default())
+    .answers("Local/Init", InitResponse::default())
+    .answers("Local/Join", JoinClusterResponse::default())
+    .answers("Local/Unlock", UnlockResponse {});
     fake
 }
 

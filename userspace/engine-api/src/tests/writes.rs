@@ -100,8 +100,14 @@ pub fn full() -> Value {
 
 fn ready() -> Fake {
     let fake = manager();
-    fake.answers("Control/CreateService", CreateServiceResponse { service: Some(service()) })
-        .answers("Control/UpdateService", UpdateServiceResponse { service: Some(service()) });
+    fake.answers(
+        "Control/CreateService",
+        CreateServiceResponse { service: Some(service()), warnings: vec![] },
+    )
+    .answers(
+        "Control/UpdateService",
+        UpdateServiceResponse { service: Some(service()), warnings: vec![] },
+    );
     fake
 }
 
@@ -235,7 +241,10 @@ async fn secrets_configs_and_networks_are_created() {
     fake.answers("Control/CreateSecret", CreateSecretResponse { secret: Some(secret) })
         .answers("Control/CreateConfig", CreateConfigResponse { config: Some(Default::default()) })
         .answers("Control/UpdateConfig", UpdateConfigResponse::default())
-        .answers("Control/CreateNetwork", CreateNetworkResponse { network: Some(network()) });
+        .answers(
+            "Control/CreateNetwork",
+            CreateNetworkResponse { network: Some(network()), warnings: vec![] },
+        );
     let file = || Some(json!({ "Name": "key", "Labels": { "a": "b" }, "Data": "aGVsbG8=" }));
     assert_eq!(fake.ask("POST /secrets/create", file()).await, (201, json!({ "ID": "sec2" })));
     let spec = fake.asked::<CreateSecretRequest>("Control/CreateSecret").spec.unwrap();
@@ -310,7 +319,10 @@ async fn a_cluster_is_made_joined_changed_and_left() {
 #[tokio::test]
 async fn an_answer_without_its_object_is_the_daemons_fault() {
     let fake = manager();
-    fake.answers("Control/CreateService", CreateServiceResponse { service: None::<Service> });
+    fake.answers(
+        "Control/CreateService",
+        CreateServiceResponse { service: None::<Service>, warnings: vec![] },
+    );
     let (status, answer) = fake.ask("POST /services/create", Some(sent())).await;
     assert_eq!(status, 500, "{answer}");
 }

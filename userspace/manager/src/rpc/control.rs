@@ -24,7 +24,7 @@ use shoal_api::{
     UpdateNodeResponse, UpdateSecretRequest, UpdateSecretResponse, UpdateServiceRequest,
     UpdateServiceResponse, WatchRequest, Write,
 };
-use shoal_control::{Refusal, Store, check_features};
+use shoal_control::{Refusal, Store, check_features, network_warnings, service_warnings};
 use tonic::{Request, Response, Status};
 
 use super::watching::{self, Watch};
@@ -86,9 +86,11 @@ impl Control for ControlRpc {
         &self,
         request: Request<CreateServiceRequest>,
     ) -> Result<Response<CreateServiceResponse>, Status> {
+        let store = self.0.view.store();
         match self.write(request, Kind::CreateService).await? {
             Of::Service(service) => {
-                Ok(Response::new(CreateServiceResponse { service: Some(service) }))
+                let warnings = service_warnings(&store, None, &service);
+                Ok(Response::new(CreateServiceResponse { service: Some(service), warnings }))
             }
             _ => Err(status::unexpected()),
         }
@@ -98,9 +100,16 @@ impl Control for ControlRpc {
         &self,
         request: Request<UpdateServiceRequest>,
     ) -> Result<Response<UpdateServiceResponse>, Status> {
+        // Warnings compare with the version that the caller has read, perhaps on another manager.
+        if self.0.view.store().index() < request.get_ref().version {
+            self.catch_up(&request).await?;
+        }
+        let store = self.0.view.store();
         match self.write(request, Kind::UpdateService).await? {
             Of::Service(service) => {
-                Ok(Response::new(UpdateServiceResponse { service: Some(service) }))
+                let before = store.service(&service.id).and_then(|it| it.spec.as_ref());
+                let warnings = service_warnings(&store, before, &service);
+                Ok(Response::new(UpdateServiceResponse { service: Some(service), warnings }))
             }
             _ => Err(status::unexpected()),
         }
@@ -230,7 +239,8 @@ impl Control for ControlRpc {
     ) -> Result<Response<CreateNetworkResponse>, Status> {
         match self.write(request, Kind::CreateNetwork).await? {
             Of::Network(network) => {
-                Ok(Response::new(CreateNetworkResponse { network: Some(network) }))
+                let warnings = network_warnings(&self.0.view.store(), &network);
+                Ok(Response::new(CreateNetworkResponse { network: Some(network), warnings }))
             }
             _ => Err(status::unexpected()),
         }

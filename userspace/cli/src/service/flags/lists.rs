@@ -27,6 +27,36 @@ fn any(text: &str) -> Result<String, String> {
     }
 }
 
+/// The value of a flag that removes an entry.
+trait Removal {
+    /// The value as text, and how entries are matched with it.
+    fn described(&self) -> (String, &'static str);
+}
+
+impl Removal for String {
+    fn described(&self) -> (String, &'static str) {
+        (self.clone(), "the service has no such entry")
+    }
+}
+
+impl Removal for PlacementPreference {
+    fn described(&self) -> (String, &'static str) {
+        format!("spread={}", self.spread).described()
+    }
+}
+
+impl Removal for IpNetwork {
+    fn described(&self) -> (String, &'static str) {
+        (self.to_string(), "it must equal an entry of the list, and not be a part of one")
+    }
+}
+
+impl Removal for Ports {
+    fn described(&self) -> (String, &'static str) {
+        (self.text().to_owned(), "no port has this target port, protocol and mode")
+    }
+}
+
 macro_rules! lists {
     ($(
         $(#[$doc:meta])*
@@ -65,6 +95,17 @@ macro_rules! lists {
                 #[arg(help = concat!("Remove an entry that --", $create, " or --", $add, " set"), id = $rm, long = $rm, value_parser = $by_parse, value_name = $by_value)]
                 $field: Vec<$by>,
             )*
+        }
+
+        impl Removed {
+            /// Each removal alone, with its flag and its value.
+            fn each(&self) -> Vec<(Self, &'static str, &dyn Removal)> {
+                let mut all: Vec<(_, _, &dyn Removal)> = Vec::new();
+                $(for value in &self.$field {
+                    all.push((Self { $field: vec![value.clone()], ..Self::default() }, $rm, value));
+                })*
+                all
+            }
         }
 
         impl From<Given> for Added {
@@ -150,6 +191,21 @@ lists! {
 }
 
 impl Removed {
+    /// A warning for each removal that matches nothing in a spec.
+    pub fn warnings(&self, spec: &ServiceSpec) -> Vec<String> {
+        let without = |removed: &Self| {
+            let mut spec = spec.clone();
+            Added::default().apply(removed, &mut spec, |_| None).ok().map(|()| spec)
+        };
+        let unchanged = without(&Self::default());
+        let unmatched = self.each().into_iter().filter(|(one, ..)| without(one) == unchanged);
+        let warnings = unmatched.map(|(_, flag, value)| {
+            let (value, why) = value.described();
+            format!("--{flag} {value} removes nothing: {why}")
+        });
+        warnings.collect()
+    }
+
     /// What the user calls the networks.
     pub fn network_names(&mut self) -> impl Iterator<Item = &mut String> {
         self.networks.iter_mut()
@@ -157,6 +213,11 @@ impl Removed {
 }
 
 impl Added {
+    /// The warnings about the addresses of ports.
+    pub fn warnings(&self) -> impl Iterator<Item = String> {
+        self.ports.iter().filter_map(Ports::warning)
+    }
+
     /// What the user calls the networks.
     pub fn network_names(&mut self) -> impl Iterator<Item = &mut String> {
         self.networks.iter_mut().map(|network| &mut network.target)

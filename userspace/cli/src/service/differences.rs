@@ -1,6 +1,6 @@
 //! The differences between two specs of a service, in the words of a Compose file.
 
-use shoal_api::ServiceSpec;
+use shoal_api::{ServiceSpec, escape};
 
 /// A spec with all that holds where it says nothing: other clients write down more of it.
 fn whole(spec: &ServiceSpec) -> ServiceSpec {
@@ -22,6 +22,9 @@ pub fn differences(old: &ServiceSpec, new: &ServiceSpec) -> Vec<&'static str> {
     let task = |spec: &ServiceSpec| spec.task.clone().unwrap_or_default().into_inner();
     let (a, b) = (task(old), task(new));
     let (c, d) = (a.container.clone().unwrap_or_default(), b.container.clone().unwrap_or_default());
+    let ports =
+        |spec: &ServiceSpec| spec.endpoint.clone().map(|it| (it.ports, it.port_names, it.mode));
+    let affinity = |spec: &ServiceSpec| spec.endpoint.as_ref().map_or(0, |it| it.affinity);
     let parts = [
         ("image", c.image != d.image),
         ("entrypoint", c.command != d.command),
@@ -36,7 +39,11 @@ pub fn differences(old: &ServiceSpec, new: &ServiceSpec) -> Vec<&'static str> {
         ("labels", c.labels != d.labels || old.labels != new.labels),
         ("registry login", c.pull_options != d.pull_options),
         ("networks", a.networks != b.networks),
-        ("ports", old.endpoint != new.endpoint),
+        ("ports", ports(old).unwrap_or_default() != ports(new).unwrap_or_default()),
+        ("filters", !old.access().has_filters_of(&new.access())),
+        ("load balancing", old.balancing != new.balancing || affinity(old) != affinity(new)),
+        ("autoscaling", old.autoscale != new.autoscale),
+        ("schedule", old.schedule != new.schedule),
         ("logging", a.log_driver != b.log_driver),
         ("replicas", old.replicas != new.replicas),
         ("resources", a.resources != b.resources),
@@ -48,6 +55,21 @@ pub fn differences(old: &ServiceSpec, new: &ServiceSpec) -> Vec<&'static str> {
     let differ: Vec<&str> =
         parts.into_iter().filter(|(_, differs)| *differs).map(|(key, _)| key).collect();
     if differ.is_empty() { vec!["other settings"] } else { differ }
+}
+
+/// The differences in one line, with the values of image and replicas. Others may be secret.
+pub fn summary(old: &ServiceSpec, new: &ServiceSpec) -> String {
+    let image = |spec: &ServiceSpec| {
+        let container = spec.task.as_ref().and_then(|task| task.container.as_ref());
+        escape::terminal(container.map_or("", |it| &it.image)).into_owned()
+    };
+    let described = |key| match key {
+        "image" => format!("image ({} -> {})", image(old), image(new)),
+        "replicas" => format!("replicas ({} -> {})", old.replicas, new.replicas),
+        _ => str::to_owned(key),
+    };
+    let all: Vec<String> = differences(old, new).into_iter().map(described).collect();
+    if all.is_empty() { "nothing".to_owned() } else { all.join(", ") }
 }
 
 #[cfg(test)]
@@ -70,6 +92,7 @@ mod tests {
         let before = spec("a", "", 1);
         assert_eq!(differences(&before, &before), [""; 0]);
         assert_eq!(differences(&before, &spec("b", "", 2)), ["image", "replicas"]);
+        assert_eq!(summary(&before, &spec("b", "", 2)), "image (a -> b), replicas (1 -> 2)");
         assert_eq!(differences(&before, &spec("a", "b", 1)), ["other settings"]);
         assert_eq!(differences(&before, &before.clone().with_defaults()), [""; 0]);
     }
