@@ -470,7 +470,8 @@ pub struct Placement {
     #[prost(message, repeated, tag = "4")]
     pub platforms: ::prost::alloc::vec::Vec<Platform>,
     /// How long a task's node must be down before the task is replaced; 2^64-1 means never. Unset
-    /// means at once, or 5 minutes for tasks with a node-local volume and those of global services.
+    /// means at once, but never for a task that is bound to a volume, and 5 minutes for other tasks
+    /// with a local volume and those of global services.
     #[prost(uint64, optional, tag = "5")]
     pub reschedule_after_ns: ::core::option::Option<u64>,
 }
@@ -1779,6 +1780,13 @@ pub struct Task {
     /// once the task is assigned, and under managers before 0.2.
     #[prost(message, optional, tag = "23")]
     pub unschedulable: ::core::option::Option<Unschedulable>,
+    /// The local volumes that keep the task on its node, even if that is drained or down.
+    #[prost(string, repeated, tag = "24")]
+    pub bound_volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Its copy of a volume is being moved, or no longer used. The task is stopped, and replaced
+    /// whatever its restart policy says.
+    #[prost(bool, tag = "25")]
+    pub displaced: bool,
 }
 /// Why a task fits on no node.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1868,6 +1876,70 @@ pub struct DenyList {
     pub ipv4: ::prost::alloc::vec::Vec<u8>,
     #[prost(bytes = "vec", tag = "5")]
     pub ipv6: ::prost::alloc::vec::Vec<u8>,
+}
+/// One node's copy of a named volume. It outlives the tasks and services that use it.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VolumeLocation {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub meta: ::core::option::Option<Meta>,
+    #[prost(string, tag = "3")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub node_id: ::prost::alloc::string::String,
+    #[prost(enumeration = "VolumeState", tag = "5")]
+    pub state: i32,
+    #[prost(message, repeated, tag = "6")]
+    pub bindings: ::prost::alloc::vec::Vec<VolumeBinding>,
+    /// The node has listed the volume, so a report without it means that it was removed.
+    #[prost(bool, tag = "7")]
+    pub reported: bool,
+    /// The node mounts it from a file server or a plugin. All such copies have the same data.
+    #[prost(bool, tag = "8")]
+    pub remote: bool,
+    /// Set on the source of a move.
+    #[prost(message, optional, tag = "9")]
+    pub moving: ::core::option::Option<VolumeMove>,
+    /// The last task that started on this copy while it lacked the current data.
+    #[prost(message, optional, tag = "10")]
+    pub start: ::core::option::Option<VolumeStart>,
+}
+/// Ties a service's only task that mounts a volume to one copy of it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumeBinding {
+    /// By name, so that the binding holds when the service is removed and created again.
+    #[prost(string, tag = "1")]
+    pub service: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub slot: u64,
+    /// The service's constraints when the node last met them. Only another one releases the task.
+    #[prost(string, repeated, tag = "3")]
+    pub constraints: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// A task has run here. Until then, a confirmed binding to another copy takes precedence.
+    #[prost(bool, tag = "4")]
+    pub confirmed: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumeMove {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub target_node_id: ::prost::alloc::string::String,
+    /// The move is cancelled unless its client renews it before this time, by the leader's clock.
+    #[prost(uint64, tag = "3")]
+    pub expires_at_ns: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumeStart {
+    #[prost(string, tag = "1")]
+    pub task_id: ::prost::alloc::string::String,
+    /// `db.1`.
+    #[prost(string, tag = "2")]
+    pub task_name: ::prost::alloc::string::String,
+    /// The copy was new and empty. Otherwise it had outdated data.
+    #[prost(bool, tag = "3")]
+    pub empty: bool,
 }
 /// The last allocated number of each kind. The next search starts after it, also under another
 /// leader, so that a free number is not reused at once. Raft ids are never reused.
@@ -1980,6 +2052,9 @@ pub struct Cluster {
     /// Unset until something is encrypted.
     #[prost(message, optional, tag = "13")]
     pub encryption: ::core::option::Option<Encryption>,
+    /// The services of releases before 0.3 are bound to their volumes.
+    #[prost(bool, tag = "14")]
+    pub volumes_migrated: bool,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -2266,6 +2341,8 @@ pub enum SchedulerFilter {
     Wireguard = 10,
     /// The node's release would ignore an option of the task.
     FeatureLevel = 11,
+    /// A volume of the task is being moved, or its volumes are on different nodes.
+    Volume = 12,
 }
 impl SchedulerFilter {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -2286,6 +2363,7 @@ impl SchedulerFilter {
             Self::MaxReplicas => "SCHEDULER_FILTER_MAX_REPLICAS",
             Self::Wireguard => "SCHEDULER_FILTER_WIREGUARD",
             Self::FeatureLevel => "SCHEDULER_FILTER_FEATURE_LEVEL",
+            Self::Volume => "SCHEDULER_FILTER_VOLUME",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2303,6 +2381,47 @@ impl SchedulerFilter {
             "SCHEDULER_FILTER_MAX_REPLICAS" => Some(Self::MaxReplicas),
             "SCHEDULER_FILTER_WIREGUARD" => Some(Self::Wireguard),
             "SCHEDULER_FILTER_FEATURE_LEVEL" => Some(Self::FeatureLevel),
+            "SCHEDULER_FILTER_VOLUME" => Some(Self::Volume),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum VolumeState {
+    /// It has the data.
+    Current = 0,
+    /// A task was assigned that will create it, and none has started yet.
+    New = 1,
+    /// A service is bound to it, but its node does not list it any more.
+    Missing = 2,
+    /// It was moved or abandoned, or its service has gone on with another copy.
+    Outdated = 3,
+    /// The target of a move that is not complete.
+    Incoming = 4,
+}
+impl VolumeState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Current => "VOLUME_STATE_CURRENT",
+            Self::New => "VOLUME_STATE_NEW",
+            Self::Missing => "VOLUME_STATE_MISSING",
+            Self::Outdated => "VOLUME_STATE_OUTDATED",
+            Self::Incoming => "VOLUME_STATE_INCOMING",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "VOLUME_STATE_CURRENT" => Some(Self::Current),
+            "VOLUME_STATE_NEW" => Some(Self::New),
+            "VOLUME_STATE_MISSING" => Some(Self::Missing),
+            "VOLUME_STATE_OUTDATED" => Some(Self::Outdated),
+            "VOLUME_STATE_INCOMING" => Some(Self::Incoming),
             _ => None,
         }
     }
@@ -2798,7 +2917,7 @@ impl SortKey {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Object {
-    #[prost(oneof = "object::Object", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
+    #[prost(oneof = "object::Object", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
     pub object: ::core::option::Option<object::Object>,
 }
 /// Nested message and enum types in `Object`.
@@ -2823,6 +2942,8 @@ pub mod object {
         Address(super::Address),
         #[prost(message, tag = "9")]
         DenyList(super::DenyList),
+        #[prost(message, tag = "10")]
+        VolumeLocation(super::VolumeLocation),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2884,6 +3005,7 @@ pub enum Kind {
     Config = 6,
     Address = 7,
     DenyList = 8,
+    VolumeLocation = 9,
 }
 impl Kind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -2901,6 +3023,7 @@ impl Kind {
             Self::Config => "KIND_CONFIG",
             Self::Address => "KIND_ADDRESS",
             Self::DenyList => "KIND_DENY_LIST",
+            Self::VolumeLocation => "KIND_VOLUME_LOCATION",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2915,6 +3038,7 @@ impl Kind {
             "KIND_CONFIG" => Some(Self::Config),
             "KIND_ADDRESS" => Some(Self::Address),
             "KIND_DENY_LIST" => Some(Self::DenyList),
+            "KIND_VOLUME_LOCATION" => Some(Self::VolumeLocation),
             _ => None,
         }
     }
@@ -3251,6 +3375,66 @@ pub struct GetDenyListResponse {
     #[prost(message, repeated, tag = "1")]
     pub shards: ::prost::alloc::vec::Vec<DenyList>,
 }
+/// Selects the copies of the volumes with these names. If there are none, those of all volumes.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListVolumeLocationsRequest {
+    #[prost(string, repeated, tag = "1")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListVolumeLocationsResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub locations: ::prost::alloc::vec::Vec<VolumeLocation>,
+}
+/// Changes what the cluster does with one node's copy of a volume. It touches no data.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateVolumeLocationRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub node_id: ::prost::alloc::string::String,
+    #[prost(oneof = "update_volume_location_request::Action", tags = "3, 4, 5, 6, 7, 8")]
+    pub action: ::core::option::Option<update_volume_location_request::Action>,
+}
+/// Nested message and enum types in `UpdateVolumeLocationRequest`.
+pub mod update_volume_location_request {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Action {
+        /// Stops the volume's tasks, and holds their replacements back until the move ends. The client
+        /// copies the data meanwhile.
+        #[prost(message, tag = "3")]
+        BeginMove(super::BeginVolumeMove),
+        /// These three take the move's id.
+        #[prost(string, tag = "4")]
+        RenewMove(::prost::alloc::string::String),
+        #[prost(string, tag = "5")]
+        CommitMove(::prost::alloc::string::String),
+        #[prost(string, tag = "6")]
+        CancelMove(::prost::alloc::string::String),
+        /// Lets the volume's tasks run elsewhere.
+        #[prost(bool, tag = "7")]
+        Abandon(bool),
+        /// A user has imported data into the copy.
+        #[prost(bool, tag = "8")]
+        Imported(bool),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BeginVolumeMove {
+    #[prost(string, tag = "1")]
+    pub target_node_id: ::prost::alloc::string::String,
+    #[prost(enumeration = "ExistingCopy", tag = "2")]
+    pub existing: i32,
+    /// Only checks the move, and responds with the copies that it would take.
+    #[prost(bool, tag = "3")]
+    pub dry_run: bool,
+}
+/// The copies that were changed: volumes that one task mounts are moved and abandoned together.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UpdateVolumeLocationResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub locations: ::prost::alloc::vec::Vec<VolumeLocation>,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StatusRequest {
     /// Adds the `kernel` report of each node, which has some hundred bytes.
@@ -3321,6 +3505,37 @@ pub struct Event {
     /// The object before an update, if the request asks for it.
     #[prost(message, optional, tag = "3")]
     pub old: ::core::option::Option<Object>,
+}
+/// What a move does about a copy that its target has already.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ExistingCopy {
+    Refuse = 0,
+    Replace = 1,
+    /// No data is copied, so the source may be down.
+    Use = 2,
+}
+impl ExistingCopy {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Refuse => "EXISTING_COPY_REFUSE",
+            Self::Replace => "EXISTING_COPY_REPLACE",
+            Self::Use => "EXISTING_COPY_USE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "EXISTING_COPY_REFUSE" => Some(Self::Refuse),
+            "EXISTING_COPY_REPLACE" => Some(Self::Replace),
+            "EXISTING_COPY_USE" => Some(Self::Use),
+            _ => None,
+        }
+    }
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -4133,6 +4348,54 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "GetDenyList"));
             self.inner.unary(req, path, codec).await
         }
+        pub async fn list_volume_locations(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListVolumeLocationsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListVolumeLocationsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/ListVolumeLocations",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "ListVolumeLocations"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn update_volume_location(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UpdateVolumeLocationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateVolumeLocationResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/UpdateVolumeLocation",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "UpdateVolumeLocation"));
+            self.inner.unary(req, path, codec).await
+        }
         pub async fn status(
             &mut self,
             request: impl tonic::IntoRequest<super::StatusRequest>,
@@ -4430,6 +4693,20 @@ pub mod control_server {
             request: tonic::Request<super::ListRequest>,
         ) -> std::result::Result<
             tonic::Response<super::GetDenyListResponse>,
+            tonic::Status,
+        >;
+        async fn list_volume_locations(
+            &self,
+            request: tonic::Request<super::ListVolumeLocationsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListVolumeLocationsResponse>,
+            tonic::Status,
+        >;
+        async fn update_volume_location(
+            &self,
+            request: tonic::Request<super::UpdateVolumeLocationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateVolumeLocationResponse>,
             tonic::Status,
         >;
         async fn status(
@@ -5819,6 +6096,97 @@ pub mod control_server {
                     };
                     Box::pin(fut)
                 }
+                "/shoal.v1.Control/ListVolumeLocations" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListVolumeLocationsSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::ListVolumeLocationsRequest>
+                    for ListVolumeLocationsSvc<T> {
+                        type Response = super::ListVolumeLocationsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListVolumeLocationsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::list_volume_locations(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListVolumeLocationsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Control/UpdateVolumeLocation" => {
+                    #[allow(non_camel_case_types)]
+                    struct UpdateVolumeLocationSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::UpdateVolumeLocationRequest>
+                    for UpdateVolumeLocationSvc<T> {
+                        type Response = super::UpdateVolumeLocationResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::UpdateVolumeLocationRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::update_volume_location(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = UpdateVolumeLocationSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 "/shoal.v1.Control/Status" => {
                     #[allow(non_camel_case_types)]
                     struct StatusSvc<T: Control>(pub Arc<T>);
@@ -6389,6 +6757,21 @@ pub struct HeartbeatRequest {
     /// The daemon stops in order, and is expected back soon.
     #[prost(bool, tag = "7")]
     pub restarts: bool,
+    /// Set in a session's first heartbeat, and whenever it has changed.
+    #[prost(message, optional, tag = "10")]
+    pub volumes: ::core::option::Option<VolumeReport>,
+}
+/// The names of a node's volumes, without the anonymous ones.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumeReport {
+    #[prost(string, repeated, tag = "1")]
+    pub local: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Those of file servers and plugins.
+    #[prost(string, repeated, tag = "2")]
+    pub remote: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The node has more than one report holds.
+    #[prost(bool, tag = "3")]
+    pub truncated: bool,
 }
 /// What a node's probes over the data path have just found, by node number.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -11247,7 +11630,7 @@ pub struct ManagerAddress {
 pub struct Write {
     #[prost(
         oneof = "write::Write",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23"
     )]
     pub write: ::core::option::Option<write::Write>,
 }
@@ -11299,6 +11682,8 @@ pub mod write {
         RemoveAddress(super::RemoveAddressRequest),
         #[prost(message, tag = "22")]
         UpdateDenyList(super::UpdateDenyListRequest),
+        #[prost(message, tag = "23")]
+        UpdateVolumeLocation(super::UpdateVolumeLocationRequest),
     }
 }
 /// An update of the cluster, with the random values that the leader has drawn for it.
@@ -11349,7 +11734,10 @@ pub struct AttachWrite {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WriteResult {
-    #[prost(oneof = "write_result::Result", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    #[prost(
+        oneof = "write_result::Result",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 15"
+    )]
     pub result: ::core::option::Option<write_result::Result>,
 }
 /// Nested message and enum types in `WriteResult`.
@@ -11379,6 +11767,8 @@ pub mod write_result {
         Address(super::Address),
         #[prost(message, tag = "11")]
         DenyList(super::UpdateDenyListResponse),
+        #[prost(message, tag = "15")]
+        VolumeLocations(super::UpdateVolumeLocationResponse),
     }
 }
 /// Identity of the caller, from its certificate.

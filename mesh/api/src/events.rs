@@ -7,14 +7,15 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use crate::object::Object as Of;
-use crate::{Event, EventAction, Node, Service, Task, TaskState};
+use crate::{Event, EventAction, Node, Service, Task, TaskState, VolumeLocation, VolumeState};
 
 /// One event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
-    /// `service`, `node`, `network`, `secret`, `config`, `address` or `task`.
+    /// `service`, `node`, `network`, `secret`, `config`, `address`, `volume` or `task`.
     pub kind: &'static str,
-    /// `create`, `update` or `remove`; of a task `start`, `complete` or `fail`.
+    /// `create`, `update` or `remove`; of a task `start`, `complete` or `fail`; of a volume
+    /// `empty`, `outdated`, `move` or `release`.
     pub action: &'static str,
     /// Of the object.
     pub id: String,
@@ -51,6 +52,10 @@ impl Message {
             Of::Secret(it) => ("secret", it.name(), it.spec.as_ref().map(|spec| &spec.labels)),
             Of::Config(it) => ("config", it.name(), it.spec.as_ref().map(|spec| &spec.labels)),
             Of::Address(it) => ("address", it.name(), it.spec.as_ref().map(|spec| &spec.labels)),
+            Of::VolumeLocation(new) => {
+                let Of::VolumeLocation(old) = old? else { return None };
+                return volume(old, new, time(event).unwrap_or(now_ns));
+            }
             Of::Cluster(_) | Of::Task(_) | Of::DenyList(_) => return None,
         };
         let mut action = match event.action() {
@@ -136,6 +141,25 @@ fn task(task: &Task, old: Option<TaskState>, time_ns: u64) -> Option<Message> {
     }
     let labels = BTreeMap::new();
     Some(Message { kind: "task", action, id: task.id.clone(), attributes, labels, time_ns })
+}
+
+/// A task has started without the volume's current data, or a copy has gone out of use.
+fn volume(old: &VolumeLocation, new: &VolumeLocation, time_ns: u64) -> Option<Message> {
+    let mut attributes =
+        BTreeMap::from([("name", new.name.clone()), ("node.id", new.node_id.clone())]);
+    let action = if let Some(start) = new.start.as_ref().filter(|_| new.start != old.start) {
+        attributes.extend([("task", start.task_name.clone()), ("task.id", start.task_id.clone())]);
+        if start.empty { "empty" } else { "outdated" }
+    } else if new.state == old.state || new.state() != VolumeState::Outdated {
+        return None;
+    } else if let Some(moving) = &old.moving {
+        attributes.insert("target.id", moving.target_node_id.clone());
+        "move"
+    } else {
+        "release"
+    };
+    let (id, labels) = (new.name.clone(), BTreeMap::new());
+    Some(Message { kind: "volume", action, id, attributes, labels, time_ns })
 }
 
 /// When it happened, by the leader's clock; `None` where nobody wrote it down. A removed object's

@@ -60,6 +60,8 @@ impl Feature {
     pub const WEIGHT: Self = Self { name: "a node's weight", level: 3 };
     /// Encryption between nodes, of the cluster or of a network.
     pub const ENCRYPTION: Self = Self { name: "encryption", level: 4 };
+    /// Stored locations of volumes. Only managers need to know them.
+    pub const VOLUME_LOCATIONS: Self = Self { name: "moving or abandoning a volume", level: 5 };
 
     /// The newest feature that a service's spec begins to use, or uses differently.
     #[must_use]

@@ -23,6 +23,7 @@ pub mod id;
 pub mod labels;
 pub mod limits;
 pub mod linux;
+pub mod local_volume;
 pub mod names;
 mod network;
 mod network_members;

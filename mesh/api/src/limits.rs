@@ -22,3 +22,5 @@ pub const MOST_FLOATING_IPS: usize = 128;
 pub const MOST_DENIED: usize = 200_000;
 /// Ports that are published on one address, of all services together.
 pub const MOST_BOUND_PORTS: usize = 65_536;
+/// Volumes that the managers learn from one node's reports. Those that tasks use are not limited.
+pub const MOST_REPORTED_VOLUMES: usize = 2_048;

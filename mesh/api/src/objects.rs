@@ -6,7 +6,7 @@ use crate::features::ManagerLevel as _;
 use crate::{
     Address, Attachment, Change, Cluster, Config, DenyList, Kind, Meta, Network, Node,
     NodeAvailability, NodeRole, NodeState, Object, Obstacle, Removal, Secret, Service, Task,
-    TaskState, change, object,
+    TaskState, VolumeLocation, change, object,
 };
 
 /// The port registered for VXLAN (RFC 7348), and Docker's default for the data path.
@@ -100,7 +100,7 @@ macro_rules! kinds {
     };
 }
 
-kinds!(Cluster, Node, Service, Task, Network, Secret, Config, Address, DenyList);
+kinds!(Cluster, Node, Service, Task, Network, Secret, Config, Address, DenyList, VolumeLocation);
 
 impl Obstacle {
     /// What it is, as a sentence without its end; empty if there is none.
@@ -204,22 +204,6 @@ impl crate::ServiceSpec {
             let task = self.task.get_or_insert_default();
             task.placement.get_or_insert_default().reschedule_after_ns = after;
         }
-    }
-}
-
-impl crate::TaskSpec {
-    /// Whether a task keeps data that only its own node has: a named volume of the local driver.
-    /// With options, that driver mounts a file system such as NFS, which other nodes mount too.
-    #[must_use]
-    pub fn has_local_volume(&self) -> bool {
-        let mut mounts = self.container.iter().flat_map(|container| &container.mounts);
-        mounts.any(|mount| {
-            let kind = mount.driver_options.get("type").map_or("", String::as_str);
-            mount.r#type() == crate::MountType::Volume
-                && !mount.source.is_empty()
-                && matches!(mount.driver.as_str(), "" | "local")
-                && !matches!(kind, "nfs" | "nfs4" | "cifs" | "ceph" | "tmpfs")
-        })
     }
 }
 

@@ -50,7 +50,7 @@ hides! {
     Cluster {
         unlock_key;
         id, meta, name, seed, last, spec, root_ca, removed_nodes, address_pools, subnet_size,
-        changed_after, encryption
+        changed_after, encryption, volumes_migrated
     }
     FileSpec { data; name, labels, template_driver }
     GetUnlockKeyResponse { unlock_key; }

@@ -135,6 +135,12 @@ pub fn hostname(task: &Task, node: impl FnOnce() -> NodeFacts) -> Option<String>
     Some(hostname)
 }
 
+/// A mount's source as it is for a task, if it can be filled in.
+pub(crate) fn mount_source(mount: &Mount, task: &Task, node: &NodeFacts) -> Option<String> {
+    let scope = Scope { task, node, left: Cell::new(FILLED_MAX), function: &|_, _| None };
+    scope.filled(&mount.source).ok()
+}
+
 /// Whether a task must carry its service's labels: a placeholder in the spec needs them, or one in
 /// a secret or config might.
 #[must_use]

@@ -26,7 +26,9 @@ impl fmt::Display for Unschedulable {
 }
 
 impl Exclusion {
-    fn text(self) -> String {
+    /// `insufficient resources on 3 nodes`.
+    #[must_use]
+    pub fn text(self) -> String {
         let nodes =
             if self.nodes == 1 { "1 node".to_owned() } else { format!("{} nodes", self.nodes) };
         match self.filter() {
@@ -42,6 +44,7 @@ impl Exclusion {
             Filter::MaxReplicas => "max replicas per node limit exceed".to_owned(),
             Filter::Wireguard => format!("no WireGuard for an encrypted network on {nodes}"),
             Filter::FeatureLevel => format!("release too old for the task's options on {nodes}"),
+            Filter::Volume => "volume not available".to_owned(),
         }
     }
 }

@@ -139,7 +139,11 @@ impl Allocator {
                     let service = draft.service(id).map(|service| &**service);
                     self.retry |= self.pools.see_service(*id, service);
                 }
-                Touched::Network(_) | Touched::Node(_) | Touched::Cluster | Touched::Ingress => {}
+                Touched::Network(_)
+                | Touched::Node(_)
+                | Touched::Cluster
+                | Touched::Ingress
+                | Touched::Volume(_) => {}
             }
         }
         new.sort_by_cached_key(|task| (Id::of(&task.service_id), task.slot, Id::of(&task.id)));

@@ -3,7 +3,8 @@
 //! An answer is read from the store that has the batch, so it shows the object as it is stored.
 
 use shoal_api::{
-    Cluster, FileKind, JoinResponse, UpdateDenyListResponse, WriteResult, write_result,
+    Cluster, FileKind, JoinResponse, UpdateDenyListResponse, UpdateVolumeLocationResponse,
+    WriteResult, write_result,
 };
 
 use crate::store::Store;
@@ -25,6 +26,8 @@ pub enum WriteAnswer {
     Address(String),
     /// The deny list has changed so much.
     DenyList(UpdateDenyListResponse),
+    /// The volume locations with these ids, as stored.
+    VolumeLocations(Vec<String>),
     /// The object is being removed.
     Removed,
     /// The node with that id is a member now.
@@ -54,6 +57,11 @@ impl WriteAnswer {
             }
             Self::Address(id) => store.address(id).map(|address| Of::Address((**address).clone())),
             Self::DenyList(counts) => Some(Of::DenyList(*counts)),
+            Self::VolumeLocations(ids) => {
+                let locations = ids.iter().filter_map(|id| store.volume_location(id));
+                let locations = locations.map(|location| (**location).clone()).collect();
+                Some(Of::VolumeLocations(UpdateVolumeLocationResponse { locations }))
+            }
             Self::Task(id) => Some(Of::TaskId(id.clone())),
             Self::Removed => Some(Of::Removed(true)),
             Self::Joined(id) => Some(Of::Joined(JoinResponse {

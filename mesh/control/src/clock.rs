@@ -42,7 +42,8 @@ fn newest(store: &Store) -> Timestamp {
     let tasks = store.tasks().filter_map(|task| task.meta.as_ref());
     let networks = store.networks().filter_map(|network| network.meta.as_ref());
     let cluster = store.cluster().and_then(|cluster| cluster.meta.as_ref());
-    let all = nodes.chain(services).chain(tasks).chain(networks).chain(cluster);
+    let volumes = store.volume_locations().filter_map(|location| location.meta.as_ref());
+    let all = nodes.chain(services).chain(tasks).chain(networks).chain(volumes).chain(cluster);
     Timestamp(all.map(|Meta { updated_at_ns, .. }| *updated_at_ns).max().unwrap_or(0))
 }
 

@@ -10,7 +10,7 @@ use shoal_api::id::IdSource;
 use shoal_api::time::Timestamp;
 use shoal_api::{
     Assignments, Batch, EncryptionReport, JoinRequest, NodeProgress, Obstacle, Reachability,
-    SessionRequest, TaskSample, TaskStatusUpdate, Write,
+    SessionRequest, TaskSample, TaskStatusUpdate, VolumeReport, Write,
 };
 
 use crate::answer::WriteAnswer;
@@ -26,6 +26,7 @@ use crate::requests;
 use crate::role::StepContext;
 use crate::roles::Roles;
 use crate::store::Store;
+use crate::volumes;
 
 /// What the leader's loop tells control.
 #[derive(Clone, Debug)]
@@ -105,6 +106,13 @@ pub enum Input {
         caller: String,
         /// Its keys, and whom it reaches.
         report: EncryptionReport,
+    },
+    /// A node reports which volumes it has.
+    Volumes {
+        /// Node id of the caller's certificate.
+        caller: String,
+        /// Their names.
+        report: VolumeReport,
     },
     /// A node's daemon stops in order, and is expected back soon.
     Restarts {
@@ -254,6 +262,7 @@ impl Control {
             self.forget_at = membership::next_forgotten(&draft);
         }
         step.log.extend(log::of_changes(&draft));
+        step.log.extend(volumes::log_lines(&draft));
         step.log.extend(self.roles.dispatcher().drain_timeouts(store));
         (step.batch, self.staged) = draft.finish();
         self.in_flight = step.batch.is_some();
@@ -351,6 +360,9 @@ impl Control {
             Input::Encryption { caller, report } => {
                 let node = draft.node(&caller).map(|node| Id::of(&node.id));
                 return node.map_or((), |node| self.roles.encryptor.role.heard(node, report));
+            }
+            Input::Volumes { caller, report } => {
+                return self.roles.inventory.role.heard(Id::of(&caller), report);
             }
             Input::Restarts { session_id, caller } => {
                 let dispatcher = self.roles.dispatcher_mut();

@@ -41,6 +41,8 @@ pub(crate) enum Touched {
     Cluster,
     /// A floating IP, or a shard of the deny list. Only the routes depend on them.
     Ingress,
+    /// The location of a volume.
+    Volume(Id),
 }
 
 impl Touched {
@@ -56,6 +58,7 @@ impl Touched {
             Stored::Network(network) => Self::Network(Id::of(&network.id)),
             Stored::Cluster(_) => Self::Cluster,
             Stored::Address(_) | Stored::DenyList(_) => Self::Ingress,
+            Stored::VolumeLocation(location) => Self::Volume(Id::of(&location.id)),
             Stored::Secret(_) | Stored::Config(_) => return None,
         })
     }

@@ -13,6 +13,7 @@
 //!    alone.
 //! 4. While a service is being updated, the update replaces the tasks that do not fit, at its own
 //!    pace. While the update is paused, tasks are marked only if their node itself changed.
+//! 5. A task that is bound to a volume stays: it could not run anywhere else.
 //!
 //! A task stays marked even if its node fits again.
 //!
@@ -47,6 +48,8 @@ pub(crate) struct Enforcer {
     /// Marked tasks whose end was not reported yet.
     marked: BTreeSet<Id>,
     ended: BTreeSet<Id>,
+    /// Tasks that stay only for their volumes, each with its node.
+    spared: BTreeMap<Id, Id>,
 }
 
 /// Which nodes a service accepts, and whether it is being updated.
@@ -101,10 +104,12 @@ impl Role for Enforcer {
                 Touched::Task { id, .. } if self.marked.contains(id) => {
                     self.ended.insert(*id);
                 }
-                Touched::Task { .. }
-                | Touched::Network(_)
-                | Touched::Cluster
-                | Touched::Ingress => {}
+                Touched::Task { id, .. } => {
+                    if let Some(node) = self.spared.remove(id) {
+                        self.due.entry(node).or_default().all = true;
+                    }
+                }
+                Touched::Network(_) | Touched::Cluster | Touched::Ingress | Touched::Volume(_) => {}
             }
         }
         for id in std::mem::take(&mut self.ended) {
@@ -171,7 +176,8 @@ impl Enforcer {
         };
         let mut tasks: Vec<_> = draft.tasks_of_node(node_id).filter(concerned).cloned().collect();
         let created = |task: &Task| task.meta.map_or(u64::MAX, |meta| meta.created_at_ns);
-        tasks.sort_by(|a, b| (created(a), &a.id).cmp(&(created(b), &b.id)));
+        let rank = |task: &Task| (task.bound_volumes.is_empty(), created(task));
+        tasks.sort_by(|a, b| (rank(a), &a.id).cmp(&(rank(b), &b.id)));
         let mut left = FreeResources::of(&node);
         let mut refused: BTreeMap<&str, bool> = BTreeMap::new();
         for task in &tasks {
@@ -185,6 +191,10 @@ impl Enforcer {
             } else {
                 RESOURCES
             };
+            if !task.bound_volumes.is_empty() {
+                self.spared.insert(Id::of(&task.id), *node_id);
+                continue;
+            }
             if !draft.has_room_for(&task.id) {
                 return false;
             }

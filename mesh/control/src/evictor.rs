@@ -4,13 +4,14 @@
 //! | Task | Node is `DOWN` | Node is `UNKNOWN` |
 //! | --- | --- | --- |
 //! | stateless | at once | 5 minutes; 30 s if it does not run yet |
-//! | with a node-local volume | 5 minutes | never |
+//! | bound to a volume | never | never |
+//! | with another local volume | 5 minutes | never |
 //! | of a global service | 5 minutes | never |
 //! | that its restart policy does not replace | at once | never |
 //!
 //! `reschedule_after` replaces the first column, and lengthens the second. A node that has left, or
-//! is drained and down, is not waited for. The mark goes again if the node returns while the task
-//! is still wanted.
+//! is drained and down, is waited for only by bound tasks. The mark goes again if the node returns
+//! while the task is still wanted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -26,6 +27,7 @@ use crate::id::Id;
 use crate::orchestrator::is_wanted;
 use crate::role::{Role, StepContext};
 use crate::store::Store;
+use crate::volumes;
 
 /// How long a task that does not run yet waits for a silent daemon: nothing serves in its place.
 const UNSTARTED_TIMEOUT: Duration = Duration::from_secs(30);
@@ -80,7 +82,7 @@ impl Role for Evictor {
                     let node = task.map(|task| Id::of(&task.node_id));
                     self.due.extend(node.filter(|node| self.absent.contains_key(node)));
                 }
-                Touched::Network(_) | Touched::Cluster | Touched::Ingress => {}
+                Touched::Network(_) | Touched::Cluster | Touched::Ingress | Touched::Volume(_) => {}
             }
         }
         let now = draft.now();
@@ -153,6 +155,9 @@ fn eviction_timeout(node: &Node, service: &Service, task: &Task) -> Option<Durat
     let is_down = node.state() == NodeState::Down;
     if !is_absent(node) {
         return None;
+    }
+    if !task.bound_volumes.is_empty() {
+        return volumes::reschedule_after(service).filter(|_| is_down);
     }
     let is_given_up =
         node.silent_since().is_none() || node.availability() == NodeAvailability::Drain;

@@ -72,6 +72,8 @@ mod services;
 mod sessions;
 mod store;
 mod taken_numbers;
+mod volume_refusal;
+mod volumes;
 mod warnings;
 
 pub use answer::WriteAnswer;
@@ -87,6 +89,7 @@ pub use samples::{Heard, Samples, scrape_targets, summarize};
 pub use scheduler::schedule_alone;
 pub use service_status::service_statuses;
 pub use store::{Claim, Conflict, Store, Stored, Written};
+pub use volume_refusal::VolumeRefusal;
 pub use warnings::{network_warnings, service_warnings};
 
 #[cfg(test)]

@@ -86,11 +86,15 @@ fn of_task(draft: &Draft<'_>, task: &Task) -> Option<LogLine> {
             Some(err) => format!("it ended as {}: {err}", task.state().word()),
             None => format!("it ended as {}", task.state().word()),
         }
+    } else if task.displaced {
+        "its copy of a volume is being moved or no longer used".to_owned()
     } else if !task.evicted.is_empty() {
         task.evicted.clone()
     } else if !task.misplaced.is_empty() {
         task.misplaced.clone()
-    } else if node.is_some_and(|node| node.availability() == NodeAvailability::Drain) {
+    } else if task.bound_volumes.is_empty()
+        && node.is_some_and(|node| node.availability() == NodeAvailability::Drain)
+    {
         "its node is drained".to_owned()
     } else if draft.node(&task.node_id).is_none() {
         "its node was removed".to_owned()

@@ -154,7 +154,7 @@ impl Reaper {
                         self.dirty.extend(left.map(|task| SlotTuple::of(draft, task)));
                     }
                 }
-                Touched::Network(_) | Touched::Ingress => {}
+                Touched::Network(_) | Touched::Ingress | Touched::Volume(_) => {}
                 Touched::Cluster => {
                     if self.history != history(draft) {
                         self.reset(draft);

@@ -422,6 +422,9 @@ pub enum Refusal {
     /// Nodes have keys only while they need them.
     #[error("there are no node keys to rotate: neither the cluster nor a network is encrypted")]
     NothingEncrypted,
+    /// A volume cannot be moved or abandoned.
+    #[error(transparent)]
+    Volume(#[from] crate::volume_refusal::VolumeRefusal),
     /// The service's tasks cannot be moved now, or at all.
     #[error("cannot rebalance service {service}: {why}")]
     NoRebalance { service: String, why: &'static str },
@@ -509,6 +512,7 @@ impl Refusal {
             | Self::WireguardPortTaken { .. }
             | Self::WireguardPortInUse
             | Self::NothingEncrypted
+            | Self::Volume(_)
             | Self::NoRebalance { .. }
             | Self::UpdatePaused { .. }
             | Self::NoCanary { .. }

@@ -2,7 +2,7 @@
 //!
 //! Every check comes before the first write, so a refusal leaves nothing behind. The requests are
 //! handled by the kind of object: `services`, `networks`, `secrets` (and configs), `cluster`,
-//! `addresses`, `deny_list`, and `membership` for nodes.
+//! `addresses`, `deny_list`, `volumes`, and `membership` for nodes.
 
 use shoal_api::id::IdSource;
 use shoal_api::{FileKind, Write, write};
@@ -14,6 +14,7 @@ use crate::membership::{self, Reachable};
 use crate::refusal::Refusal;
 use crate::{
     addresses, attached, canary, cluster, deny_list, networks, rebalance, secrets, services,
+    volumes,
 };
 
 /// Stages one write. Whether the caller may ask for it was checked before.
@@ -45,6 +46,7 @@ pub(crate) fn write(
         write::Write::CreateAddress(request) => addresses::create(draft, ids, request),
         write::Write::RemoveAddress(request) => addresses::remove(draft, &request),
         write::Write::UpdateDenyList(request) => deny_list::update(draft, &request),
+        write::Write::UpdateVolumeLocation(request) => volumes::update(draft, ids, request),
         write::Write::Attach(write) => attached::attach(draft, ids, write),
         write::Write::CreateSecret(it) => secrets::create(draft, ids, FileKind::Secret, it.spec),
         write::Write::CreateConfig(it) => secrets::create(draft, ids, FileKind::Config, it.spec),

@@ -21,6 +21,7 @@ use crate::role::{Role, Seat, StepContext};
 use crate::root_rotation::RootRotationReconciler;
 use crate::scheduler::Scheduler;
 use crate::store::Store;
+use crate::volumes::{Binder, Inventory};
 
 /// Turns of each role in one step. What is left after them waits for the next step.
 const ROUNDS: usize = 6;
@@ -34,6 +35,8 @@ pub(crate) struct Roles {
     autoscaler: Seat<Autoscaler>,
     /// Also takes the nodes' reports.
     pub(crate) encryptor: Seat<Encryptor>,
+    /// Takes the nodes' lists of volumes.
+    pub(crate) inventory: Seat<Inventory>,
     /// Acts only on the nodes' samples, so it has no turns.
     pub(crate) canaries: CanaryWatch,
     /// The others, in the order of their turns.
@@ -46,6 +49,7 @@ impl Roles {
             dispatcher: Seat::new(dispatcher),
             autoscaler: Seat::new(Autoscaler::default()),
             encryptor: Seat::new(Encryptor::default()),
+            inventory: Seat::new(Inventory::default()),
             canaries: CanaryWatch::default(),
             others: vec![
                 // Marks tasks whose node no longer fits, and the orchestrators replace them.
@@ -56,6 +60,8 @@ impl Roles {
                 seat(Replicated::default()),
                 seat(Global::new(ServiceMode::Global)),
                 seat(Jobs::default()),
+                // Binds the tasks that remain to their volumes, before others are placed.
+                seat(Binder::default()),
                 // A new task gets its addresses first, and then its node.
                 seat(Allocator::default()),
                 seat(Scheduler::default()),
@@ -111,15 +117,19 @@ impl Roles {
     /// When a role must have a turn even if nothing changes.
     pub(crate) fn deadline(&self) -> Option<Timestamp> {
         let others = self.others.iter().filter_map(|seat| seat.role.deadline());
-        let first: [&dyn Role; 3] =
-            [&self.dispatcher.role, &self.autoscaler.role, &self.encryptor.role];
+        let first: [&dyn Role; 4] = [
+            &self.dispatcher.role,
+            &self.autoscaler.role,
+            &self.encryptor.role,
+            &self.inventory.role,
+        ];
         others.chain(first.into_iter().filter_map(Role::deadline)).min()
     }
 
     /// Every role with its news, in the order of their turns.
     fn seats(&mut self) -> impl Iterator<Item = &mut Seat<dyn Role>> {
-        let first: [&mut Seat<dyn Role>; 3] =
-            [&mut self.dispatcher, &mut self.autoscaler, &mut self.encryptor];
+        let first: [&mut Seat<dyn Role>; 4] =
+            [&mut self.dispatcher, &mut self.autoscaler, &mut self.encryptor, &mut self.inventory];
         first.into_iter().chain(self.others.iter_mut().map(|seat| &mut **seat))
     }
 }

@@ -7,6 +7,7 @@ use shoal_api::access::{self, banned_nodes_warning, hostnames};
 use shoal_api::{Network, Node, NodeState, Service, ServiceSpec, constraint};
 
 use crate::store::Store;
+use crate::volumes;
 
 /// The warnings about a service that was created, updated or rolled back.
 ///
@@ -16,6 +17,7 @@ pub fn service_warnings(store: &Store, before: Option<&ServiceSpec>, now: &Servi
     let Some(spec) = &now.spec else { return Vec::new() };
     let mut warnings = access::warnings(before, spec);
     warnings.extend(filters_on_nodes(store, before, spec));
+    warnings.extend(volumes::service_warnings(store, before, now));
     warnings.extend(now.paused_warning());
     warnings
 }

@@ -5,6 +5,7 @@ mod api_socket;
 mod bench;
 mod causes;
 mod crowd;
+mod database;
 mod docker;
 mod egress;
 mod encryption;

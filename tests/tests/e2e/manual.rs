@@ -161,6 +161,11 @@ fn volumes_are_as_their_page_says() {
 }
 
 #[test]
+fn stateful_services_are_as_their_page_says() {
+    follow_and_expect("mb", &["bound to db", "volume empty data"], "stateful.md");
+}
+
+#[test]
 fn networks_are_as_their_page_says() {
     follow("mn", "networking.md");
 }

@@ -2,9 +2,10 @@
 
 use std::path::PathBuf;
 
-use shoal_api::NodeDescription;
+use shoal_api::{NodeDescription, VolumeReport};
 use shoal_images::Images;
 use shoal_transport::Credentials;
+use tokio::sync::watch;
 
 use crate::executor::mixed::Runtime;
 use crate::reverse_tunnel::TunnelHandler;
@@ -48,4 +49,6 @@ pub struct Config {
     pub prefer_local_images: bool,
     /// Answers users who speak to this node through the managers.
     pub answer: TunnelHandler,
+    /// This host's volumes; `None` until they have been listed.
+    pub volumes: watch::Receiver<Option<VolumeReport>>,
 }

@@ -269,6 +269,7 @@ impl Agent {
             sampler: sampler.clone(),
             data_path,
             obstacles,
+            volumes: config.volumes,
             peers: peers.clone(),
             restart_notice: restart_notice.clone(),
         };

@@ -20,7 +20,7 @@ const PARTS: [(&[&str], &str); 4] = [
     ),
     (
         &["mesh/control/", "mesh/identity/", "userspace/manager/", "userspace/transport/"],
-        "lifecycle|on_call|secrets",
+        "database|lifecycle|on_call|secrets",
     ),
     (
         &["userspace/agent/", "userspace/shim/", "userspace/images/", "userspace/proxy/"],

@@ -7,7 +7,7 @@ use super::{Feature, highest};
 use crate::balancing::DEFAULT_WEIGHT;
 use crate::{
     Address, Batch, Change, Cluster, ClusterSpec, Config, DenyList, Kind, Network, Node, Secret,
-    Service, Task, change,
+    Service, Task, VolumeLocation, change,
 };
 
 /// The level of data that this release cannot decode.
@@ -34,6 +34,7 @@ impl ManagerLevel for Kind {
             | Self::Config => 0,
             Self::Address => Feature::ADDRESS.level,
             Self::DenyList => Feature::DENY_FROM.level,
+            Self::VolumeLocation => Feature::VOLUME_LOCATIONS.level,
         }
     }
 }
@@ -42,6 +43,7 @@ impl ManagerLevel for Secret {}
 impl ManagerLevel for Config {}
 impl ManagerLevel for Address {}
 impl ManagerLevel for DenyList {}
+impl ManagerLevel for VolumeLocation {}
 
 impl ManagerLevel for Cluster {
     fn manager_level(&self) -> u32 {

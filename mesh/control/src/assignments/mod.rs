@@ -129,6 +129,7 @@ impl AssignmentSets {
                 Touched::Task { id, .. } => drop(self.news.tasks.insert(*id)),
                 Touched::Network(id) => drop(self.news.networks.insert(*id)),
                 Touched::Ingress => self.news.ingress = true,
+                Touched::Volume(_) => {}
                 Touched::Cluster => {}
             }
         }

@@ -149,7 +149,8 @@ impl Role for Dispatcher {
                 Touched::Service(_)
                 | Touched::Task { .. }
                 | Touched::Network(_)
-                | Touched::Ingress => {}
+                | Touched::Ingress
+                | Touched::Volume(_) => {}
             }
         }
         self.judge_silent_nodes(draft, context);

@@ -15,6 +15,7 @@ use crate::draft::{BATCH_OBJECTS, Draft};
 use crate::orchestrator::is_wanted;
 use crate::refusal::Refusal;
 use crate::sessions::Sessions;
+use crate::volumes;
 use crate::{node_input, node_registration};
 
 /// Statuses that may be staged before the roles have their turns.
@@ -140,7 +141,7 @@ fn report_one(draft: &mut Draft<'_>, node_id: &str, update: &TaskStatusUpdate) -
     if !theirs || !is_news || status.state() == TaskState::Shutdown && awaits_reboot(draft, task) {
         return false;
     }
-    let now = draft.now();
+    let (now, before) = (draft.now(), task.state());
     if status.obstacle() != Obstacle::None {
         // In the same batch, so that the task's replacement does not go there again.
         node_registration::meets(draft, node_id, status.obstacle());
@@ -152,6 +153,7 @@ fn report_one(draft: &mut Draft<'_>, node_id: &str, update: &TaskStatusUpdate) -
         }
         task.status = Some(status);
     });
+    volumes::task_advanced(draft, &update.task_id, before);
     true
 }
 

@@ -67,7 +67,8 @@ impl Cron {
                 Touched::Task { .. }
                 | Touched::Network(_)
                 | Touched::Cluster
-                | Touched::Ingress => {}
+                | Touched::Ingress
+                | Touched::Volume(_) => {}
             }
         }
         let now = draft.now();

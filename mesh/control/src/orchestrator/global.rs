@@ -95,7 +95,8 @@ impl<K: NodeSlotKey> Role for PerNode<K> {
                 Touched::Task { .. }
                 | Touched::Network(_)
                 | Touched::Cluster
-                | Touched::Ingress => {}
+                | Touched::Ingress
+                | Touched::Volume(_) => {}
             }
         }
         self.reconciler.step(draft, news, context.ids, fill);

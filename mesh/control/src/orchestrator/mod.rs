@@ -40,4 +40,4 @@ pub(crate) use global::Global;
 pub(crate) use jobs::Jobs;
 pub(crate) use replicated::Replicated;
 pub(crate) use restart::ended_by_itself;
-pub(crate) use task::{age_key, is_stopped, is_wanted};
+pub(crate) use task::{age_key, is_stopped, is_wanted, new_task};

@@ -117,7 +117,7 @@ impl<K: SlotKey> Reconciler<K> {
                     None => self.enqueue(*id),
                 },
                 Touched::Task { id, service_id } => self.hear_of_task(draft, *id, *service_id),
-                Touched::Network(_) | Touched::Cluster | Touched::Ingress => {}
+                Touched::Network(_) | Touched::Cluster | Touched::Ingress | Touched::Volume(_) => {}
             }
         }
         let now = draft.now();
@@ -251,6 +251,7 @@ fn is_quiet<K: SlotKey>(
         && task.misplaced.is_empty()
         && task.evicted.is_empty()
         && !task.surplus
+        && !task.displaced
         && slots.checked_for.is_none()
         && (node.is_empty() || nodes.get(&node) == Some(&WELL))
         && slots.holder(slot).is_some_and(|holder| {

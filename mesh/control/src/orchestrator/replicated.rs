@@ -10,6 +10,7 @@ use super::service_pass::ServicePass;
 use crate::draft::{Draft, Touched};
 use crate::role::{Role, StepContext};
 use crate::store::Store;
+use crate::volumes::bound_slot;
 
 /// The orchestrator of replicated services.
 #[derive(Debug)]
@@ -58,6 +59,15 @@ fn fill(pass: &mut ServicePass<'_, '_, u64>) {
     }
     if pass.slots.filled() <= replicas {
         return pass.slots.forget_scale_down();
+    }
+    if replicas == 1
+        && let Some(kept) = bound_slot(pass.draft, &pass.service)
+    {
+        let others: Vec<_> =
+            pass.slots.holders().map(|(slot, _)| slot).filter(|slot| *slot != kept).collect();
+        if !others.into_iter().all(|slot| pass.empty(slot)) {
+            return;
+        }
     }
     let mut expendable = pass.expendable_slots().into_iter();
     while pass.slots.filled() > replicas {

@@ -42,7 +42,7 @@ pub(crate) fn may_restart(
     slot: &[Arc<Task>],
     now: Timestamp,
 ) -> bool {
-    if is_refused(task) {
+    if is_refused(task) || task.displaced {
         return true;
     }
     let policy = service.restart_policy();
@@ -88,7 +88,7 @@ pub(crate) fn may_run_elsewhere(
     slot: &[Arc<Task>],
 ) -> bool {
     let rejected = |it: &Task| it.state() == TaskState::Rejected && !is_refused(it);
-    if !rejected(task) {
+    if !rejected(task) || !task.bound_volumes.is_empty() {
         return false;
     }
     let alike = |it: &&Arc<Task>| rejected(it) && it.spec_version == task.spec_version;

@@ -350,7 +350,7 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
             self.create(slot, Entry::After(Duration::ZERO), by_update, self.track_of(head));
             return;
         }
-        let serves = runs && !is_covered;
+        let serves = runs && !is_covered && !head.displaced;
         if serves && start_first {
             // Older tasks of the slot may still be stopping.
             let left = tasks.iter().filter(|task| !is_wanted(task));

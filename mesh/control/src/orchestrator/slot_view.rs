@@ -45,7 +45,7 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
                 && target_state(&service) == TaskState::Complete;
             (head, best.filter(|_| !done).unwrap_or(SlotState::Finished))
         } else {
-            let newest = tasks.last()?;
+            let newest = self.last_to_serve(tasks)?;
             let finished = newest.desired_state() == TaskState::Shutdown
                 && !restart::may_restart(&service, newest, tasks, now);
             (finished.then_some(newest)?, SlotState::Finished)
@@ -101,6 +101,19 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
             alone: tasks.len() == 1,
             by_update: marked.is_some_and(|task| task.id == head.id),
         })
+    }
+
+    /// The newest task of a slot, unless a rollback has withdrawn it and the one before ran on.
+    fn last_to_serve<'t>(&mut self, tasks: &'t [Arc<Task>]) -> Option<&'t Arc<Task>> {
+        let newest = tasks.last()?;
+        if !newest.by_update
+            || newest.desired_state() != TaskState::Shutdown
+            || self.is_current(newest)
+        {
+            return Some(newest);
+        }
+        let current = tasks.iter().rev().find(|task| self.is_current(task));
+        current.filter(|task| restart::ended_by_itself(task)).or(Some(newest))
     }
 
     /// The task that the slot goes by, of those that are wanted.

@@ -32,7 +32,7 @@ pub(crate) fn is_stopped(store: &Store, task: &Task) -> bool {
 /// Whether a task's node keeps the task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fate {
-    /// The task may stay, or has no node yet.
+    /// The task may stay, is bound to a volume there, or has no node yet.
     Stays,
     /// The node is drained, or does not fit the service any more. It can still be reached and told
     /// to stop the task.
@@ -51,6 +51,9 @@ impl Fate {
             return Self::Gone;
         }
         match Self::of_node(store, &task.node_id) {
+            Self::Gone => Self::Gone,
+            _ if task.displaced => Self::Leaves,
+            _ if !task.bound_volumes.is_empty() => Self::Stays,
             Self::Stays if !task.misplaced.is_empty() => Self::Leaves,
             fate => fate,
         }

@@ -109,6 +109,7 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
         let node = self.draft.node(&old.node_id);
         if is_alike
             && !has_host_port
+            && !spec.is_some_and(|spec| spec.has_local_volume())
             && node.is_some_and(|node| Fit::of(&self.service, node) == Fit::Takes)
         {
             // The usual case, without a look at the node's other tasks.

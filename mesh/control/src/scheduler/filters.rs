@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 
 use shoal_api::constraint::{self, Constraint};
 use shoal_api::{
-    GenericResource, Node, Obstacle, Placement, PortConfig, SchedulerFilter as Filter, Service,
-    Task, generic_resource, single_ports,
+    GenericResource, Node, NodeState, Obstacle, Placement, PortConfig, SchedulerFilter as Filter,
+    Service, Task, generic_resource, single_ports,
 };
 
 use super::node_set::{HostPort, NodeInfo, host_port};
@@ -56,6 +56,7 @@ pub(super) struct Needs {
     from_directory: bool,
     needs_wireguard: bool,
     feature_level: u32,
+    pub(super) has_local_volume: bool,
     /// Labels whose values the tasks are spread over, the most important first.
     pub(super) spread: Vec<String>,
 }
@@ -102,6 +103,7 @@ impl Needs {
                 .is_some_and(|container| container.image.starts_with("rootfs:/")),
             needs_wireguard: task.needs_wireguard(),
             feature_level: spec.map_or(0, |spec| spec.node_level()),
+            has_local_volume: spec.is_some_and(|spec| spec.has_local_volume()),
             spread: spread.filter(is_label).cloned().collect(),
         }
     }
@@ -110,7 +112,12 @@ impl Needs {
     ///
     /// * `of_service` - the number of the service's tasks on the node.
     pub(super) fn fails(&self, row: &NodeInfo, of_service: u32) -> Option<Filter> {
-        let node = row.node.as_deref().filter(|_| row.is_available());
+        if row.is_available() { self.fails_if_active(row, of_service) } else { Some(Filter::Ready) }
+    }
+
+    /// The same, whether or not the node is paused or drained.
+    pub(super) fn fails_if_active(&self, row: &NodeInfo, of_service: u32) -> Option<Filter> {
+        let node = row.node.as_deref().filter(|node| node.state() == NodeState::Ready);
         let Some(node) = node else { return Some(Filter::Ready) };
         match node.obstacle() {
             Obstacle::None => {}

@@ -12,7 +12,7 @@
 //! 4. A task of a global service has its node already. The scheduler only checks whether it fits.
 //!    The same holds for a task that takes over the room of the one that it replaces
 //!    ([`CapacityCache`]).
-//! 5. A task with a node-local volume goes where its slot's last task ran, if it fits there.
+//! 5. A task with a local volume goes to its data, or waits for it ([`volumes`]).
 //!
 //! A task that fits nowhere stays `PENDING` with a [`Reason`]. It is tried again when a node or its
 //! tasks change, and only on those nodes. If the batch has not enough room, the groups take turns.
@@ -29,6 +29,7 @@ mod plan;
 mod succession;
 mod surplus;
 mod unschedulable;
+mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash as _, Hasher as _};
@@ -47,7 +48,7 @@ use self::node_set::{NodeInfo, NodeSet};
 use self::pace::Pace;
 use self::plan::Plan;
 use self::succession::FreedCapacity;
-pub(crate) use self::succession::{CapacityCache, Succession};
+pub(crate) use self::succession::{CapacityCache, Succession, why_not_on};
 pub(crate) use self::surplus::surplus;
 use self::unschedulable::Reason;
 pub(crate) use self::unschedulable::waits_for_its_service;
@@ -87,6 +88,10 @@ pub(crate) struct Scheduler {
     cut: bool,
     /// When waiting tasks may be told of a new reason.
     tell_at: Option<Timestamp>,
+    /// When a task may have waited long enough for the dead node that has its volume.
+    reschedule_at: Option<Timestamp>,
+    /// As in [`StepContext`].
+    is_in_doubt: bool,
     pace: Pace,
 }
 
@@ -130,7 +135,12 @@ impl Role for Scheduler {
         }
     }
 
-    fn step(&mut self, draft: &mut Draft<'_>, news: &BTreeSet<Touched>, _: &mut StepContext<'_>) {
+    fn step(
+        &mut self,
+        draft: &mut Draft<'_>,
+        news: &BTreeSet<Touched>,
+        context: &mut StepContext<'_>,
+    ) {
         let now = draft.now();
         (self.cut, self.tell_at) = (false, None);
         self.pace.begin_step();
@@ -140,9 +150,11 @@ impl Role for Scheduler {
                 Touched::Task { id, .. } => self.see_task(draft, *id, draft.task(id), now),
                 Touched::Node(id) => self.nodes.see_node(*id, draft.node(id)),
                 Touched::Service(id) => self.see_service(draft, id),
-                Touched::Network(_) | Touched::Cluster | Touched::Ingress => {}
+                Touched::Network(_) | Touched::Cluster | Touched::Ingress | Touched::Volume(_) => {}
             }
         }
+        self.is_in_doubt = context.is_in_doubt;
+        self.wake_for_volumes(news, now);
         self.confirm_bound(draft);
         self.serve_groups(draft);
         let plans = self.groups.values().filter_map(|group| group.plan.as_ref());
@@ -155,7 +167,7 @@ impl Role for Scheduler {
     }
 
     fn deadline(&self) -> Option<Timestamp> {
-        self.tell_at
+        self.tell_at.into_iter().chain(self.reschedule_at).min()
     }
 }
 
@@ -277,6 +289,9 @@ impl Scheduler {
 
     /// Confirms one task on its node. Returns whether it fits.
     fn confirm(&mut self, draft: &mut Draft<'_>, node: Id, id: Id, key: GroupKey) -> bool {
+        if self.waits_for_volume(draft, node, id) {
+            return false;
+        }
         let message = "scheduler confirmed task can run on preassigned node";
         let Err(fails) = self.assign_to(draft, node, id, key, message) else { return true };
         if let (Some(filter), Some(row), Some(group)) =
@@ -315,24 +330,6 @@ impl Scheduler {
         is_assigned.then_some(()).ok_or(Some(Filter::HostPort))
     }
 
-    /// Gives a group's new tasks the nodes that have their volumes.
-    fn follow_volumes(&mut self, draft: &mut Draft<'_>, key: GroupKey) {
-        let Some(group) = self.groups.get(&key) else { return };
-        let spec = group.fresh.first().and_then(|(_, id)| draft.task(id)?.spec.as_ref());
-        if !spec.is_some_and(|spec| spec.has_local_volume()) {
-            return;
-        }
-        for (slot, id) in group.fresh.clone() {
-            let ran = draft.tasks_of_slot(&key.0.0, slot).filter(|task| task.running_at_ns != 0);
-            let last = ran.max_by_key(|task| task.running_at_ns);
-            let Some(node) = last.map(|task| Id::of(&task.node_id)) else { continue };
-            let message = "scheduler assigned task to the node that has its volume";
-            if draft.has_room_for(&id) && self.assign_to(draft, node, id, key, message).is_ok() {
-                self.dequeue(id);
-            }
-        }
-    }
-
     /// Places what fits of every group. If the batch is full, another group begins in the next
     /// step.
     fn serve_groups(&mut self, draft: &mut Draft<'_>) {
@@ -364,19 +361,21 @@ impl Scheduler {
 
     /// Places what fits of one group. Returns whether the batch was full before that was done.
     fn serve(&mut self, draft: &mut Draft<'_>, key: &GroupKey) -> bool {
-        self.follow_volumes(draft, *key);
+        let (held, is_full) = self.follow_volumes(draft, *key);
         let Some(group) = self.groups.get_mut(key) else { return false };
+        // The plan must not place them.
+        held.iter().for_each(|task| group.take(*task));
         let nodes = &mut self.nodes;
         let mut plan = group.plan.take().unwrap_or_else(|| Plan::of(nodes, &key.0, &group.needs));
         group.idle = false;
-        let mut cut = false;
+        let mut cut = is_full;
         loop {
             if !plan.keep_up(nodes, &key.0, &group.needs) {
                 plan = Plan::of(nodes, &key.0, &group.needs);
             }
             let Some(row) = plan.best() else { break };
             let Some(task) = group.next(draft) else {
-                cut = !group.waiting.is_empty();
+                cut |= !group.waiting.is_empty();
                 break;
             };
             let message = "scheduler assigned task to node";
@@ -392,6 +391,11 @@ impl Scheduler {
             self.tell_at = self.tell_at.into_iter().chain(later).min();
             cut |= group.tell(draft);
             group.idle = later.is_none() && group.untold.is_empty();
+        }
+        if !held.is_empty() {
+            group.idle = !is_full && (group.idle || group.waiting.is_empty());
+            group.waiting.extend(&held);
+            group.untold.extend(held);
         }
         group.fresh.clear();
         group.plan = Some(plan);
@@ -560,6 +564,9 @@ fn assign(
             task.ports = ports;
         }
     });
+    if needs.has_local_volume {
+        crate::volumes::task_assigned(draft, &id);
+    }
     nodes.see_task(id, draft.task(&id), draft.now());
     true
 }

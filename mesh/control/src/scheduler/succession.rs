@@ -11,13 +11,14 @@
 use std::sync::Arc;
 
 use shoal_api::time::Timestamp;
-use shoal_api::{Service, Task, TaskState};
+use shoal_api::{Exclusion, Node, Service, Task, TaskState};
 
 use super::filters::Needs;
 use super::hash::Map;
 use super::node_set::{NodeInfo, NodeSet, is_active};
 use crate::id::Id;
 use crate::store::Store;
+use crate::volumes::Home;
 
 /// How a new task fits on the node of the one that it replaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,6 +46,9 @@ impl CapacityCache {
         let needs = Needs::of(new, Some(service));
         let node = Id::of(&old.node_id);
         if store.node(&node).is_none_or(|node| needs.exceed(node)) {
+            return None;
+        }
+        if !Home::of(store, new, |_| false).allows(&node) {
             return None;
         }
         let older = older(store, new, node);
@@ -100,6 +104,21 @@ impl FreedCapacity {
     pub(super) fn fits(&self, needs: &Needs, new: &Task) -> bool {
         fits(&self.nodes, self.row, needs, new)
     }
+}
+
+/// Why a task like this one could not be assigned to another node, if it could not.
+pub(crate) fn why_not_on(
+    store: &Store,
+    service: &Service,
+    task: &Task,
+    node: &Node,
+) -> Option<String> {
+    let (needs, id) = (Needs::of(task, Some(service)), Id::of(&node.id));
+    let nodes = read(store, id);
+    let info = nodes.info(nodes.row_of(&id)?);
+    let others = store.tasks_of_service_on(&id, &service.id).filter(|task| is_active(task)).count();
+    let filter = needs.fails(info, u32::try_from(others).unwrap_or(u32::MAX))?;
+    Some(Exclusion { filter: filter.into(), nodes: 1 }.text())
 }
 
 /// One node with all its tasks.

@@ -50,6 +50,13 @@ impl Reason {
         Self::new(vec![exclusion], is_satisfiable, Vec::from_iter(details))
     }
 
+    /// For a task that waits for a volume.
+    ///
+    /// * `filter` - what excludes the volume's node.
+    pub(super) fn of_volume(filter: Filter, details: String) -> Self {
+        Self::new(vec![Exclusion { filter: filter.into(), nodes: 1 }], true, vec![details])
+    }
+
     fn new(exclusions: Vec<Exclusion>, is_satisfiable: bool, details: Vec<String>) -> Self {
         let is_capacity = |it: &Exclusion| {
             matches!(it.filter(), Filter::Resource | Filter::HostPort | Filter::MaxReplicas)

@@ -7,7 +7,7 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 
-use shoal_api::{FileKind, Network, Node, Service, Task};
+use shoal_api::{FileKind, Network, Node, Service, Task, VolumeLocation};
 
 use super::Stored;
 use crate::id::Id;
@@ -36,6 +36,12 @@ pub enum Claim {
     Vni(u32),
     /// Name of a secret or config. A secret and a config may have the same name.
     FileName(FileKind, String),
+    /// A copy of a volume: its name and node.
+    Volume(String, Id),
+    /// The same, ordered by node.
+    VolumeOnNode(Id, String),
+    /// The move of the volume with that name.
+    VolumeMove(String),
 }
 
 impl fmt::Display for Claim {
@@ -51,6 +57,10 @@ impl fmt::Display for Claim {
             Self::NetworkName(name) => write!(f, "network name {name}"),
             Self::Vni(vni) => write!(f, "VNI {vni}"),
             Self::FileName(kind, name) => write!(f, "{} name {name}", kind.word()),
+            Self::Volume(name, node) | Self::VolumeOnNode(node, name) => {
+                write!(f, "volume {name} on node {node}")
+            }
+            Self::VolumeMove(name) => write!(f, "the move of volume {name}"),
         }
     }
 }
@@ -64,6 +74,7 @@ pub(super) fn of(object: &Stored) -> Vec<Claim> {
         Stored::Network(network) => of_network(network),
         Stored::Secret(secret) => vec![Claim::FileName(FileKind::Secret, secret.name().to_owned())],
         Stored::Config(config) => vec![Claim::FileName(FileKind::Config, config.name().to_owned())],
+        Stored::VolumeLocation(location) => of_volume(location),
         Stored::Cluster(_) | Stored::Address(_) | Stored::DenyList(_) => Vec::new(),
     }
 }
@@ -110,6 +121,15 @@ fn of_service(service: &Service) -> Vec<Claim> {
 fn of_network(network: &Network) -> Vec<Claim> {
     let vni = (network.vni != 0).then_some(Claim::Vni(network.vni));
     std::iter::once(Claim::NetworkName(network.name().to_owned())).chain(vni).collect()
+}
+
+fn of_volume(location: &VolumeLocation) -> Vec<Claim> {
+    let (name, node) = (|| location.name.clone(), Id::of(&location.node_id));
+    let moving = location.moving.as_ref().map(|_| Claim::VolumeMove(name()));
+    [Claim::Volume(name(), node), Claim::VolumeOnNode(node, name())]
+        .into_iter()
+        .chain(moving)
+        .collect()
 }
 
 fn of_task(task: &Task) -> Vec<Claim> {

@@ -14,13 +14,14 @@ mod apply;
 mod claims;
 mod stored;
 mod table;
+mod volumes;
 
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use shoal_api::{
     Address, Cluster, Config, DenyList, FileKind, FileSpec, Kind, Network, Node, Object, Secret,
-    Service, Snapshot, Task,
+    Service, Snapshot, Task, VolumeLocation,
 };
 
 use crate::id::Id;
@@ -46,6 +47,7 @@ pub struct Store {
     configs: Table<Id, Arc<Config>>,
     addresses: Table<Id, Arc<Address>>,
     deny_lists: Table<Id, Arc<DenyList>>,
+    volume_locations: Table<Id, Arc<VolumeLocation>>,
     /// Tasks by service id, slot and id.
     by_slot: Table<(Id, u64, Id), ()>,
     /// Tasks by node id, service id and id.
@@ -310,7 +312,14 @@ impl Store {
         let objects = clusters.chain(nodes).chain(services).chain(tasks).chain(networks);
         let addresses = self.addresses().map(|object| Address::clone(object).into());
         let deny_lists = self.deny_lists().map(|object| DenyList::clone(object).into());
-        objects.chain(secrets).chain(configs).chain(addresses).chain(deny_lists)
+        let volume_locations =
+            self.volume_locations().map(|object| VolumeLocation::clone(object).into());
+        objects
+            .chain(secrets)
+            .chain(configs)
+            .chain(addresses)
+            .chain(deny_lists)
+            .chain(volume_locations)
     }
 
     /// All objects, for a Raft snapshot. Equal stores give equal bytes.
@@ -406,6 +415,7 @@ impl Store {
             Kind::Config => self.configs.is_staged(id),
             Kind::Address => self.addresses.is_staged(id),
             Kind::DenyList => self.deny_lists.is_staged(id),
+            Kind::VolumeLocation => self.volume_locations.is_staged(id),
         }
     }
 
@@ -420,6 +430,7 @@ impl Store {
             + self.configs.staged_len()
             + self.addresses.staged_len()
             + self.deny_lists.staged_len()
+            + self.volume_locations.staged_len()
     }
 
     /// Removes and returns all staged objects, by kind and id. Removals are `None`.
@@ -434,6 +445,7 @@ impl Store {
         }
         take!(clusters Cluster, nodes Node, services Service, tasks Task, networks Network);
         take!(secrets Secret, configs Config, addresses Address, deny_lists DenyList);
+        take!(volume_locations VolumeLocation);
         staged
     }
 
@@ -448,6 +460,9 @@ impl Store {
             Kind::Config => self.configs.get(id).cloned().map(Stored::Config),
             Kind::Address => self.addresses.get(id).cloned().map(Stored::Address),
             Kind::DenyList => self.deny_lists.get(id).cloned().map(Stored::DenyList),
+            Kind::VolumeLocation => {
+                self.volume_locations.get(id).cloned().map(Stored::VolumeLocation)
+            }
         }
     }
 
@@ -477,6 +492,7 @@ impl Store {
             Some(Stored::Config(object)) => self.configs.stage(id, Some(object)),
             Some(Stored::Address(object)) => self.addresses.stage(id, Some(object)),
             Some(Stored::DenyList(object)) => self.deny_lists.stage(id, Some(object)),
+            Some(Stored::VolumeLocation(object)) => self.volume_locations.stage(id, Some(object)),
             None => match kind {
                 Kind::Cluster => self.clusters.stage(id, None),
                 Kind::Node => self.nodes.stage(id, None),
@@ -487,6 +503,7 @@ impl Store {
                 Kind::Config => self.configs.stage(id, None),
                 Kind::Address => self.addresses.stage(id, None),
                 Kind::DenyList => self.deny_lists.stage(id, None),
+                Kind::VolumeLocation => self.volume_locations.stage(id, None),
             },
         }
     }
@@ -538,6 +555,7 @@ impl Store {
         self.configs.settle();
         self.addresses.settle();
         self.deny_lists.settle();
+        self.volume_locations.settle();
         self.by_slot.settle();
         self.by_node.settle();
         self.by_address.settle();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use shoal_api::features::ManagerLevel as _;
 use shoal_api::{
     Address, Cluster, Config, DenyList, Event, EventAction, Kind, Meta, Network, Node, Object,
-    Secret, Service, Task, object,
+    Secret, Service, Task, VolumeLocation, object,
 };
 
 use crate::id::Id;
@@ -88,7 +88,7 @@ macro_rules! stored {
     };
 }
 
-stored!(Cluster, Node, Service, Task, Network, Secret, Config, Address, DenyList);
+stored!(Cluster, Node, Service, Task, Network, Secret, Config, Address, DenyList, VolumeLocation);
 
 impl Stored {
     pub(crate) fn key(&self) -> Id {

@@ -42,6 +42,8 @@ mod start_first;
 mod start_first_capacity;
 mod store;
 mod update;
+mod volume_moves;
+mod volumes;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -20,7 +20,7 @@ impl Bed {
     ///
     /// * `silent` - nodes whose daemons are away, on hosts that respond.
     /// * `dead` - nodes whose hosts do not respond either.
-    fn live_through(&mut self, millis: u64, silent: &[&str], dead: &[&str]) {
+    pub(super) fn live_through(&mut self, millis: u64, silent: &[&str], dead: &[&str]) {
         let end = self.now + Duration::from_millis(millis);
         while self.now < end {
             self.now = self.now + TICK;
@@ -45,14 +45,14 @@ impl Bed {
     }
 
     /// Runs a service, and gives the ids of its tasks.
-    fn deploy(&mut self, spec: ServiceSpec) -> Vec<String> {
+    pub(super) fn deploy(&mut self, spec: ServiceSpec) -> Vec<String> {
         let name = spec.name.clone();
         self.create(spec).unwrap();
         self.run_all(&name);
         self.wanted(&name)
     }
 
-    fn wanted(&self, name: &str) -> Vec<String> {
+    pub(super) fn wanted(&self, name: &str) -> Vec<String> {
         self.live(name).into_iter().map(|task| task.id).collect()
     }
 
@@ -65,7 +65,7 @@ impl Bed {
     }
 }
 
-fn with_volume(name: &str, replicas: u64) -> ServiceSpec {
+pub(super) fn with_volume(name: &str, replicas: u64) -> ServiceSpec {
     let mut spec = spec(name, replicas, &[]);
     let (source, target) = ("data".to_owned(), "/data".to_owned());
     let mount = Mount { r#type: MountType::Volume.into(), source, target, ..Mount::default() };
@@ -340,7 +340,7 @@ fn an_update_leaves_a_task_with_a_volume_or_a_set_wait_to_its_silent_node() {
 }
 
 #[test]
-fn the_replacement_of_a_task_with_a_volume_stays_on_its_node_unless_that_is_drained() {
+fn the_replacement_of_a_task_with_a_volume_stays_on_its_node_even_if_that_is_drained() {
     let mut bed = Bed::upgraded(3);
     let tasks = bed.deploy(with_volume("db", 1));
     let home = bed.live("db")[0].node_id.clone();
@@ -350,7 +350,7 @@ fn the_replacement_of_a_task_with_a_volume_stays_on_its_node_unless_that_is_drai
     assert_ne!(bed.wanted("db"), tasks);
     assert_eq!(bed.tasks_on("db", &home), 1);
     bed.update_node(&home, |spec| spec.set_availability(NodeAvailability::Drain));
-    assert_eq!((bed.tasks_on("db", &home), bed.live("db").len()), (0, 1));
+    assert_eq!((bed.tasks_on("db", &home), bed.live("db").len()), (1, 1));
 }
 
 #[test]

@@ -7,7 +7,7 @@
 //!
 //! Some invariants hold at every instant, others once all is healed. Each has a file of its own. A
 //! failure names its seed: `SHOAL_SEED=17 cargo nextest run -p shoal-control simulation` repeats
-//! it, and `SHOAL_SEEDS=500` runs that many.
+//! it, and `SHOAL_SEEDS=500` runs that many, from `SHOAL_FIRST_SEED` on.
 
 mod agent;
 mod calm;
@@ -19,6 +19,7 @@ mod oracle;
 mod seen;
 mod specs;
 mod user;
+mod volumes;
 mod world;
 
 use seen::Seen;
@@ -59,9 +60,10 @@ fn run(seed: u64) -> World {
     world
 }
 
-fn seeds() -> u64 {
-    let seeds = std::env::var("SHOAL_SEEDS").ok();
-    seeds.map_or(SEEDS, |seeds| seeds.parse().expect("SHOAL_SEEDS is a number"))
+fn seeds() -> std::ops::Range<u64> {
+    let number = |name| std::env::var(name).ok().map(|it| it.parse().expect("seeds are numbers"));
+    let first = number("SHOAL_FIRST_SEED").unwrap_or(0);
+    first..first + number("SHOAL_SEEDS").unwrap_or(SEEDS)
 }
 
 /// A part of the seeds, so that the parts run side by side.
@@ -69,7 +71,7 @@ fn run_part(part: u64) {
     match std::env::var("SHOAL_SEED").map(|seed| seed.parse()) {
         Ok(Ok(seed)) => drop(run(seed)),
         Ok(Err(error)) => panic!("SHOAL_SEED must be a number: {error}"),
-        Err(_) => (0..seeds()).filter(|seed| seed % PARTS == part).for_each(|seed| drop(run(seed))),
+        Err(_) => seeds().filter(|seed| seed % PARTS == part).for_each(|seed| drop(run(seed))),
     }
 }
 
@@ -136,4 +138,5 @@ fn chaos_is_chaos() {
     assert!(seen.asked_back > 2 && seen.misplaced > 4 && seen.doubled > 12, "{seen:?}");
     assert!(seen.waited > 12 && seen.finished_jobs > 12 && seen.calm > 4, "{seen:?}");
     assert!(seen.rolled_over > 8 && seen.superseded > 2 && seen.unanswered > 12, "{seen:?}");
+    assert!(seen.rebound > 30 && seen.moved > 2 && seen.abandoned > 2, "{seen:?}");
 }

@@ -240,3 +240,21 @@ pub fn slots(store: &Store, service: &Service) -> BTreeMap<SlotTuple, Vec<Arc<Ta
     }
     slots
 }
+
+/// The names of a task's volumes.
+pub fn volumes(task: &Task) -> Vec<String> {
+    let mounts = task.spec.iter().flat_map(|spec| &spec.container).flat_map(|it| &it.mounts);
+    mounts.map(|mount| mount.source.replace("{{.Task.Slot}}", &task.slot.to_string())).collect()
+}
+
+/// Whether a task stays on its node for a volume.
+pub fn is_bound(task: &Task) -> bool {
+    !task.displaced && task.bound_volumes.iter().any(|name| volumes(task).contains(name))
+}
+
+/// Whether a task would find a volume that it needs only on other nodes, or in use on another.
+pub fn has_data_elsewhere(store: &Store, task: &Task, node: &Node) -> bool {
+    volumes(task)
+        .iter()
+        .any(|name| store.copies_of(name).any(|it| it.is_active() && it.node_id != node.id))
+}

@@ -49,6 +49,11 @@ pub struct Seen {
     pub finished_jobs: u32,
     /// Updates in clusters where all works.
     pub calm: u32,
+    /// Tasks that were assigned while a volume of theirs had data.
+    pub rebound: u32,
+    /// Volumes that were moved, and abandoned.
+    pub moved: u32,
+    pub abandoned: u32,
 }
 
 impl Seen {
@@ -79,6 +84,9 @@ impl Seen {
         self.waited += other.waited;
         self.finished_jobs += other.finished_jobs;
         self.calm += other.calm;
+        self.rebound += other.rebound;
+        self.moved += other.moved;
+        self.abandoned += other.abandoned;
     }
 
     /// Counts the events in a batch.

@@ -18,6 +18,7 @@ use crate::invariants::{self, Commit, Memory};
 use crate::operator::{self, Certificate};
 use crate::seen::Seen;
 use crate::user::{self, NETWORK};
+use crate::volumes;
 
 const TICK: Duration = Duration::from_millis(100);
 const NODES: u32 = 5;
@@ -45,6 +46,8 @@ pub struct World {
     pub floors: Floors,
     /// Number of the newest node.
     newest: u32,
+    /// The nodes run this release, and services have volumes. Otherwise they run the first one.
+    has_volumes: bool,
 }
 
 impl World {
@@ -67,6 +70,7 @@ impl World {
             idle: 0,
             floors: Floors::new(),
             newest: NODES,
+            has_volumes: seed % 4 >= 2,
         };
         // The subnet is so small that ended tasks must give their addresses back.
         let founding = Founding {
@@ -107,6 +111,9 @@ impl World {
         for agent in &mut self.agents {
             agent.away_until = self.now;
         }
+        while let Some(cancel) = volumes::cancel(&self.store) {
+            self.ask(cancel);
+        }
         let ids: Vec<_> = self.store.nodes().map(|node| node.id.clone()).collect();
         for id in ids {
             // Read anew, since the last request may have changed this node, too.
@@ -144,12 +151,16 @@ impl World {
         }
         inputs.extend(self.membership());
         if self.dice.one_in(9)
-            && let Some(wish) = user::wish(&self.store, &mut self.dice)
+            && let Some(wish) = self.user_wish()
         {
             inputs.push(self.input(wish));
         } else if let Some(edit) = user::edit_paused(&self.store, &mut self.dice) {
             self.seen.edited_paused += 1;
             inputs.push(self.input(edit));
+        }
+        if self.has_volumes {
+            let wish = self.dice.one_in(6).then(|| volumes::wish(&self.store, &mut self.dice));
+            inputs.extend(wish.flatten().map(|wish| self.input(wish)));
         }
         let due = self.control.deadline().is_some_and(|at| at <= self.now);
         if !inputs.is_empty() || due {
@@ -163,6 +174,14 @@ impl World {
         if self.dice.one_in(200) {
             self.force_new();
         }
+    }
+
+    fn user_wish(&mut self) -> Option<write::Write> {
+        let mut wish = user::wish(&self.store, &mut self.dice)?;
+        if self.has_volumes {
+            volumes::mount(&mut wish, &mut self.dice);
+        }
+        Some(wish)
     }
 
     /// Nodes that join, requests of the operator, and messages of Raft.
@@ -207,7 +226,7 @@ impl World {
         self.step(vec![input], true);
     }
 
-    fn step(&mut self, inputs: Vec<Input>, commits: bool) {
+    fn step(&mut self, mut inputs: Vec<Input>, commits: bool) {
         let edits = inputs.iter().filter_map(|input| match input {
             Input::Write {
                 write: Write { write: Some(write::Write::UpdateService(it)) }, ..
@@ -215,7 +234,16 @@ impl World {
             _ => None,
         });
         self.memory.edits = edits.collect();
+        if self.has_volumes {
+            volumes::upgrade(&mut inputs, &self.store, &self.agents, self.now);
+        }
+        let requests = volumes::requests(&inputs);
         let step = self.control.step(&self.store, inputs, self.now);
+        for (ticket, answer) in step.on_commit.iter().filter(|_| commits) {
+            if let Some(request) = requests.get(ticket) {
+                self.memory.volumes.granted(request, answer);
+            }
+        }
         if let Some(batch) = &step.batch {
             (self.quiet, self.idle) = (0, 0);
             self.seen.count(&self.store, batch);
@@ -333,6 +361,7 @@ impl World {
         self.follower.apply(index, &batch).expect("it holds on every manager");
         let commit = Commit::of(&before, &self.store, &batch, self.now);
         invariants::committed(&commit, &self.agents, &mut self.memory);
+        invariants::volumes::check(&commit, &mut self.memory.volumes, &mut self.seen);
         calm::keeps(&self.store, &self.floors);
         self.batches.push(batch);
         self.control.committed(index);
@@ -342,7 +371,7 @@ impl World {
     /// last proposal may still be committed.
     fn change_leader(&mut self) {
         self.seen.leaders += 1;
-        let wish = user::wish(&self.store, &mut self.dice);
+        let wish = self.user_wish();
         let inputs = wish.map(|wish| self.input(wish)).into_iter().collect();
         let step = self.control.step(&self.store, inputs, self.now);
         if let Some(batch) = step.batch.filter(|_| self.dice.one_in(2)) {

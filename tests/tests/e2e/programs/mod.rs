@@ -239,13 +239,14 @@ fn update(cluster: &Cluster, round: usize, seconds: u64) {
     });
 }
 
-/// Empties the host, and lets it take tasks again.
+/// Drains the host of all but the tasks with volumes, and lets it take tasks again.
 fn drain(cluster: &Cluster, seconds: u64) {
     cluster.shoal(&["node", "update", "--availability", "drain", HOME]);
-    cluster.wait("the drained host to be empty", 60 + seconds, || {
-        let left: Vec<_> =
-            cluster.lab.tasks().into_iter().filter(|task| task.host == HOME).collect();
-        ensure!(left.is_empty(), "{left:?}");
+    cluster.wait("the stateless tasks to leave", 60 + seconds, || {
+        let left = cluster.lab.tasks().into_iter().filter(|task| task.host == HOME);
+        let mut left: Vec<_> = left.map(|task| task.name).collect();
+        left.sort();
+        ensure!(left == ["db.1", "redis.1"], "{left:?}");
         Ok(())
     });
     cluster.shoal(&["node", "update", "--availability", "active", HOME]);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_api::dispatcher_client::DispatcherClient;
-use shoal_api::{HeartbeatRequest, Obstacle, SessionStart};
+use shoal_api::{HeartbeatRequest, Obstacle, SessionStart, VolumeReport};
 use shoal_transport::Credentials;
 use tokio::sync::watch;
 use tokio::time::{Interval, MissedTickBehavior, interval};
@@ -32,6 +32,7 @@ pub(super) struct Heartbeat {
     pub(super) kernel: Kernel,
     pub(super) credentials: Credentials,
     pub(super) obstacles: watch::Receiver<Obstacle>,
+    pub(super) volumes: watch::Receiver<Option<VolumeReport>>,
     pub(super) paths: watch::Receiver<Paths>,
     pub(super) peers: Peers,
     pub(super) restart_notice: watch::Sender<RestartNotice>,
@@ -48,6 +49,7 @@ impl Heartbeat {
         let (mut held, mut reports) = (self.kernel.held(), self.kernel.report());
         // What this manager knows of the kernel.
         let mut told = None;
+        let mut told_volumes = None;
         let mut period = start.heartbeat_period_ns;
         let mut ticks = every(period);
         let mut certificates = self.credentials.changes();
@@ -62,6 +64,7 @@ impl Heartbeat {
                 changed = certificates.changed() => changed,
                 changed = self.obstacles.changed() => changed,
                 changed = self.paths.changed() => changed,
+                Ok(()) = self.volumes.changed() => Ok(()),
                 changed = encryption.changed() => changed,
                 changed = restart_notice.changed() => changed,
             };
@@ -80,6 +83,12 @@ impl Heartbeat {
                 encryption.unreached_in_clear.retain(|number| !is_reached(*number));
             }
             let restarts = *restart_notice.borrow_and_update() == RestartNotice::Due;
+            let volumes = self
+                .volumes
+                .borrow_and_update()
+                .as_ref()
+                .filter(|it| told_volumes.as_ref() != Some(*it))
+                .cloned();
             let request = HeartbeatRequest {
                 session_id: start.session_id.clone(),
                 held_index: *held.borrow_and_update(),
@@ -88,11 +97,13 @@ impl Heartbeat {
                 obstacle: i32::from(*self.obstacles.borrow_and_update()),
                 reachability: self.peers.report(),
                 restarts,
+                volumes: volumes.clone(),
             };
             match answer(client.heartbeat(request)).await {
                 Ok(Ok(answered)) => {
                     missed = 0;
                     told = Some(report);
+                    told_volumes = volumes.or(told_volumes);
                     if restarts {
                         self.restart_notice.send_replace(RestartNotice::Heard);
                     }

@@ -14,8 +14,15 @@ use crate::human::now_ns;
 
 const KEPT: usize = 200;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-const KINDS: [Kind; 6] =
-    [Kind::Service, Kind::Node, Kind::Network, Kind::Secret, Kind::Config, Kind::Task];
+const KINDS: [Kind; 7] = [
+    Kind::Service,
+    Kind::Node,
+    Kind::Network,
+    Kind::Secret,
+    Kind::Config,
+    Kind::Task,
+    Kind::VolumeLocation,
+];
 
 /// The newest first, each as `shoal events --format json` has it.
 pub type Events = VecDeque<Value>;

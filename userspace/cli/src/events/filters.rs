@@ -5,10 +5,15 @@ use shoal_api::events::Message;
 
 use crate::filter::{Filter, Filters};
 
-const KEYS: &[&str] =
-    &["config", "event", "label", "network", "node", "scope", "secret", "service", "task", "type"];
-const TYPES: &[&str] = &["service", "node", "network", "secret", "config", "task"];
-const ACTIONS: &[&str] = &["create", "update", "remove", "start", "complete", "fail"];
+const KEYS: &[&str] = &[
+    "config", "event", "label", "network", "node", "scope", "secret", "service", "task", "type",
+    "volume",
+];
+const TYPES: &[&str] = &["service", "node", "network", "secret", "config", "task", "volume"];
+const ACTIONS: &[&str] = &[
+    "create", "update", "remove", "start", "complete", "fail", "empty", "outdated", "move",
+    "release",
+];
 const SCOPES: &[&str] = &["swarm", "local"];
 
 /// What the user wants to see.

@@ -39,9 +39,9 @@ pub struct Args {
     /// Stop at this time.
     #[arg(long, value_name = "TIME")]
     until: Option<String>,
-    /// Filter by type=service|node|network|secret|config|task, event=create|update|remove
-    /// (start|complete|fail for tasks), service, node, network, secret, config, task (ID or name),
-    /// label (of the object) or scope=swarm.
+    /// Filter by type=service|node|network|secret|config|task|volume, event=create|update|remove
+    /// (start|complete|fail for tasks, empty|outdated|move|release for volumes), service, node,
+    /// network, secret, config, task, volume (ID or name), label (of the object) or scope=swarm.
     #[arg(short, long, value_name = "KEY=VALUE", value_parser = Filter::parse)]
     filter: Vec<Filter>,
     /// Output format: json, or a Go template such as '{{.Type}} {{.Action}} {{.Actor.ID}}'.
@@ -58,8 +58,15 @@ const LEADER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// What happened before now has come when nothing came for so long.
 const REPLAY_IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 
-const KINDS: [Kind; 6] =
-    [Kind::Service, Kind::Node, Kind::Network, Kind::Secret, Kind::Config, Kind::Task];
+const KINDS: [Kind; 7] = [
+    Kind::Service,
+    Kind::Node,
+    Kind::Network,
+    Kind::Secret,
+    Kind::Config,
+    Kind::Task,
+    Kind::VolumeLocation,
+];
 
 /// Prints events until the user, or the time that was given, ends it.
 ///

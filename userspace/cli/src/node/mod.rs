@@ -1,6 +1,7 @@
 //! `shoal node ls|inspect|update|promote|demote|rm|ps`. What is printed is in [`ls`], [`inspect`]
 //! and [`pretty`], what is changed in [`update`].
 
+mod bound_tasks;
 mod inspect;
 mod ls;
 mod pretty;
@@ -148,15 +149,19 @@ async fn rm(client: &Client, words: &[String], force: bool) -> anyhow::Result<()
     let nodes = client.list_nodes().await?.nodes;
     let mut refused: Vec<String> = Vec::new();
     for word in words {
-        let node_id = match resolve(word, &nodes) {
-            Ok(node) => node.id.clone(),
+        let node = match resolve(word, &nodes) {
+            Ok(node) => node,
             Err(error) => {
                 refused.push(error.to_string());
                 continue;
             }
         };
-        match control.remove_node(RemoveNodeRequest { node_id, force }).await {
-            Ok(_) => say(&format!("{word}\n")),
+        let warnings = bound_tasks::of_removal(client, node).await.unwrap_or_default();
+        match control.remove_node(RemoveNodeRequest { node_id: node.id.clone(), force }).await {
+            Ok(_) => {
+                say(&format!("{word}\n"));
+                crate::warn::print(warnings);
+            }
             Err(status) => refused.push(sentence(&status.into())),
         }
     }

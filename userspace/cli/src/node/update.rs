@@ -1,17 +1,19 @@
 //! `shoal node update|promote|demote`: what the user wants of a node.
 
+use shoal_api::volume_use::VIEW_TIMEOUT;
 use shoal_api::{NodeAvailability, NodeRole, NodeSpec, UpdateNodeRequest, balancing};
+use tokio::time::timeout;
 
-use super::View;
+use super::{View, bound_tasks};
 use crate::client::{Client, out_of_sequence};
 use crate::cluster::Availability;
-use crate::{Usage, say};
+use crate::{Usage, say, warn};
 
 /// Flags and arguments of `shoal node update`.
 #[derive(clap::Args, Default)]
 pub struct Args {
-    /// Availability of the node: drain reschedules its tasks, pause only stops new ones from being
-    /// scheduled.
+    /// Availability of the node: drain reschedules its tasks, except those that are bound to a
+    /// volume; pause only stops new ones from being scheduled.
     #[arg(long, value_name = "active|pause|drain", value_parser = Availability::parse)]
     availability: Option<Availability>,
     /// Role of the node.
@@ -134,7 +136,13 @@ async fn change(
         let (node_id, version) = (node.id.clone(), node.version());
         let request = UpdateNodeRequest { node_id, version, spec: Some(spec) };
         match control.update_node(request).await {
-            Ok(_) => return Ok(()),
+            Ok(response) => {
+                let node = response.into_inner().node.unwrap_or_default();
+                // A manager that has demoted itself may not respond any more.
+                let warnings = timeout(VIEW_TIMEOUT, bound_tasks::after_update(client, node)).await;
+                warn::print(warnings.into_iter().flatten().flatten());
+                return Ok(());
+            }
             Err(status) if attempt < ATTEMPTS && out_of_sequence(&status) => {}
             Err(status) => return Err(status.into()),
         }

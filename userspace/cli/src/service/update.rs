@@ -71,7 +71,8 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     }
     if edit == Edit::default() {
         let changed = change::change(client, &service, |_| Ok(Change::Resume)).await?;
-        return finish(client, changed, &service, Operation::Change, wait).await;
+        return finish(client, changed.spec.clone(), changed, &service, Operation::Change, wait)
+            .await;
     }
     let named = edit.added.network_names().chain(edit.removed.network_names());
     networks::identify(client, named).await?;

@@ -7,10 +7,13 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, bail, ensure};
 use futures::{StreamExt as _, TryStreamExt as _};
 use shoal_api::VolumePiece;
+use shoal_api::volume_use::VIEW_TIMEOUT;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::inventory::{Inventory, Scope};
+use super::locations;
 use super::transfer::{Pieces, download, reference, upload, with_progress};
 use crate::client::Client;
 use crate::node_runtime::NodeRuntime;
@@ -100,13 +103,22 @@ pub async fn import(client: &Client, args: ImportArgs) -> Result<()> {
     let pieces = if args.quiet { pieces } else { with_progress(pieces) };
     upload(node, volume, args.replace, pieces).await?;
     say(&format!("Imported {name} on {}\n", node.name));
+    if inventory.on_manager {
+        // Older managers have no record, and without quorum the node's report has to do.
+        timeout(VIEW_TIMEOUT, locations::note_import(client, name, &node.id)).await.ok();
+    }
     Ok(())
 }
 
-/// The only node that has a volume of this name, if any has.
+/// The only node that has a volume of this name, or whose copy is in use.
 fn holder<'a>(inventory: &'a Inventory<'_>, name: &str) -> Result<Option<&'a NodeRuntime<'a>>> {
     inventory.complete()?;
     let mut found = inventory.named(name).unwrap_or_default();
+    let used =
+        locations::in_use(found.iter().filter_map(|it| inventory.location(it).cloned()).collect());
+    if let [only] = &used[..] {
+        found.retain(|(node, _)| node.id == only.node_id);
+    }
     // Both runtimes of a node may have one.
     found.dedup_by(|a, b| a.0.id == b.0.id);
     let nodes: Vec<_> = found.iter().map(|(node, _)| &*node.name).collect();

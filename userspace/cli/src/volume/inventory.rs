@@ -1,10 +1,13 @@
 //! The volumes of the cluster's nodes; on a worker, or outside a cluster, those of this host.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Result, ensure};
 use shoal_api::volume_use::{ClusterView, Usage, VIEW_TIMEOUT};
-use shoal_api::{InfoRequest, LocalState, NodeRole, Service, Volume, escape};
+use shoal_api::{InfoRequest, LocalState, NodeRole, Service, Volume, VolumeLocation, escape};
 use tokio::time::timeout;
 
+use super::locations;
 use crate::client::Client;
 use crate::node_runtime::{NodeRuntime, for_each};
 use crate::resolve::resolve;
@@ -27,6 +30,8 @@ pub struct Inventory<'a> {
     /// The node that was asked if there is only one, else this host.
     pub default_node: NodeRuntime<'a>,
     cluster: ClusterView,
+    /// By name and node ID. Empty where the managers cannot be asked.
+    locations: BTreeMap<(String, String), VolumeLocation>,
     /// Nodes that have not responded.
     silent: Vec<String>,
 }
@@ -77,7 +82,15 @@ impl Scope {
                 }
             },
         };
-        Ok(Inventory { volumes, on_manager, default_node, cluster, silent })
+        let locations = match cluster {
+            ClusterView::Known { .. } if on_manager => {
+                locations::list(client, &[]).await.unwrap_or_default()
+            }
+            _ => Vec::new(),
+        };
+        let locations =
+            locations.into_iter().map(|it| ((it.name.clone(), it.node_id.clone()), it)).collect();
+        Ok(Inventory { volumes, on_manager, default_node, cluster, locations, silent })
     }
 }
 
@@ -85,6 +98,11 @@ impl<'a> Inventory<'a> {
     /// Why one of the volumes is in use; `None` if it is unused.
     pub fn usage(&self, (_, volume): &(NodeRuntime<'_>, Volume)) -> Option<Usage> {
         self.cluster.usage(volume)
+    }
+
+    /// What the managers have stored about one of the volumes.
+    pub fn location(&self, (node, volume): &(NodeRuntime<'_>, Volume)) -> Option<&VolumeLocation> {
+        self.locations.get(&(volume.name.clone(), node.id.clone()))
     }
 
     /// The cluster's services, as far as they are known here.

@@ -17,14 +17,21 @@ use crate::say;
 
 mod archive;
 mod inventory;
+pub mod locations;
+mod moving;
 mod prune;
 mod rm;
 mod transfer;
 
-const COLUMNS: &[(&str, &str)] =
-    &[("DRIVER", "Driver"), ("VOLUME NAME", "Name"), ("NODE", "Node"), ("STATUS", "Status")];
+const COLUMNS: &[(&str, &str)] = &[
+    ("DRIVER", "Driver"),
+    ("VOLUME NAME", "Name"),
+    ("NODE", "Node"),
+    ("STATUS", "Status"),
+    ("COPY", "Copy"),
+];
 const COLUMNS_WITH_SIZE: &[(&str, &str)] =
-    &[COLUMNS[0], COLUMNS[1], COLUMNS[2], COLUMNS[3], ("SIZE", "Size")];
+    &[COLUMNS[0], COLUMNS[1], COLUMNS[2], COLUMNS[3], ("SIZE", "Size"), COLUMNS[4]];
 
 /// Verbs of `shoal volume`.
 #[derive(Subcommand)]
@@ -63,6 +70,11 @@ pub enum Verb {
     Export(archive::ExportArgs),
     /// Create or fill a volume from a tar archive.
     Import(archive::ImportArgs),
+    /// Move a volume and its tasks to another node: stop, copy, verify, start.
+    #[command(visible_alias = "mv")]
+    Move(moving::Args),
+    /// Let a volume's tasks start on another node, without its data. Nothing is deleted.
+    Abandon(locations::AbandonArgs),
 }
 
 /// Does what the verb says.
@@ -88,6 +100,8 @@ pub async fn run(client: &Client, verb: Verb) -> Result<()> {
         Verb::Rm(args) => rm::run(client, &args).await,
         Verb::Export(args) => archive::export(client, args).await,
         Verb::Import(args) => archive::import(client, args).await,
+        Verb::Move(args) => moving::run(client, &args).await,
+        Verb::Abandon(args) => locations::abandon(client, &args).await,
         Verb::Prune(args) => prune::run(client, &args).await,
     }
 }
@@ -115,9 +129,11 @@ async fn ls(
     }
     for found in volumes {
         let status = if inventory.usage(&found).is_some() { "in use" } else { "unused" };
+        let copy = inventory.location(&found).map(locations::describe).unwrap_or_default();
         let (node, volume) = found;
         let mut cells = vec![volume.driver, volume.name.clone(), node.name, status.to_owned()];
         cells.extend(sizes.then(|| volume.bytes.map_or_else(|| "N/A".to_owned(), size)));
+        cells.push(copy);
         let labels: Vec<_> = volume.labels.iter().map(|(key, it)| format!("{key}={it}")).collect();
         let extra =
             vec![("Mountpoint", volume.mountpoint.into()), ("Labels", labels.join(",").into())];

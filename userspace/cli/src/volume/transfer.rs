@@ -28,21 +28,21 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// An archive. It ends with its last piece or with an error.
 pub type Pieces = BoxStream<'static, Result<VolumePiece>>;
 
-/// Copies a volume to another node, which verifies it. Returns the size of the archive.
+/// Copies a volume over that of another node, which verifies it. Returns the archive's size.
 ///
 /// # Errors
 /// The source is mounted or changed during the copy, the target refuses, or a node fails.
-#[expect(dead_code, reason = "for `volume move`")]
 pub async fn copy(
     client: &Client,
     name: &str,
     from: &NodeRuntime<'_>,
     to: &NodeRuntime<'_>,
-    replace: bool,
+    quiet: bool,
 ) -> Result<u64> {
     let volume = reference(name, &client.services().await?);
     let pieces = download(from, volume.clone(), false).await?;
-    let bytes = upload(to, volume, replace, with_progress(pieces)).await?;
+    let pieces = if quiet { pieces } else { with_progress(pieces) };
+    let bytes = upload(to, volume, true, pieces).await?;
     // The source's own check has ended before the target's sync.
     let listed = from.volumes(false).await.map_err(|error| on_node(&from.name, error))?;
     let is_mounted = listed.iter().any(|it| it.name == name && it.is_mounted());

@@ -32,7 +32,8 @@ pub fn routes() -> Router<Daemon> {
 }
 
 /// What has events.
-const KINDS: [Kind; 5] = [Kind::Service, Kind::Node, Kind::Network, Kind::Secret, Kind::Config];
+const KINDS: [Kind; 6] =
+    [Kind::Service, Kind::Node, Kind::Network, Kind::Secret, Kind::Config, Kind::VolumeLocation];
 /// Filters that name an object.
 const NAMES: [&str; 10] = [
     "service",

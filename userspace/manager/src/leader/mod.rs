@@ -236,6 +236,9 @@ impl<P: Platform> Leader<P> {
                         let (session_id, caller) = (session_id.clone(), caller.clone());
                         self.inputs.push(Input::Restarts { session_id, caller });
                     }
+                    if let Some(report) = request.volumes {
+                        self.inputs.push(Input::Volumes { caller: caller.clone(), report });
+                    }
                     let encryption = kernel.as_ref().and_then(|kernel| kernel.encryption.as_ref());
                     if let Some(report) =
                         encryption.filter(|it| it.encoded_len() <= ENCRYPTION_BYTES)

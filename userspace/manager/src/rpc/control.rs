@@ -14,15 +14,17 @@ use shoal_api::{
     GetClusterRequest, GetClusterResponse, GetConfigRequest, GetConfigResponse,
     GetDenyListResponse, GetUnlockKeyRequest, GetUnlockKeyResponse, ListAddressesResponse,
     ListConfigsResponse, ListNetworksResponse, ListNodesResponse, ListRequest, ListSecretsResponse,
-    ListServicesResponse, ListTasksRequest, ListTasksResponse, OverviewRequest, OverviewResponse,
-    Predefined, RemoveAddressRequest, RemoveAddressResponse, RemoveConfigRequest,
-    RemoveConfigResponse, RemoveNetworkRequest, RemoveNetworkResponse, RemoveNodeRequest,
-    RemoveNodeResponse, RemoveSecretRequest, RemoveSecretResponse, RemoveServiceRequest,
-    RemoveServiceResponse, Service, StatusRequest, StatusResponse, SummaryRequest, SummaryResponse,
-    Task, UpdateClusterRequest, UpdateClusterResponse, UpdateClusterWrite, UpdateConfigRequest,
+    ListServicesResponse, ListTasksRequest, ListTasksResponse, ListVolumeLocationsRequest,
+    ListVolumeLocationsResponse, OverviewRequest, OverviewResponse, Predefined,
+    RemoveAddressRequest, RemoveAddressResponse, RemoveConfigRequest, RemoveConfigResponse,
+    RemoveNetworkRequest, RemoveNetworkResponse, RemoveNodeRequest, RemoveNodeResponse,
+    RemoveSecretRequest, RemoveSecretResponse, RemoveServiceRequest, RemoveServiceResponse,
+    Service, StatusRequest, StatusResponse, SummaryRequest, SummaryResponse, Task,
+    UpdateClusterRequest, UpdateClusterResponse, UpdateClusterWrite, UpdateConfigRequest,
     UpdateConfigResponse, UpdateDenyListRequest, UpdateDenyListResponse, UpdateNodeRequest,
     UpdateNodeResponse, UpdateSecretRequest, UpdateSecretResponse, UpdateServiceRequest,
-    UpdateServiceResponse, WatchRequest, Write,
+    UpdateServiceResponse, UpdateVolumeLocationRequest, UpdateVolumeLocationResponse, WatchRequest,
+    Write,
 };
 use shoal_control::{Refusal, Store, check_features, network_warnings, service_warnings};
 use tonic::{Request, Response, Status};
@@ -381,6 +383,27 @@ impl Control for ControlRpc {
     ) -> Result<Response<UpdateDenyListResponse>, Status> {
         match self.write(request, Kind::UpdateDenyList).await? {
             Of::DenyList(counts) => Ok(Response::new(counts)),
+            _ => Err(status::unexpected()),
+        }
+    }
+
+    async fn list_volume_locations(
+        &self,
+        request: Request<ListVolumeLocationsRequest>,
+    ) -> Result<Response<ListVolumeLocationsResponse>, Status> {
+        let locations = self.read(&request, |store| match &request.get_ref().names[..] {
+            [] => store.volume_locations().cloned().collect(),
+            names => names.iter().flat_map(|name| store.copies_of(name)).cloned().collect(),
+        });
+        Ok(Response::new(ListVolumeLocationsResponse { locations: locations.await? }))
+    }
+
+    async fn update_volume_location(
+        &self,
+        request: Request<UpdateVolumeLocationRequest>,
+    ) -> Result<Response<UpdateVolumeLocationResponse>, Status> {
+        match self.write(request, Kind::UpdateVolumeLocation).await? {
+            Of::VolumeLocations(changed) => Ok(Response::new(changed)),
             _ => Err(status::unexpected()),
         }
     }

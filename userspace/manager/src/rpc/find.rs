@@ -19,7 +19,7 @@ pub fn find(store: &Store, request: &FindRequest) -> Result<Vec<Object>, Status>
         words.any(|word| name == word || id.starts_with(word.as_str()))
     };
     let objects: Vec<Object> = match kind {
-        Kind::Cluster | Kind::DenyList => Vec::new(),
+        Kind::Cluster | Kind::DenyList | Kind::VolumeLocation => Vec::new(),
         Kind::Address => {
             let addresses = store.addresses().filter(|it| means(&it.id, it.name()));
             addresses.map(|address| Address::clone(address).into()).collect()

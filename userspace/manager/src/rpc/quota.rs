@@ -39,8 +39,8 @@ const QUOTAS: [Quota; 11] = [
     Quota { path: "/shoal.v1.Ca/Renew", calls: 8, bytes: 64 << 10 },
     // Sessions on dead connections stay until the keepalive notices.
     Quota { path: "/shoal.v1.Dispatcher/Session", calls: 16, bytes: 32 << 10 },
-    // A report may list every other node twice.
-    Quota { path: "/shoal.v1.Dispatcher/Heartbeat", calls: 8, bytes: 256 << 10 },
+    // A report may list every other node twice, and 64 KiB of volumes.
+    Quota { path: "/shoal.v1.Dispatcher/Heartbeat", calls: 8, bytes: 320 << 10 },
     // An agent sends 200 statuses, each with two texts of 1 KiB.
     Quota { path: "/shoal.v1.Dispatcher/UpdateTaskStatus", calls: 8, bytes: 512 << 10 },
     // `docker compose up` starts all its containers at once.

@@ -28,6 +28,7 @@ use shoal_agent::{
 };
 use shoal_api::{
     FindTaskResponse, ListOwnTasksRequest, ListOwnTasksResponse, NodeDescription, NodeRole, Task,
+    VolumeReport,
 };
 use shoal_cli::config::Config;
 use shoal_cli::sentence::sentence;
@@ -64,6 +65,8 @@ struct Inner {
     images: Images,
     /// Answers users who come through the managers.
     answer: TunnelHandler,
+    /// This host's volumes, for the managers.
+    volumes: watch::Receiver<Option<VolumeReport>>,
     /// Tells this start of the daemon from others on copies of the same state.
     instance: String,
     gate: Gate,
@@ -146,6 +149,7 @@ impl Cluster {
         state: StateDir,
         images: Images,
         answer: TunnelHandler,
+        volumes: watch::Receiver<Option<VolumeReport>>,
     ) -> Self {
         let inner = Inner {
             config,
@@ -154,6 +158,7 @@ impl Cluster {
             state,
             images,
             answer,
+            volumes,
             instance: shoal_api::id::from_bits(rand::random()),
             gate: Gate::default(),
             changing: tokio::sync::Mutex::default(),

@@ -29,6 +29,7 @@ mod runtime;
 mod runtime_service;
 mod sockets;
 mod state;
+mod volume_report;
 
 use std::thread;
 use std::time::Duration;
@@ -139,7 +140,8 @@ async fn run(config: Config) -> anyhow::Result<()> {
         config.docker_socket.clone(),
         config.api_socket.clone(),
     );
-    let cluster = Cluster::new(config, runtime, state, images.clone(), answers.answer());
+    let volumes = volume_report::watch(runtimes.clone());
+    let cluster = Cluster::new(config, runtime, state, images.clone(), answers.answer(), volumes);
     let metrics = metrics::Metrics::new(cluster.clone());
     let local = local::Local::new(cluster.clone(), metrics.clone());
     let services = sockets::services(local, images::Images(images), runtimes, cluster.gate());

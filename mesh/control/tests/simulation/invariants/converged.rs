@@ -63,6 +63,7 @@ fn settled(store: &Store, service: &Service, task: &Task) {
             let node = store.nodes().find(|node| {
                 let own = task.node_id.is_empty() || task.node_id == node.id;
                 own && could_take(store, service, task, node)
+                    && !oracle::has_data_elsewhere(store, task, node)
             });
             let node = node.map(|node| &node.id);
             assert_eq!(node, None, "{} waits though it fits: {err}", task.name());
@@ -75,9 +76,12 @@ fn settled(store: &Store, service: &Service, task: &Task) {
 fn complete(store: &Store, service: &Service, slots: &Slots) {
     let filled = |tasks: &Vec<Arc<Task>>| {
         let newest = tasks.last().expect("a slot has tasks");
+        let is_withdrawn = newest.by_update && newest.spec_version < service.spec_version;
         tasks.iter().any(|task| is_wanted(task))
             || (newest.desired_state() == TaskState::Shutdown
-                && oracle::may_be_finished(service, newest))
+                && (oracle::may_be_finished(service, newest)
+                    || is_withdrawn
+                        && tasks.iter().any(|task| oracle::may_be_finished(service, task))))
     };
     let waits = slots.values().flatten().any(|task| task.state() == TaskState::Pending);
     let count = slots.values().filter(|tasks| filled(tasks)).count() as u64;

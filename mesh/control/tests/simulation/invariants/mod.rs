@@ -15,6 +15,7 @@ mod slots;
 mod trusted;
 mod unique;
 mod updates;
+pub mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,6 +38,7 @@ pub struct Memory {
     told: Told,
     restarts: restarts::Memory,
     updates: updates::Memory,
+    pub volumes: volumes::Memory,
 }
 
 /// When each task was told to stop.

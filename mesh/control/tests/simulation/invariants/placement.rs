@@ -5,7 +5,7 @@
 //!
 //! A wanted task that does not fit its node any more is told to stop in the commit that makes it
 //! so. Exceptions are tasks that serve until their replacement runs, tasks that an update will move
-//! at its own pace, and tasks that wait for a node that is down.
+//! at its own pace, tasks that wait for a node that is down, and tasks that stay with a volume.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,7 +24,11 @@ pub fn check(commit: &Commit<'_>) {
     for (_, task) in commit.tasks.iter().filter(|(it, task)| gets(*it) && is_placed(task)) {
         let node = store.node(&task.node_id).expect("it was assigned to a node");
         let service = store.service(&task.service_id).expect("it is of a service");
-        assert!(oracle::is_available(node), "{} got {}", task.name(), node.id);
+        // A cancelled move gives a task back to its node, even a paused or drained one.
+        let slot = SlotTuple::of(store, task).tasks(commit.before);
+        let resumes = node.state() == NodeState::Ready
+            && slot.iter().any(|it| it.displaced && it.node_id == node.id);
+        assert!(oracle::is_available(node) || resumes, "{} got {}", task.name(), node.id);
         assert!(oracle::meets(service, node), "{} got {}", task.name(), node.id);
         let all: Vec<_> = store.tasks_of_node(&node.id).filter(|it| is_placed(it)).collect();
         let waiting = all.iter().filter(|it| it.desired_state() == TaskState::Ready);
@@ -89,7 +93,9 @@ pub fn brief(task: &Task) -> String {
 /// none.
 fn waits(commit: &Commit<'_>, service: &Service, task: &Task, node: &Node) -> bool {
     let Some(since) = node.silent_since() else { return false };
-    if service.mode() == ServiceMode::Global {
+    if service.mode() == ServiceMode::Global
+        || !oracle::volumes(task).is_empty() && task.evicted.is_empty()
+    {
         return node.availability() != NodeAvailability::Drain
             && commit.now < since + Duration::from_secs(5 * 60);
     }
@@ -103,6 +109,9 @@ fn stays(commit: &Commit<'_>, task: &Task) {
     let store = commit.after;
     let service = store.service(&task.service_id).expect("it is of a service");
     let node = store.node(&task.node_id);
+    if node.is_some() && oracle::is_bound(task) {
+        return;
+    }
     let down = node.is_none_or(|node| node.state() == NodeState::Down);
     let may_wait = node.is_some_and(|node| waits(commit, service, task, node));
     let slot =
@@ -122,8 +131,10 @@ fn stays(commit: &Commit<'_>, task: &Task) {
     if node.availability() == NodeAvailability::Active {
         let mut share = Share::default();
         let mine = store.tasks_of_node(&node.id);
-        mine.filter(|it| is_placed(it) && is_wanted(it) && it.misplaced.is_empty())
-            .for_each(|it| share.add(it));
+        mine.filter(|it| {
+            is_placed(it) && is_wanted(it) && it.misplaced.is_empty() && !oracle::is_bound(it)
+        })
+        .for_each(|it| share.add(it));
         let has = Share::of_node(node);
         assert!(share.is_within(&has), "{} has {has:?}, reserved {share:?}", node.id);
     }

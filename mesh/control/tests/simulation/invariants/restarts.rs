@@ -42,7 +42,7 @@ pub fn check(commit: &Commit<'_>, told: &super::Told, memory: &mut Memory) {
             memory.ended.retain(|(of, _), _| *of != slot);
             continue;
         }
-        if !ended_by_itself(task) {
+        if !ended_by_itself(task) || task.displaced {
             continue;
         }
         let rejected =

@@ -114,7 +114,8 @@ fn is_moved(commit: &Commit<'_>, slot: &SlotTuple) -> bool {
         let lets_go = node.is_none_or(|node| {
             node.state() == NodeState::Down || node.availability() == NodeAvailability::Drain
         });
-        !old.node_id.is_empty() && (lets_go || !old.misplaced.is_empty() || !old.evicted.is_empty())
+        !old.node_id.is_empty()
+            && (lets_go || old.displaced || !old.misplaced.is_empty() || !old.evicted.is_empty())
     })
 }
 
@@ -171,7 +172,10 @@ fn is_done(commit: &Commit<'_>, service: &Service) {
             let own = task.spec.as_ref().expect("tasks have specs");
             let same = own.container == spec.container && own.force_update == spec.force_update;
             let newer = tasks.last().is_some_and(|newest| newest.id != task.id);
-            assert!(same || newer, "{} is left of another spec", task.name());
+            // It is updated when the node with its volume returns.
+            let node = commit.after.node(&task.node_id).filter(|it| it.silent_since().is_some());
+            let waits = node.is_some() && !oracle::volumes(task).is_empty();
+            assert!(same || newer || waits, "{} is left of another spec", task.name());
         }
     }
 }

@@ -57,7 +57,8 @@ pub struct Flags {
     #[arg(long, value_name = "RATE", value_parser = shoal_api::rate::parse)]
     limit_client_rate: Option<u32>,
     /// How long a node must be down before its tasks are rescheduled: a duration, never, or
-    /// default. The default is 0s, or 5m for global services and tasks with a node-local volume.
+    /// default. The default is 0s, never for a task that is bound to a volume, and 5m for global
+    /// services and replicas that share a volume name.
     #[arg(long, value_name = "DURATION", value_parser = reschedule_after)]
     reschedule_after: Option<RescheduleAfter>,
     #[command(flatten)]

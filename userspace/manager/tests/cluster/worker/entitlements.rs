@@ -43,7 +43,8 @@ const DECISIONS: &[(&str, Decision, &str)] = &[
     ("SessionRequest", Nested, "description"),
     ("HeartbeatRequest", Checked, "session_id issuer_digest"),
     ("HeartbeatRequest", Stated, "held_index obstacle restarts"),
-    ("HeartbeatRequest", Nested, "kernel reachability"),
+    ("HeartbeatRequest", Nested, "kernel reachability volumes"),
+    ("VolumeReport", Stated, "local remote truncated"),
     ("Reachability", Stated, "reached unreachable"),
     (
         "KernelReport",

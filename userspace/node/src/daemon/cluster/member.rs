@@ -227,6 +227,7 @@ impl Cluster {
             docker_socket: self.0.config.docker_socket.clone(),
             prefer_local_images: self.0.config.image_pull == ImagePull::Missing,
             answer: self.0.answer.clone(),
+            volumes: self.0.volumes.clone(),
             credentials: credentials.clone(),
             addr: record.advertise_addr.clone(),
             instance: self.0.instance.clone(),

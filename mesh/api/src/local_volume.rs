@@ -1,0 +1,139 @@
+//! Local volumes: which mounts keep data on a task's node, and what a node reports of them.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::limits::MOST_REPORTED_VOLUMES;
+use crate::template::{self, NodeFacts};
+use crate::{
+    Mount, MountType, Service, Task, TaskSpec, Volume, VolumeBinding, VolumeLocation, VolumeReport,
+    VolumeState,
+};
+
+/// How long a move holds a volume's tasks back after its client has last renewed it.
+pub const MOVE_LEASE: Duration = Duration::from_secs(20);
+
+/// Bytes of the names in one report, which must fit in a heartbeat.
+const REPORT_BYTES: usize = 56 << 10;
+
+/// A local volume that a task mounts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MountedVolume {
+    /// With its placeholders filled in.
+    pub name: String,
+    /// No other replica mounts this name, so the service has one copy of it.
+    pub is_exclusive: bool,
+}
+
+/// Whether only a volume's own node has its data. With options, the local driver also mounts file
+/// systems such as NFS, which other nodes mount too.
+fn is_local(driver: &str, options: &BTreeMap<String, String>) -> bool {
+    let kind = options.get("type").map_or("", String::as_str);
+    matches!(driver, "" | "local") && !matches!(kind, "nfs" | "nfs4" | "cifs" | "ceph" | "tmpfs")
+}
+
+impl TaskSpec {
+    /// Whether a task keeps data that only its own node has: a named volume of the local driver.
+    #[must_use]
+    pub fn has_local_volume(&self) -> bool {
+        self.local_mounts().next().is_some()
+    }
+
+    fn local_mounts(&self) -> impl Iterator<Item = &Mount> {
+        self.container.iter().flat_map(|container| &container.mounts).filter(|mount| {
+            mount.r#type() == MountType::Volume
+                && !mount.source.is_empty()
+                && is_local(&mount.driver, &mount.driver_options)
+        })
+    }
+}
+
+impl Task {
+    /// The local volumes that a replacement would mount too, on whichever node: not those that are
+    /// named after the task or its node.
+    #[must_use]
+    pub fn local_volumes(&self, service: &Service) -> Vec<MountedVolume> {
+        let mounted = |mount: &Mount| {
+            let names = |field| mount.source.contains("{{") && mount.source.contains(field);
+            if names(".Task.ID") || names(".Task.Name") || names(".Node.") {
+                return None;
+            }
+            let name = template::mount_source(mount, self, &NodeFacts::default())?;
+            let is_exclusive =
+                !service.mode().is_global() && (service.replicas() <= 1 || names(".Task.Slot"));
+            is_valid_name(&name).then_some(MountedVolume { name, is_exclusive })
+        };
+        let mounts = self.spec.iter().flat_map(|spec| spec.local_mounts());
+        let mut volumes: Vec<_> = mounts.filter_map(mounted).collect();
+        volumes.sort_by(|a, b| a.name.cmp(&b.name));
+        volumes.dedup_by(|a, b| a.name == b.name);
+        volumes
+    }
+}
+
+/// Whether a local volume can have this name.
+#[must_use]
+pub fn is_valid_name(name: &str) -> bool {
+    name.len() <= 255
+        && name.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c))
+}
+
+impl VolumeReport {
+    /// The report of a node that has these volumes. If not all fit, the shortest names do: long
+    /// ones are generated.
+    #[must_use]
+    pub fn of(volumes: &[Volume]) -> Self {
+        let mut named: Vec<_> = volumes.iter().filter(|volume| !volume.anonymous).collect();
+        named.sort_by_key(|volume| (volume.name.len(), &volume.name));
+        let (mut report, mut bytes) = (Self::default(), 0);
+        for (count, volume) in named.into_iter().enumerate() {
+            bytes += volume.name.len();
+            if count == MOST_REPORTED_VOLUMES || bytes > REPORT_BYTES {
+                report.truncated = true;
+                break;
+            }
+            match is_local(&volume.driver, &volume.options) {
+                true => report.local.push(volume.name.clone()),
+                false => report.remote.push(volume.name.clone()),
+            }
+        }
+        report
+    }
+}
+
+impl VolumeLocation {
+    /// The binding of the service with this name.
+    #[must_use]
+    pub fn binding(&self, service: &str) -> Option<&VolumeBinding> {
+        self.bindings.iter().find(|binding| binding.service == service)
+    }
+
+    /// Whether tasks that mount the volume go to this copy.
+    #[must_use]
+    pub fn is_active(&self) -> bool {
+        self.state() == VolumeState::Current || !self.bindings.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_report_has_the_named_volumes_and_says_when_some_are_left_out() {
+        let volume = |name: &str| Volume { name: name.into(), ..Volume::default() };
+        let options = [("type".to_owned(), "nfs".to_owned())].into();
+        let mut volumes = vec![
+            volume("data"),
+            Volume { options, ..volume("media") },
+            Volume { anonymous: true, ..volume("0f") },
+        ];
+        let (local, remote) = (vec!["data".to_owned()], vec!["media".to_owned()]);
+        assert_eq!(VolumeReport::of(&volumes), VolumeReport { local, remote, truncated: false });
+        volumes.extend((0..5_000).map(|number| volume(&format!("{number:028}"))));
+        let report = VolumeReport::of(&volumes);
+        assert!(report.truncated && report.local[0] == "data");
+        assert!(prost::Message::encoded_len(&report) <= 64 << 10);
+    }
+}

@@ -1,0 +1,118 @@
+//! Moving and abandoning volumes.
+
+use shoal_api::local_volume::MOVE_LEASE;
+use shoal_api::update_volume_location_request::Action;
+use shoal_api::write::Write;
+use shoal_api::{
+    BeginVolumeMove, ExistingCopy, Mount, NodeAvailability, RestartCondition,
+    UpdateVolumeLocationRequest,
+};
+
+use super::Bed;
+use super::silence::with_volume;
+use super::volumes::{constrain, mounts};
+use crate::{Refusal, VolumeRefusal};
+
+impl Bed {
+    fn act(&mut self, node: &str, action: Action) -> Result<(), VolumeRefusal> {
+        let request = UpdateVolumeLocationRequest {
+            name: "data".into(),
+            node_id: node.into(),
+            action: Some(action),
+        };
+        match self.write(Write::UpdateVolumeLocation(request)) {
+            Ok(_) => Ok(()),
+            Err(Refusal::Volume(refusal)) => Err(refusal),
+            Err(other) => panic!("{other}"),
+        }
+    }
+
+    /// Returns the move's id.
+    fn begin_move(
+        &mut self,
+        [from, to]: [&str; 2],
+        existing: ExistingCopy,
+    ) -> Result<String, VolumeRefusal> {
+        let wish = BeginVolumeMove {
+            target_node_id: to.into(),
+            existing: existing.into(),
+            dry_run: false,
+        };
+        self.act(from, Action::BeginMove(wish))?;
+        Ok(self.store.copy_on("data", from).unwrap().moving.clone().unwrap().id)
+    }
+}
+
+#[test]
+fn a_move_stops_the_task_takes_all_its_volumes_and_starts_it_whatever_its_restart_policy() {
+    let mut db = with_volume("db", 1);
+    let wal = Mount { source: "wal".into(), target: "/wal".into(), ..mounts(&mut db)[0].clone() };
+    mounts(&mut db).push(wal);
+    db.task.as_mut().unwrap().restart.get_or_insert_default().set_condition(RestartCondition::None);
+    let mut bed = Bed::with_database(db);
+    let id = bed.begin_move(["n3", "n2"], ExistingCopy::Refuse).unwrap();
+    assert_eq!(bed.wait_reason(), "waits for volume data, which is being moved");
+    let early = bed.act("n3", Action::CommitMove(id.clone()));
+    assert!(matches!(early, Err(VolumeRefusal::StillRunning { .. })), "{early:?}");
+    bed.stop_unwanted("db");
+    bed.act("n3", Action::CommitMove(id)).unwrap();
+    assert_eq!(bed.nodes_of("db"), ["n2"]);
+    assert_eq!(bed.live("db")[0].bound_volumes, ["data", "wal"]);
+    let back = bed.begin_move(["n2", "n3"], ExistingCopy::Refuse);
+    assert!(matches!(back, Err(VolumeRefusal::CopyExists { .. })), "{back:?}");
+}
+
+#[test]
+fn a_move_whose_client_is_gone_ends_with_the_source_in_use_even_on_a_drained_node() {
+    let mut bed = Bed::with_database(with_volume("db", 1));
+    bed.set_availability("n3", NodeAvailability::Drain);
+    let id = bed.begin_move(["n3", "n2"], ExistingCopy::Refuse).unwrap();
+    bed.stop_unwanted("db");
+    for _ in 0..3 {
+        bed.pass(MOVE_LEASE / 2);
+        bed.act("n3", Action::RenewMove(id.clone())).unwrap();
+    }
+    assert_eq!(bed.nodes_of("db"), [""]);
+    bed.control.lost();
+    bed.pass(MOVE_LEASE);
+    assert_eq!(bed.nodes_of("db"), ["n3"]);
+    bed.begin_move(["n3", "n2"], ExistingCopy::Refuse).unwrap();
+    let late = bed.act("n3", Action::CommitMove(id));
+    assert!(matches!(late, Err(VolumeRefusal::Expired { .. })), "{late:?}");
+}
+
+#[test]
+fn a_move_that_the_task_could_not_follow_is_refused_before_it_stops() {
+    let mut bed = Bed::with_database(with_volume("db", 1));
+    let task = bed.wanted("db");
+    let refusal =
+        |bed: &mut Bed, to| bed.begin_move(["n3", to], ExistingCopy::Replace).unwrap_err();
+    assert!(matches!(refusal(&mut bed, "n3"), VolumeRefusal::SameNode { .. }));
+    bed.update("db", |spec| constrain(spec, &["node.id!=n1"])).unwrap();
+    assert!(matches!(refusal(&mut bed, "n1"), VolumeRefusal::Constraint { .. }));
+    let mut second = with_volume("second", 1);
+    constrain(&mut second, &["node.id==n2"]);
+    bed.deploy(second);
+    assert!(matches!(refusal(&mut bed, "n2"), VolumeRefusal::TargetInUse { .. }));
+    bed.deploy(with_volume("many", 3));
+    assert!(matches!(refusal(&mut bed, "n2"), VolumeRefusal::Shared { .. }));
+    bed.set_availability("n2", NodeAvailability::Pause);
+    assert!(matches!(refusal(&mut bed, "n2"), VolumeRefusal::TargetUnavailable { .. }));
+    assert_eq!(bed.wanted("db"), task);
+}
+
+#[test]
+fn an_abandoned_volume_gives_way_to_an_imported_copy_and_can_be_used_again() {
+    let mut bed = Bed::with_database(with_volume("db", 1));
+    assert!(matches!(bed.act("n3", Action::Abandon(true)), Err(VolumeRefusal::Healthy { .. })));
+    bed.live_through(5_000, &[], &["n3"]);
+    bed.act("n2", Action::Imported(true)).unwrap();
+    bed.act("n3", Action::Abandon(true)).unwrap();
+    bed.upgrade("n3");
+    bed.converge("db");
+    assert_eq!(bed.nodes_of("db"), ["n2"]);
+    let id = bed.begin_move(["n2", "n3"], ExistingCopy::Use).unwrap();
+    bed.stop_unwanted("db");
+    bed.act("n2", Action::CommitMove(id)).unwrap();
+    assert_eq!(bed.nodes_of("db"), ["n3"]);
+}

@@ -1,0 +1,331 @@
+//! A task stays with its volume, whatever happens to it, its service or its node.
+
+use std::time::Duration;
+
+use shoal_api::limits::MOST_REPORTED_VOLUMES;
+use shoal_api::write::Write;
+use shoal_api::{
+    Mount, NodeAvailability, RemoveNodeRequest, ServiceSpec, TaskState, VolumeReport, VolumeState,
+};
+
+use super::silence::with_volume;
+use super::{Bed, spec};
+use crate::Input;
+
+impl Bed {
+    /// Three nodes, and the service `db` on n3, where the scheduler would put a task last.
+    pub(super) fn with_database(db: ServiceSpec) -> Self {
+        let mut bed = Self::upgraded(3);
+        bed.deploy_on_n3(db);
+        bed
+    }
+
+    fn deploy_on_n3(&mut self, db: ServiceSpec) {
+        for node in ["n1", "n2"] {
+            self.set_availability(node, NodeAvailability::Pause);
+        }
+        self.deploy(db);
+        self.deploy(spec("other", 2, &[]));
+        for node in ["n1", "n2"] {
+            self.set_availability(node, NodeAvailability::Active);
+        }
+    }
+
+    pub(super) fn set_availability(&mut self, node: &str, availability: NodeAvailability) {
+        self.update_node(node, |spec| spec.set_availability(availability));
+    }
+
+    /// The nodes of a service's wanted tasks; empty for one that waits.
+    pub(super) fn nodes_of(&self, name: &str) -> Vec<String> {
+        self.live(name).into_iter().map(|task| task.node_id).collect()
+    }
+
+    /// Why the newest task of `db` waits.
+    pub(super) fn wait_reason(&self) -> String {
+        let pending = self.live("db").into_iter().find(|task| task.node_id.is_empty());
+        let err = pending.expect("a task waits").status.unwrap().err;
+        err.split_once("; ").unwrap().1.to_owned()
+    }
+
+    /// Stops the tasks that are told to, and then starts the others.
+    pub(super) fn converge(&mut self, name: &str) {
+        self.stop_unwanted(name);
+        self.pass(Duration::from_secs(6));
+        self.run_all(name);
+    }
+
+    pub(super) fn stop_unwanted(&mut self, name: &str) {
+        for task in self.all(name).iter().filter(|it| it.desired_state() > TaskState::Complete) {
+            if !task.state().is_terminal() {
+                self.report(task, TaskState::Shutdown);
+            }
+        }
+    }
+
+    fn list_volumes(&mut self, node: &str, report: VolumeReport) {
+        self.step(vec![Input::Volumes { caller: node.into(), report }]);
+        self.pass(Duration::from_secs(1));
+    }
+
+    fn end_task(&mut self, state: TaskState) {
+        self.report(&self.live("db")[0].clone(), state);
+        self.pass(Duration::from_secs(6));
+    }
+
+    fn scale(&mut self, replicas: u64) {
+        self.update("db", |spec| spec.replicas = replicas).unwrap();
+        self.converge("db");
+    }
+
+    fn empty_starts(&self) -> usize {
+        self.log.iter().filter(|line| line.contains("starts on a new, empty copy")).count()
+    }
+}
+
+pub(super) fn mounts(spec: &mut ServiceSpec) -> &mut Vec<Mount> {
+    &mut spec.task.as_mut().unwrap().container.as_mut().unwrap().mounts
+}
+
+pub(super) fn constrain(spec: &mut ServiceSpec, constraints: &[&str]) {
+    let placement = spec.task.as_mut().unwrap().placement.get_or_insert_default();
+    placement.constraints = constraints.iter().map(|it| (*it).to_owned()).collect();
+}
+
+fn local(names: &[&str]) -> VolumeReport {
+    VolumeReport { local: names.iter().map(|it| (*it).to_owned()).collect(), ..<_>::default() }
+}
+
+fn database() -> Bed {
+    Bed::with_database(with_volume("db", 1))
+}
+
+#[test]
+fn no_routine_step_gives_a_task_an_empty_volume() {
+    let steps: [fn(&mut Bed); 4] = [
+        |bed| (0..12).for_each(|_| bed.end_task(TaskState::Failed)),
+        |bed| (0..12).for_each(|_| bed.end_task(TaskState::Rejected)),
+        |bed| [0, 1].into_iter().for_each(|replicas| bed.scale(replicas)),
+        |bed| {
+            bed.remove("db").unwrap();
+            bed.converge("db");
+            assert_eq!(bed.all("db"), []);
+            bed.create(with_volume("db", 1)).unwrap();
+        },
+    ];
+    for (number, step) in steps.into_iter().enumerate() {
+        let mut bed = database();
+        step(&mut bed);
+        bed.converge("db");
+        assert_eq!((bed.nodes_of("db"), bed.empty_starts()), (vec!["n3".into()], 1), "{number}");
+    }
+}
+
+#[test]
+fn a_drain_leaves_the_task_running_and_its_update_waits() {
+    let mut bed = database();
+    let task = bed.wanted("db");
+    bed.set_availability("n3", NodeAvailability::Drain);
+    assert_eq!(
+        (bed.wanted("db"), &bed.live("db")[0].bound_volumes),
+        (task.clone(), &vec!["data".into()])
+    );
+    bed.update("db", |spec| spec.task.as_mut().unwrap().force_update += 1).unwrap();
+    bed.pass(Duration::from_secs(120));
+    assert!(bed.wanted("db").contains(&task[0]));
+    assert_eq!(
+        bed.wait_reason(),
+        "waits for volume data on node n3, which is drained: activate it, or run `shoal volume \
+         move data NODE`"
+    );
+    bed.set_availability("n3", NodeAvailability::Active);
+    assert_ne!(bed.wanted("db"), task);
+    assert_eq!(bed.nodes_of("db"), ["n3"]);
+}
+
+#[test]
+fn each_slot_returns_to_its_own_volume_and_replicas_that_share_one_move() {
+    let mut db = with_volume("db", 3);
+    mounts(&mut db)[0].source = "data-{{.Task.Slot}}".into();
+    let mut bed = Bed::with_database(db);
+    bed.scale(0);
+    bed.scale(3);
+    bed.deploy(with_volume("cache", 9));
+    assert!(bed.nodes_of("cache").contains(&"n3".into()));
+    bed.set_availability("n3", NodeAvailability::Drain);
+    assert_eq!(bed.nodes_of("db"), ["n3"; 3]);
+    assert!(bed.nodes_of("cache").iter().all(|node| node == "n1" || node == "n2"));
+}
+
+#[test]
+fn scaling_back_to_one_keeps_the_task_with_the_data_even_while_it_restarts() {
+    let mut bed = database();
+    bed.scale(3);
+    assert_eq!(bed.empty_starts(), 3);
+    bed.end_task(TaskState::Failed);
+    bed.scale(1);
+    assert_eq!(bed.nodes_of("db"), ["n3"]);
+}
+
+#[test]
+fn a_dead_node_is_waited_for_until_it_is_removed() {
+    let mut bed = database();
+    let task = bed.wanted("db");
+    bed.set_availability("n3", NodeAvailability::Drain);
+    bed.live_through(400_000, &[], &["n3"]);
+    assert_eq!(bed.wanted("db"), task);
+    bed.write(Write::RemoveNode(RemoveNodeRequest { node_id: "n3".into(), force: false })).unwrap();
+    bed.run_all("db");
+    assert_eq!((bed.empty_starts(), bed.store.volumes_on("n3").count()), (2, 0));
+}
+
+#[test]
+fn reschedule_after_also_ends_the_wait_of_a_pending_task() {
+    let mut db = with_volume("db", 1);
+    db.set_reschedule_after_ns(Some(30_000_000_000));
+    let mut bed = Bed::with_database(db);
+    bed.set_availability("n3", NodeAvailability::Drain);
+    bed.end_task(TaskState::Failed);
+    bed.live_through(32_000, &[], &["n3"]);
+    assert!(bed.wait_reason().ends_with("`shoal volume abandon data`"));
+    bed.live_through(2_000, &[], &["n3"]);
+    bed.run_all("db");
+    assert_eq!(bed.store.copy_on("data", "n3").unwrap().state(), VolumeState::Outdated);
+    assert_eq!(bed.empty_starts(), 2);
+}
+
+#[test]
+fn a_new_constraint_releases_the_task_and_a_lost_label_does_not() {
+    let mut bed = database();
+    let task = bed.wanted("db");
+    for node in ["n2", "n3"] {
+        bed.update_node(node, |spec| drop(spec.labels.insert("db".into(), "yes".into())));
+    }
+    bed.update("db", |spec| constrain(spec, &["node.labels.db==yes"])).unwrap();
+    bed.update_node("n3", |spec| spec.labels.clear());
+    assert_eq!(bed.wanted("db"), task);
+    bed.end_task(TaskState::Failed);
+    assert!(bed.wait_reason().starts_with("waits for volume data on node n3"));
+    bed.update("db", |spec| constrain(spec, &["node.id==n2"])).unwrap();
+    assert_eq!(bed.nodes_of("db"), ["n2"]);
+}
+
+#[test]
+fn a_task_that_never_ran_on_its_new_node_returns_to_its_data() {
+    let mut bed = database();
+    bed.update("db", |spec| constrain(spec, &["node.id==n2"])).unwrap();
+    bed.stop_unwanted("db");
+    bed.end_task(TaskState::Failed);
+    bed.update("db", |spec| constrain(spec, &[])).unwrap();
+    bed.converge("db");
+    assert_eq!(bed.nodes_of("db"), ["n3"]);
+}
+
+#[test]
+fn a_first_task_that_its_node_rejects_is_tried_on_another() {
+    let mut bed = Bed::upgraded(3);
+    bed.create(with_volume("db", 1)).unwrap();
+    assert_eq!(bed.nodes_of("db"), ["n1"]);
+    bed.list_volumes("n1", local(&["data"]));
+    bed.end_task(TaskState::Rejected);
+    assert_eq!(bed.nodes_of("db"), ["n2"]);
+}
+
+#[test]
+fn another_service_joins_the_volume_unless_its_constraints_give_it_its_own() {
+    let mut bed = database();
+    bed.list_volumes("n1", local(&["data"]));
+    bed.deploy(with_volume("backup", 1));
+    let mut second = with_volume("second", 1);
+    constrain(&mut second, &["node.id==n2"]);
+    bed.deploy(second);
+    bed.scale(0);
+    bed.scale(1);
+    assert_eq!(["db", "backup", "second"].map(|it| bed.nodes_of(it)), [["n3"], ["n3"], ["n2"]]);
+}
+
+#[test]
+fn a_task_whose_volumes_are_on_two_nodes_waits_and_the_old_one_runs_on() {
+    let mut bed = database();
+    bed.list_volumes("n1", local(&["logs"]));
+    bed.update("db", |spec| {
+        let logs =
+            Mount { source: "logs".into(), target: "/logs".into(), ..mounts(spec)[0].clone() };
+        mounts(spec).push(logs);
+    })
+    .unwrap();
+    assert!(bed.wait_reason().ends_with("with `shoal volume move logs n3`"));
+    assert!(bed.nodes_of("db").contains(&"n3".into()));
+}
+
+#[test]
+fn a_volume_of_a_file_server_lets_its_task_go_to_the_nodes_that_have_it() {
+    let mut bed = database();
+    for node in ["n3", "n2"] {
+        bed.list_volumes(node, VolumeReport { remote: vec!["data".into()], ..<_>::default() });
+    }
+    bed.set_availability("n3", NodeAvailability::Drain);
+    assert_eq!(bed.nodes_of("db"), ["n2"]);
+}
+
+#[test]
+fn a_volume_that_disappears_is_forgotten_only_without_its_service() {
+    let mut bed = database();
+    bed.list_volumes("n3", local(&["data"]));
+    bed.scale(0);
+    bed.list_volumes("n3", local(&[]));
+    bed.scale(1);
+    assert_eq!((bed.nodes_of("db"), bed.empty_starts()), (vec!["n3".into()], 2));
+    bed.list_volumes("n3", local(&["data"]));
+    bed.remove("db").unwrap();
+    bed.converge("db");
+    bed.list_volumes("n3", local(&[]));
+    assert_eq!(bed.store.volume_locations().count(), 0);
+}
+
+#[test]
+fn a_nodes_reports_store_a_bounded_number_of_valid_names() {
+    let mut bed = Bed::upgraded(2);
+    for round in 0..2 {
+        let names = (0..MOST_REPORTED_VOLUMES).map(|number| format!("v{round}-{number}"));
+        let local = ["\x1b[2J".to_owned()].into_iter().chain(names).collect();
+        bed.list_volumes("n2", VolumeReport { local, ..<_>::default() });
+        bed.pass(Duration::from_secs(45));
+    }
+    assert_eq!(bed.store.volumes_on("n2").count(), MOST_REPORTED_VOLUMES);
+    assert!(bed.store.volume_locations().all(|copy| copy.name.starts_with('v')));
+}
+
+#[test]
+fn an_upgrade_learns_the_volumes_moves_no_task_and_keeps_the_five_minutes() {
+    let mut bed = Bed::new(3);
+    bed.deploy_on_n3(with_volume("db", 1));
+    let task = bed.wanted("db");
+    bed.upgrade("n3");
+    bed.list_volumes("n3", local(&["data", "unused"]));
+    assert_eq!(bed.store.volume_locations().count(), 0, "an older manager could not store them");
+    bed.upgrade("n1");
+    let mut new = with_volume("new", 1);
+    mounts(&mut new)[0].source = "unused".into();
+    bed.deploy(new);
+    bed.set_availability("n3", NodeAvailability::Drain);
+    assert_eq!(
+        (bed.wanted("db"), bed.nodes_of("new"), bed.empty_starts()),
+        (task, vec!["n3".into()], 0)
+    );
+    let wait = |name| bed.service(name).spec.unwrap().reschedule_after_ns();
+    assert_eq!(["db", "new", "other"].map(wait), [Some(300_000_000_000), None, None]);
+}
+
+#[test]
+fn a_change_that_parts_a_task_from_its_data_gets_a_warning() {
+    let bed = database();
+    let warnings = |edit: fn(&mut ServiceSpec)| {
+        let (before, mut now) = (bed.service("db").spec, bed.service("db"));
+        edit(now.spec.as_mut().unwrap());
+        crate::service_warnings(&bed.store, before.as_ref(), &now).join("\n")
+    };
+    assert_eq!(warnings(|spec| constrain(spec, &["node.id==n3"])), "");
+    assert!(warnings(|spec| constrain(spec, &["node.id==n2"])).contains("constraints exclude n3"));
+    assert!(warnings(|spec| spec.replicas = 2).contains("not on n3 start with an empty copy"));
+    assert!(warnings(|spec| mounts(spec)[0].source = "dta".into()).contains("stays in data"));
+}

@@ -1,0 +1,61 @@
+//! Why a volume cannot be moved or abandoned.
+
+/// The cause, and what the user can do about it. Nodes are given by their host names.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages explain the variants and their fields")]
+pub enum VolumeRefusal {
+    #[error("volume {volume} is already on node {node}")]
+    SameNode { volume: String, node: String },
+    #[error(
+        "volume {volume} is being moved: wait until that ends; an interrupted move times out \
+         after {} s",
+        shoal_api::local_volume::MOVE_LEASE.as_secs()
+    )]
+    Moving { volume: String },
+    #[error("the move of volume {volume} has timed out or was cancelled: run it again")]
+    Expired { volume: String },
+    #[error(
+        "volume {volume} is on node {node}, which is not Ready: bring the node back, or go on \
+         without its data with `shoal volume abandon {volume}`"
+    )]
+    SourceDown { volume: String, node: String },
+    #[error(
+        "node {node} accepts no tasks: choose one that `shoal node ls` shows as Ready and Active"
+    )]
+    TargetUnavailable { node: String },
+    #[error(
+        "the constraints of service {service} exclude node {node}: first remove them with `shoal \
+         service update --constraint-rm`, which leaves the task with its volume"
+    )]
+    Constraint { service: String, node: String },
+    #[error("service {service} could not run on node {node} ({why}): choose another node")]
+    NoFit { service: String, node: String, why: String },
+    #[error(
+        "service {service} has a copy of volume {volume} on each of its nodes, and would not \
+         follow this one: scale it to 1, or remove it"
+    )]
+    Shared { volume: String, service: String },
+    #[error(
+        "the update of service {service} is paused, and a move would replace its last working \
+         task: run `shoal service rollback {service}` first"
+    )]
+    UpdatePaused { service: String },
+    #[error(
+        "node {node} already has a copy of volume {volume}: overwrite it with --replace, or switch \
+         to its data with --use-existing"
+    )]
+    CopyExists { volume: String, node: String },
+    #[error("node {node} has no copy of volume {volume}: leave out --use-existing, or import one")]
+    NoCopy { volume: String, node: String },
+    #[error(
+        "service {service} uses its own copy of volume {volume} on node {node}: choose another node"
+    )]
+    TargetInUse { volume: String, node: String, service: String },
+    #[error("task {task} may still be running on node {node}: try again when it has stopped")]
+    StillRunning { task: String, node: String },
+    #[error(
+        "task {task} is running with this volume, and node {node} is healthy: take the data along \
+         with `shoal volume move`, or drain the node first"
+    )]
+    Healthy { task: String, node: String },
+}

@@ -1,0 +1,114 @@
+//! Reads and writes single volume locations.
+
+use std::hash::BuildHasher as _;
+use std::sync::Arc;
+
+use shoal_api::features::Feature;
+use shoal_api::local_volume::MountedVolume;
+use shoal_api::{
+    Node, NodeAvailability, NodeState, Obstacle, Service, Task, TaskState, VolumeLocation,
+    VolumeState,
+};
+
+use crate::draft::Draft;
+use crate::id::Hasher;
+use crate::orchestrator::new_task;
+use crate::store::Store;
+
+/// Whether a node's release reports its volumes and, on a manager, can store their locations.
+pub(super) fn knows_locations(node: &Node) -> bool {
+    node.feature_level() >= Feature::VOLUME_LOCATIONS.level
+}
+
+/// Whether locations may be written: an older manager could not apply them.
+pub(super) fn is_enabled(store: &Store) -> bool {
+    store.managers_support(Feature::VOLUME_LOCATIONS.level)
+}
+
+/// Changes a node's copy of a volume, and returns its id.
+///
+/// * `initial` - its state, if the cluster does not know of it yet.
+pub(super) fn upsert(
+    draft: &mut Draft<'_>,
+    (name, node_id): (&str, &str),
+    initial: VolumeState,
+    change: impl FnOnce(&mut VolumeLocation),
+) -> String {
+    let new = || VolumeLocation {
+        id: free_id(draft, name, node_id),
+        name: name.to_owned(),
+        node_id: node_id.to_owned(),
+        state: initial.into(),
+        ..VolumeLocation::default()
+    };
+    let mut location = draft.copy_on(name, node_id).map_or_else(new, |known| (**known).clone());
+    change(&mut location);
+    let id = location.id.clone();
+    draft.put(location);
+    id
+}
+
+/// Changes a copy that was just read from the draft.
+pub(super) fn edit(
+    draft: &mut Draft<'_>,
+    copy: &VolumeLocation,
+    change: impl FnOnce(&mut VolumeLocation),
+) -> String {
+    upsert(draft, (&copy.name, &copy.node_id), copy.state(), change)
+}
+
+/// An id that is neither in use nor removed by this batch.
+fn free_id(draft: &Draft<'_>, name: &str, node_id: &str) -> String {
+    let id =
+        |salt: u64| format!("volume-{:016x}", Hasher::default().hash_one((name, node_id, salt)));
+    let is_free = |id: &String| {
+        draft.volume_location(id).is_none() && draft.committed().volume_location(id).is_none()
+    };
+    (0..).map(id).find(is_free).expect("numbers do not end")
+}
+
+/// The volumes that a new task in a slot of a service would mount.
+pub(super) fn volumes_of_slot(service: &Service, slot: u64) -> Vec<MountedVolume> {
+    let task = new_task(service, String::new(), slot, "", Default::default());
+    // A scheduled job that has not run yet would be taken for a global service.
+    Task { job_iteration: 1, ..task }.local_volumes(service)
+}
+
+/// The services that are bound to a copy, exist, and still mount it.
+pub(super) fn bound_services<'s>(
+    store: &'s Store,
+    copy: &'s VolumeLocation,
+) -> impl Iterator<Item = &'s Arc<Service>> {
+    copy.bindings.iter().filter_map(|binding| {
+        let service = store.service_by_name(&binding.service)?;
+        let volumes = volumes_of_slot(service, binding.slot);
+        volumes.iter().any(|volume| volume.name == copy.name).then_some(service)
+    })
+}
+
+/// The tasks that mount a copy and have not ended, each with whether it is its service's only one.
+pub(super) fn users(store: &Store, copy: &VolumeLocation) -> Vec<(Arc<Task>, bool)> {
+    let mounts = |task: &Arc<Task>| {
+        let volumes = task.local_volumes(store.service(&task.service_id)?);
+        let volume = volumes.into_iter().find(|volume| volume.name == copy.name)?;
+        Some((task.clone(), volume.is_exclusive))
+    };
+    store.tasks_of_node(&copy.node_id).filter(|task| is_live(task)).filter_map(mounts).collect()
+}
+
+/// Whether a task is assigned and has not ended.
+pub(super) fn is_live(task: &Task) -> bool {
+    task.state() >= TaskState::Assigned && !task.state().is_terminal()
+}
+
+/// A node's host name, or its id if it was removed.
+pub(super) fn hostname<'s>(store: &'s Store, node_id: &'s str) -> &'s str {
+    store.node(node_id).map_or(node_id, |node| node.hostname())
+}
+
+/// Whether a node accepts new tasks.
+pub(super) fn is_available(node: &Node) -> bool {
+    node.state() == NodeState::Ready
+        && node.availability() == NodeAvailability::Active
+        && node.obstacle() == Obstacle::None
+}

@@ -1,0 +1,275 @@
+//! Users' requests about a volume's location: move, abandon and import.
+//!
+//! The client copies the data of a move, under a lease. The source stays the copy in use until the
+//! one write that commits the move, so an interruption at any point leaves a whole copy in use.
+
+use std::sync::Arc;
+
+use shoal_api::features::Feature;
+use shoal_api::id::IdSource;
+use shoal_api::local_volume::{MOVE_LEASE, is_valid_name};
+use shoal_api::update_volume_location_request::Action;
+use shoal_api::{
+    BeginVolumeMove, ExistingCopy, Node, NodeState, TaskState, UpdateState,
+    UpdateVolumeLocationRequest, VolumeBinding, VolumeLocation, VolumeMove, VolumeState,
+};
+
+use super::home::constraints;
+use super::location::{
+    bound_services, edit, hostname, is_available, is_enabled, knows_locations, upsert, users,
+    volumes_of_slot,
+};
+use crate::answer::WriteAnswer;
+use crate::draft::Draft;
+use crate::enforcer::placement_fits;
+use crate::orchestrator::dirty::is_current;
+use crate::orchestrator::{is_stopped, is_wanted};
+use crate::refusal::Refusal;
+use crate::store::Store;
+use crate::volume_refusal::VolumeRefusal;
+
+type Copies = Vec<Arc<VolumeLocation>>;
+
+pub(crate) fn update(
+    draft: &mut Draft<'_>,
+    ids: &mut IdSource,
+    request: UpdateVolumeLocationRequest,
+) -> Result<WriteAnswer, Refusal> {
+    let UpdateVolumeLocationRequest { name, node_id, action } = request;
+    if !is_enabled(draft) {
+        draft.managers().try_for_each(|node| check_release(node))?;
+    }
+    let node = find_node(draft, &node_id)?;
+    let missing = || Refusal::NotFound { what: "volume", id: name.clone() };
+    let copy =
+        draft.copy_on(&name, &node_id).filter(|it| it.is_active()).cloned().ok_or_else(missing);
+    let changed = match action.ok_or(Refusal::Empty)? {
+        Action::BeginMove(wish) => begin(draft, ids, &node, copy?, &wish)?,
+        Action::RenewMove(id) => {
+            let expires_at_ns = (draft.now() + MOVE_LEASE).nanos();
+            let renew = |it: &mut VolumeLocation| {
+                it.moving.get_or_insert_default().expires_at_ns = expires_at_ns;
+            };
+            sources(draft, &id, &name)?.iter().map(|it| edit(draft, it, renew)).collect()
+        }
+        Action::CommitMove(id) => commit(draft, &sources(draft, &id, &name)?)?,
+        Action::CancelMove(id) => {
+            let sources = sources(draft, &id, &name)?;
+            sources.iter().map(|it| edit(draft, it, |it| it.moving = None)).collect()
+        }
+        Action::Abandon(_) => abandon(draft, &node, copy?)?,
+        Action::Imported(_) if !is_valid_name(&name) => return Err(missing()),
+        Action::Imported(_) => {
+            let state = VolumeState::Current;
+            vec![upsert(draft, (&name, &node_id), state, |copy| copy.set_state(state))]
+        }
+    };
+    Ok(WriteAnswer::VolumeLocations(changed))
+}
+
+fn find_node(store: &Store, id: &str) -> Result<Arc<Node>, Refusal> {
+    store.node(id).cloned().ok_or_else(|| Refusal::NotFound { what: "node", id: id.to_owned() })
+}
+
+fn check_release(node: &Node) -> Result<(), Refusal> {
+    let (feature, name) = (Feature::VOLUME_LOCATIONS.name, node.hostname().to_owned());
+    knows_locations(node).then_some(()).ok_or(Refusal::OldNode { feature, node: name })
+}
+
+/// A copy and all others that a task mounts together with it: no task could run if they parted.
+fn mounted_together(store: &Store, first: Arc<VolumeLocation>) -> Result<Copies, VolumeRefusal> {
+    let is_mounted = |binding: &VolumeBinding, name: &str| {
+        let service = store.service_by_name(&binding.service);
+        service.is_none_or(|it| {
+            volumes_of_slot(it, binding.slot).iter().any(|it| it.name == name && it.is_exclusive)
+        })
+    };
+    let share_a_task = |a: &VolumeLocation, b: &VolumeLocation| {
+        a.bindings.iter().any(|it| {
+            b.binding(&it.service).is_some_and(|other| other.slot == it.slot)
+                && is_mounted(it, &a.name)
+                && is_mounted(it, &b.name)
+        })
+    };
+    let others = store.volumes_on(&first.node_id).filter(|it| it.id != first.id && !it.remote);
+    let mut others: Copies = others.cloned().collect();
+    let (mut group, mut at) = (vec![first], 0);
+    while let Some(copy) = group.get(at).cloned() {
+        if store.is_moving(&copy.name) {
+            return Err(VolumeRefusal::Moving { volume: copy.name.clone() });
+        }
+        group.extend(others.extract_if(.., |other| share_a_task(&copy, other)));
+        at += 1;
+    }
+    Ok(group)
+}
+
+fn begin(
+    draft: &mut Draft<'_>,
+    ids: &mut IdSource,
+    source: &Node,
+    copy: Arc<VolumeLocation>,
+    wish: &BeginVolumeMove,
+) -> Result<Vec<String>, Refusal> {
+    let target = find_node(draft, &wish.target_node_id)?;
+    let (volume, node) = (copy.name.clone(), source.hostname().to_owned());
+    if target.id == source.id {
+        return Err(VolumeRefusal::SameNode { volume, node }.into());
+    }
+    if wish.existing() != ExistingCopy::Use {
+        if source.state() != NodeState::Ready {
+            return Err(VolumeRefusal::SourceDown { volume, node }.into());
+        }
+        check_release(source)?;
+        check_release(&target)?;
+    }
+    check_available(&target)?;
+    let group = mounted_together(draft, copy)?;
+    for copy in &group {
+        check_users(draft, copy, &target)?;
+        check_existing(draft, &copy.name, &target, wish.existing())?;
+    }
+    if wish.dry_run {
+        return Ok(group.iter().map(|copy| copy.id.clone()).collect());
+    }
+    let expires_at_ns = (draft.now() + MOVE_LEASE).nanos();
+    let moving = VolumeMove { id: ids.next_id(), target_node_id: target.id.clone(), expires_at_ns };
+    let begin = |copy: &Arc<VolumeLocation>| {
+        displace(draft, copy);
+        upsert(draft, (&copy.name, &target.id), VolumeState::Incoming, |_| {});
+        edit(draft, copy, |copy| copy.moving = Some(moving.clone()))
+    };
+    Ok(group.iter().map(begin).collect())
+}
+
+fn check_available(target: &Node) -> Result<(), VolumeRefusal> {
+    let node = target.hostname().to_owned();
+    is_available(target).then_some(()).ok_or(VolumeRefusal::TargetUnavailable { node })
+}
+
+/// Checks that all tasks of a copy can follow it.
+fn check_users(store: &Store, copy: &VolumeLocation, target: &Node) -> Result<(), VolumeRefusal> {
+    if let Some(service) = bound_services(store, copy).find(|it| !placement_fits(it, target)) {
+        let (service, node) = (service.name().to_owned(), target.hostname().to_owned());
+        return Err(VolumeRefusal::Constraint { service, node });
+    }
+    for (task, is_exclusive) in users(store, copy).into_iter().filter(|(it, _)| is_wanted(it)) {
+        let Some(of) = store.service(&task.service_id) else { continue };
+        let service = task.service_name.clone();
+        if !is_exclusive {
+            return Err(VolumeRefusal::Shared { volume: copy.name.clone(), service });
+        }
+        let update = of.update_status.as_ref().map(shoal_api::UpdateStatus::state);
+        if matches!(update, Some(UpdateState::Paused | UpdateState::RollbackPaused))
+            && !is_current(of, &task)
+        {
+            return Err(VolumeRefusal::UpdatePaused { service });
+        }
+        if let Some(why) = crate::scheduler::why_not_on(store, of, &task, target) {
+            return Err(VolumeRefusal::NoFit { service, node: target.hostname().to_owned(), why });
+        }
+    }
+    Ok(())
+}
+
+/// Checks that a move neither overwrites nor misses data on its target.
+fn check_existing(
+    store: &Store,
+    name: &str,
+    target: &Node,
+    wish: ExistingCopy,
+) -> Result<(), VolumeRefusal> {
+    let (volume, node) = (name.to_owned(), target.hostname().to_owned());
+    let copy = store.copy_on(name, &target.id);
+    let has_data =
+        copy.is_some_and(|it| matches!(it.state(), VolumeState::Current | VolumeState::Outdated));
+    let user = copy.and_then(|copy| {
+        let bound = bound_services(store, copy).next().map(|it| it.name().to_owned());
+        bound.or_else(|| users(store, copy).first().map(|(task, _)| task.service_name.clone()))
+    });
+    match (wish, user) {
+        (ExistingCopy::Use, _) if !has_data => Err(VolumeRefusal::NoCopy { volume, node }),
+        (ExistingCopy::Use, _) => Ok(()),
+        (_, Some(service)) => Err(VolumeRefusal::TargetInUse { volume, node, service }),
+        (ExistingCopy::Refuse, None) if has_data => Err(VolumeRefusal::CopyExists { volume, node }),
+        (_, None) => Ok(()),
+    }
+}
+
+/// Has the orchestrators replace the tasks that are bound to a copy.
+fn displace(draft: &mut Draft<'_>, copy: &VolumeLocation) {
+    for (task, is_exclusive) in users(draft, copy) {
+        if is_exclusive && is_wanted(&task) {
+            draft.edit_task(&task.id, |task| task.displaced = true);
+        }
+    }
+}
+
+/// The sources of a move that is still going on.
+fn sources(draft: &Draft<'_>, id: &str, name: &str) -> Result<Copies, VolumeRefusal> {
+    let sources =
+        draft.moving_volumes().filter(|it| it.moving.as_ref().is_some_and(|it| it.id == id));
+    let sources: Copies = sources.cloned().collect();
+    (!sources.is_empty())
+        .then_some(sources)
+        .ok_or_else(|| VolumeRefusal::Expired { volume: name.to_owned() })
+}
+
+fn commit(draft: &mut Draft<'_>, sources: &Copies) -> Result<Vec<String>, Refusal> {
+    let moving = sources.first().and_then(|source| source.moving.as_ref()).ok_or(Refusal::Empty)?;
+    let target = find_node(draft, &moving.target_node_id)?;
+    check_available(&target)?;
+    for source in sources {
+        if let Some((task, _)) = users(draft, source).iter().find(|(it, _)| !is_stopped(draft, it))
+        {
+            let node = hostname(draft, &source.node_id).to_owned();
+            return Err(VolumeRefusal::StillRunning { task: task.name(), node }.into());
+        }
+    }
+    let commit = |source: &Arc<VolumeLocation>| {
+        let mut bindings = source.bindings.clone();
+        for binding in &mut bindings {
+            // Whatever they are now, they are no permission to leave the new node.
+            if let Some(service) = draft.service_by_name(&binding.service) {
+                binding.constraints = constraints(service).to_vec();
+            }
+        }
+        retire(draft, source);
+        upsert(draft, (&source.name, &target.id), VolumeState::Current, |copy| {
+            copy.bindings.retain(|it| source.binding(&it.service).is_none());
+            copy.bindings.extend(bindings);
+            copy.set_state(VolumeState::Current);
+        })
+    };
+    Ok(sources.iter().map(commit).collect())
+}
+
+fn abandon(
+    draft: &mut Draft<'_>,
+    node: &Node,
+    copy: Arc<VolumeLocation>,
+) -> Result<Vec<String>, VolumeRefusal> {
+    let group = mounted_together(draft, copy)?;
+    for (task, _) in group.iter().flat_map(|copy| users(draft, copy)) {
+        let fits = draft.service(&task.service_id).is_some_and(|it| placement_fits(it, node));
+        if is_available(node) && fits && is_wanted(&task) && task.state() == TaskState::Running {
+            return Err(VolumeRefusal::Healthy {
+                task: task.name(),
+                node: node.hostname().to_owned(),
+            });
+        }
+    }
+    let abandon = |copy: &Arc<VolumeLocation>| {
+        displace(draft, copy);
+        retire(draft, copy)
+    };
+    Ok(group.iter().map(abandon).collect())
+}
+
+/// Takes a copy out of use. Its data stays on its node.
+fn retire(draft: &mut Draft<'_>, copy: &VolumeLocation) -> String {
+    edit(draft, copy, |copy| {
+        (copy.bindings, copy.moving) = (Vec::new(), None);
+        copy.set_state(VolumeState::Outdated);
+    })
+}

@@ -1,0 +1,128 @@
+//! Debian's PostgreSQL keeps its rows, with default settings and no constraint.
+//!
+//! `SHOAL_FULL_LOAD=1` moves a database of 1 GB.
+
+use anyhow::{Context as _, Result, ensure};
+use shoal_tests::cluster::Cluster;
+use shoal_tests::lab::tasks::Task;
+use shoal_tests::needs_root;
+
+/// A row has 1 KB.
+const CHECKSUM: &str = "SELECT count(*), sum(hashtext(filler)::bigint) FROM orders";
+
+struct Database<'a> {
+    cluster: &'a Cluster,
+    psql: String,
+}
+
+impl<'a> Database<'a> {
+    fn create(cluster: &'a Cluster) -> Result<Self> {
+        let home = crate::programs::postgres()?;
+        let [server, initdb, psql] =
+            ["postgres", "initdb", "psql"].map(|it| home.join("bin").join(it));
+        let programs = [&*server, &initdb, "/usr/bin/setpriv".as_ref()];
+        let shared = std::path::Path::new("/usr/share/postgresql")
+            .join(home.file_name().context("a version")?);
+        let image = cluster.lab.image_of_programs(
+            &programs,
+            &[home.join("lib"), shared, "/usr/share/zoneinfo".into()],
+        )?;
+        let (server, initdb) = (server.display(), initdb.display());
+        let as_user = "/usr/bin/setpriv --reuid postgres --regid postgres --clear-groups";
+        let script = format!(
+            "[ -s /data/PG_VERSION ] || {{ chown postgres:postgres /data; {as_user} {initdb} -D \
+             /data --no-sync --auth trust --locale C; }}; exec {as_user} {server} -D /data -c \
+             listen_addresses='*' -c unix_socket_directories= -c max_wal_size=64MB"
+        );
+        let create = "service create -d --name db --mount src=data,dst=/data --publish 5432:5432 \
+                      --stop-signal SIGINT --restart-delay 200ms";
+        let create: Vec<_> =
+            create.split_whitespace().chain([&*image, "sh", "-c", &script]).collect();
+        cluster.lab.shoal("n1", &create)?;
+        Ok(Self { cluster, psql: psql.display().to_string() })
+    }
+
+    fn task(&self) -> Result<Task> {
+        self.cluster.lab.tasks().into_iter().next().context("the database does not run")
+    }
+
+    fn query(&self, sql: &str) -> Result<String> {
+        let psql = [&self.psql, "-XAt", "--host=127.0.0.1", "--username=postgres", "-c", sql];
+        self.cluster.lab.run_in(&self.task()?, &psql)
+    }
+
+    /// Waits until the database responds, and returns its host and the checksum of its rows.
+    fn state(&self) -> (String, String) {
+        self.cluster.wait("PostgreSQL to respond", 60, || self.query("SELECT 1"));
+        (self.cluster.must(self.task()).host, self.cluster.must(self.query(CHECKSUM)))
+    }
+}
+
+#[test]
+fn postgres_keeps_its_rows_through_a_crash_loop_a_drain_and_an_interrupted_move() {
+    needs_root!();
+    let cluster = Cluster::up_with("db", 1, 2);
+    let lab = &cluster.lab;
+    let stderr = |line: &str| {
+        let output = cluster.must(lab.shoal_output("n1", &Vec::from_iter(line.split(' '))));
+        String::from_utf8_lossy(&output.stderr).into_owned()
+    };
+    let events =
+        |filter| cluster.shoal(&["events", "--since", "1h", "--until", "0s", "-f", filter]);
+    cluster.shoal(&["node", "update", "--availability", "drain", "n1"]);
+    let db = cluster.must(Database::create(&cluster));
+    cluster.wait("PostgreSQL to start", 60, || db.query("CREATE TABLE orders (filler text)"));
+    for _ in 0..if std::env::var_os("SHOAL_FULL_LOAD").is_some() { 20 } else { 1 } {
+        let rows = "SELECT repeat(md5(random()::text), 32) FROM generate_series(1, 50000)";
+        cluster.must(db.query(&format!("INSERT INTO orders {rows}")));
+    }
+    let before = db.state();
+    let (home, target) = (&*before.0, if before.0 == "n2" { "n3" } else { "n2" });
+
+    // A typing error, for more starts than the task history holds.
+    let directory = cluster.shoal(&["volume", "inspect", "--format", "{{.Mountpoint}}", "data"]);
+    let settings = format!("{}/postgresql.auto.conf", directory.trim());
+    std::fs::write(&settings, "shared_bufers = 1MB\n").unwrap();
+    cluster.must(db.task().and_then(|task| lab.kill_task(&task)));
+    cluster.wait("eight failed starts", 90, || {
+        ensure!(events("event=fail").lines().count() > 8);
+        Ok(())
+    });
+    std::fs::write(&settings, "").unwrap();
+    assert_eq!(db.state(), before);
+
+    let task = cluster.must(db.task());
+    let warning = stderr(&format!("node update --availability drain {home}"));
+    assert!(
+        warning.contains("db.1 keeps running") && warning.contains("volume move data"),
+        "{warning}"
+    );
+    assert_eq!((db.state(), cluster.must(db.task()).id), (before.clone(), task.id));
+
+    let start_move = || {
+        let mut command = lab.command("n1", &lab.binary().to_string_lossy());
+        cluster.must(lab.background("n1", command.args(["volume", "move", "data", target])))
+    };
+    let killed = start_move();
+    cluster.must(killed.line_with("Copying data"));
+    cluster.wait("a part of the copy to arrive", 30, || {
+        let state = lab.host_dir(target).display().to_string();
+        let find = ["find", &state, "-name", "PG_VERSION"];
+        ensure!(!lab.run(target, &find)?.is_empty());
+        Ok(())
+    });
+    drop(killed);
+    assert_eq!(db.state(), before);
+
+    let second = start_move();
+    let began = std::time::Instant::now();
+    let copied = cluster.wait("the copy", 300, || second.line_with("Copied and verified"));
+    println!("{copied} in {:?}", began.elapsed());
+    cluster.must(second.line_with("Moved data"));
+    assert_eq!(db.state(), (target.to_owned(), before.1.clone()));
+    let copies = cluster.shoal(&["volume", "ls", "--format", "{{.Node}} {{.Copy}}"]);
+    for copy in [format!("{home} outdated"), format!("{target} bound to db")] {
+        assert!(copies.contains(&copy), "{copies}");
+    }
+    assert_eq!(events("event=empty").lines().count(), 1, "only the very first start");
+}

@@ -1,0 +1,139 @@
+//! The managers' record of which copy of a volume is in use, and `shoal volume abandon`.
+
+use anyhow::{Result, bail};
+use shoal_api::features::Feature;
+use shoal_api::update_volume_location_request::Action;
+use shoal_api::{
+    ListVolumeLocationsRequest, Node, UpdateVolumeLocationRequest, VolumeLocation, VolumeState,
+};
+
+use crate::client::{Client, needs_upgrade};
+use crate::resolve::resolve;
+use crate::{say, warn};
+
+/// Flags and arguments of `shoal volume abandon`.
+#[derive(clap::Args)]
+pub struct AbandonArgs {
+    /// Node whose copy to abandon, by name or ID [default: the one whose copy is in use].
+    #[arg(long, value_name = "NODE")]
+    node: Option<String>,
+    /// Name.
+    #[arg(value_name = "VOLUME")]
+    volume: String,
+}
+
+/// Releases the tasks of a copy, and says where they go.
+pub async fn abandon(client: &Client, args: &AbandonArgs) -> Result<()> {
+    let nodes = client.nodes().await?;
+    let node = source(client, &nodes, &args.volume, ("--node", args.node.as_deref())).await?;
+    let before = list(client, &[]).await?;
+    for copy in update(client, &args.volume, &node.id, Action::Abandon(true)).await? {
+        let name = &copy.name;
+        say(&format!("Abandoned {name} on {}; its data stays there\n", node.hostname()));
+        let mut others = before.clone();
+        others.retain(|it| {
+            it.name == *name && it.id != copy.id && it.state() == VolumeState::Current
+        });
+        warn::print([match hostnames(&nodes, &others) {
+            others if others.is_empty() => {
+                format!("on another node, tasks start with an empty volume {name}")
+            }
+            others => format!("tasks go on with the copy of {name} on {others}"),
+        }]);
+    }
+    Ok(())
+}
+
+/// Tells the managers of an import, and warns if tasks will not see its data.
+pub async fn note_import(client: &Client, name: &str, node_id: &str) -> Result<()> {
+    update(client, name, node_id, Action::Imported(true)).await?;
+    let (used, nodes) = (in_use(list(client, &[name]).await?), client.nodes().await?);
+    if used.iter().all(|copy| copy.node_id != node_id) {
+        let (there, here) = (hostnames(&nodes, &used), resolve(node_id, &nodes)?.hostname());
+        warn::print([format!(
+            "tasks still use the copy on {there}: switch with `shoal volume move --use-existing \
+             {name} {here}`"
+        )]);
+    }
+    Ok(())
+}
+
+/// The copies of these volumes; without a name, of all.
+pub async fn list(client: &Client, names: &[&str]) -> Result<Vec<VolumeLocation>> {
+    let request =
+        ListVolumeLocationsRequest { names: names.iter().map(|it| (*it).to_owned()).collect() };
+    let response = client.control().await?.list_volume_locations(request).await;
+    Ok(response.map_err(needs_upgrade)?.into_inner().locations)
+}
+
+/// Changes a node's copy, and returns all copies that were changed.
+pub async fn update(
+    client: &Client,
+    name: &str,
+    node_id: &str,
+    action: Action,
+) -> Result<Vec<VolumeLocation>> {
+    let (name, node_id, action) = (name.to_owned(), node_id.to_owned(), Some(action));
+    let request = UpdateVolumeLocationRequest { name, node_id, action };
+    let response = client.control().await?.update_volume_location(request).await;
+    Ok(response.map_err(needs_upgrade)?.into_inner().locations)
+}
+
+/// Of one volume's copies, those that services are bound to, or else the current ones.
+pub fn in_use(mut copies: Vec<VolumeLocation>) -> Vec<VolumeLocation> {
+    let rank = |copy: &VolumeLocation| copy.bindings.iter().map(|it| it.confirmed).max();
+    let best = copies.iter().filter_map(rank).max();
+    copies.retain(|copy| copy.is_active() && rank(copy) == best);
+    copies
+}
+
+/// The node whose copy a command is about.
+///
+/// * `chosen` - the value of `flag`.
+pub async fn source<'n>(
+    client: &Client,
+    nodes: &'n [Node],
+    name: &str,
+    (flag, chosen): (&str, Option<&str>),
+) -> Result<&'n Node> {
+    let mut copies = list(client, &[name]).await?;
+    if copies.is_empty() {
+        let is_old = |node: &&Node| node.feature_level() < Feature::VOLUME_LOCATIONS.level;
+        match nodes.iter().find(is_old) {
+            Some(old) => bail!(
+                "the managers know of no volume {name}: upgrade node {} first",
+                old.hostname()
+            ),
+            None => bail!("get {name}: no such volume"),
+        }
+    }
+    if let Some(word) = chosen {
+        let node = resolve(word, nodes)?;
+        copies.retain(|copy| copy.node_id == node.id);
+    }
+    match &in_use(copies)[..] {
+        [only] => Ok(resolve(&only.node_id, nodes)?),
+        [] => {
+            let place = chosen.map(|node| format!(" on {node}")).unwrap_or_default();
+            bail!("volume {name} has no current copy{place}: see `shoal volume ls`")
+        }
+        several => bail!("volume {name} is on {}: choose with {flag}", hostnames(nodes, several)),
+    }
+}
+
+/// The column COPY of `shoal volume ls`.
+pub fn describe(copy: &VolumeLocation) -> String {
+    let services: Vec<_> = copy.bindings.iter().map(|it| it.service.as_str()).collect();
+    match copy.state() {
+        _ if copy.remote => "remote".to_owned(),
+        _ if copy.moving.is_some() => "moving".to_owned(),
+        _ if !services.is_empty() => format!("bound to {}", services.join(",")),
+        VolumeState::Outdated | VolumeState::Incoming => "outdated".to_owned(),
+        VolumeState::Current | VolumeState::New | VolumeState::Missing => String::new(),
+    }
+}
+
+fn hostnames(nodes: &[Node], copies: &[VolumeLocation]) -> String {
+    let holders = nodes.iter().filter(|node| copies.iter().any(|copy| copy.node_id == node.id));
+    shoal_api::access::hostnames(holders).unwrap_or_default()
+}
