@@ -267,7 +267,9 @@ fn postgres_shuts_down_cleanly_at_a_reboot_and_keeps_its_rows() {
     machines.reboot("n1").unwrap();
     assert_eq!(eventually(&format!("{psql} 'SELECT count(*) FROM orders'")), "1000");
     let log = eventually("shoal service logs --raw db");
-    println!("{log}\n{}", run("journalctl -b -1 -u 'shoal*' -n 20 -o cat"));
+    let journal = run("journalctl -b -1 -u shoal -o cat");
+    println!("{log}\n{journal}");
+    assert!(journal.contains("new connections go to other nodes, then tasks stop"));
     // SIGTERM would be a "smart" request.
     assert!(log.contains("received fast shutdown request"));
     assert!(log.contains("database system is shut down") && !log.contains("recovery"));

@@ -123,6 +123,7 @@ async fn run(config: Config) -> anyhow::Result<()> {
     // First, so that an early signal ends it in order too.
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut power = signal(SignalKind::from_raw(nix::libc::SIGPWR))?;
     let state = StateDir::open(&config.state_dir)?;
     let socket = sockets::LocalSocket::bind(&config.socket)?;
     let engine_api = engine_api::EngineApi::bind(&config)?;
@@ -163,7 +164,7 @@ async fn run(config: Config) -> anyhow::Result<()> {
         _ = interrupt.recv() => None,
         reason = shoal_loops::failed() => Some(reason),
     };
-    let host_shuts_down = reason.is_none() && service_manager.shuts_down().await;
+    let host_shuts_down = reason.is_none() && service_manager.shuts_down(&mut power).await;
     match host_shuts_down {
         true => info!("the host shuts down: new connections go to other nodes, then tasks stop"),
         false => info!("daemon ends; tasks and forwarding stay"),

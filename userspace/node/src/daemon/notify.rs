@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tokio::process::Command;
+use tokio::signal::unix::Signal;
 use tracing::warn;
 
 /// How long the service manager may take to tell its state.
@@ -37,9 +38,15 @@ impl ServiceManager {
         self.tell("STOPPING=1");
     }
 
-    /// Whether the whole host is stopping. The signal to the daemon is the same as for a restart.
-    pub async fn shuts_down(&self) -> bool {
-        self.0.is_some() && tokio::time::timeout(STATE_TIMEOUT, host_shuts_down()).await == Ok(true)
+    /// Whether the whole host is stopping: SIGTERM is the same as for a restart. Our unit says so
+    /// with SIGPWR. Under another unit systemd is asked, which a busy host may answer too late.
+    pub async fn shuts_down(&self, power: &mut Signal) -> bool {
+        self.0.is_some()
+            && tokio::select! {
+                biased;
+                Some(()) = power.recv() => true,
+                answer = tokio::time::timeout(STATE_TIMEOUT, host_shuts_down()) => answer == Ok(true),
+            }
     }
 
     /// Keeps the unit's stop timeout from expiring during work that has its own deadline.
