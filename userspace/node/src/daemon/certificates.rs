@@ -46,7 +46,8 @@ pub enum CertificateError {
     },
     /// A file is missing, damaged, or of another node.
     #[error(
-        "{} {reason}: bring the state directory back from a backup, or remove it and join again",
+        "{} {reason}: bring the state directory back from a backup, or remove all of it except \
+         `volumes` and join again",
         path.display()
     )]
     Damaged {

@@ -147,7 +147,8 @@ impl Cluster {
             anyhow::ensure!(
                 shoal_manager::has_state(&self.raft_dir()),
                 "{} is missing, without which this node cannot be the manager it was: bring it \
-                 back from a backup, or remove {} and join again as a new node",
+                 back from a backup, or remove all of {} except `volumes` and join again as a new \
+                 node",
                 self.raft_dir().display(),
                 self.0.state.path().display()
             );

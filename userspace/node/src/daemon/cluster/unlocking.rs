@@ -28,7 +28,7 @@ impl Cluster {
             Err(error) => Err(error).with_context(|| {
                 format!(
                     "this node cannot be the manager it was: bring its state back from a backup, \
-                     or remove {} and join again as a new node",
+                     or remove all of {} except `volumes` and join again as a new node",
                     self.0.state.path().display()
                 )
             }),
