@@ -3393,7 +3393,10 @@ pub struct UpdateVolumeLocationRequest {
     pub name: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub node_id: ::prost::alloc::string::String,
-    #[prost(oneof = "update_volume_location_request::Action", tags = "3, 4, 5, 6, 7, 8")]
+    #[prost(
+        oneof = "update_volume_location_request::Action",
+        tags = "3, 4, 5, 6, 7, 8, 9"
+    )]
     pub action: ::core::option::Option<update_volume_location_request::Action>,
 }
 /// Nested message and enum types in `UpdateVolumeLocationRequest`.
@@ -3412,12 +3415,21 @@ pub mod update_volume_location_request {
         #[prost(string, tag = "6")]
         CancelMove(::prost::alloc::string::String),
         /// Lets the volume's tasks run elsewhere.
-        #[prost(bool, tag = "7")]
-        Abandon(bool),
+        #[prost(message, tag = "7")]
+        Abandon(super::AbandonVolume),
         /// A user has imported data into the copy.
         #[prost(bool, tag = "8")]
         Imported(bool),
+        /// A user has deleted the copy.
+        #[prost(bool, tag = "9")]
+        Removed(bool),
     }
+}
+/// Other volumes of the node to abandon too. All that a task mounts together must be among them.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AbandonVolume {
+    #[prost(string, repeated, tag = "1")]
+    pub others: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BeginVolumeMove {

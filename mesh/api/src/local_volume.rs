@@ -16,6 +16,10 @@ pub const MOVE_LEASE: Duration = Duration::from_secs(20);
 /// Bytes of the names in one report, which must fit in a heartbeat.
 const REPORT_BYTES: usize = 56 << 10;
 
+/// Types of file systems whose data does not stay on one node.
+const NOT_LOCAL: [&str; 9] =
+    ["nfs", "nfs4", "cifs", "smb3", "ceph", "glusterfs", "lustre", "9p", "tmpfs"];
+
 /// A local volume that a task mounts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MountedVolume {
@@ -29,7 +33,7 @@ pub struct MountedVolume {
 /// systems such as NFS, which other nodes mount too.
 fn is_local(driver: &str, options: &BTreeMap<String, String>) -> bool {
     let kind = options.get("type").map_or("", String::as_str);
-    matches!(driver, "" | "local") && !matches!(kind, "nfs" | "nfs4" | "cifs" | "ceph" | "tmpfs")
+    matches!(driver, "" | "local") && !NOT_LOCAL.contains(&kind)
 }
 
 impl TaskSpec {

@@ -33,6 +33,9 @@ pub enum Usage {
     History,
     /// Only the managers could tell.
     Unknown,
+    /// A service without tasks may need it, which a worker cannot know. It is neither dangling nor
+    /// pruned, but can be removed by name.
+    Unverified,
 }
 
 impl ClusterView {
@@ -61,7 +64,10 @@ impl ClusterView {
             Self::Worker => volume.may_be_shared().then_some(Usage::Unknown),
             Self::Unavailable => (!volume.anonymous).then_some(Usage::Unknown),
         };
-        in_cluster.or_else(|| volume.in_use.then_some(Usage::History))
+        let is_unverified = matches!(self, Self::Worker) && !volume.anonymous;
+        in_cluster
+            .or_else(|| volume.in_use.then_some(Usage::History))
+            .or_else(|| is_unverified.then_some(Usage::Unverified))
     }
 }
 
@@ -71,7 +77,9 @@ impl fmt::Display for Usage {
             Self::Mounted => f.write_str("a task or container has it mounted"),
             Self::Service(name) => write!(f, "service {name} names it"),
             Self::History => f.write_str("an ended task or container still refers to it"),
-            Self::Unknown => f.write_str("only a manager with quorum can tell who needs it"),
+            Self::Unknown | Self::Unverified => {
+                f.write_str("only a manager with quorum can tell who needs it")
+            }
         }
     }
 }
@@ -131,7 +139,8 @@ mod tests {
     #[test]
     fn what_only_the_managers_could_clear_counts_as_in_use() {
         let of = |driver: &str| Volume { driver: driver.into(), ..Volume::default() };
-        assert_eq!(ClusterView::Worker.usage(&of("local")), None);
+        assert_eq!(ClusterView::Worker.usage(&of("local")), Some(Usage::Unverified));
+        assert_eq!(ClusterView::Worker.usage(&Volume { anonymous: true, ..of("local") }), None);
         assert_eq!(ClusterView::Worker.usage(&of("rclone")), Some(Usage::Unknown));
         assert_eq!(ClusterView::Unavailable.usage(&of("local")), Some(Usage::Unknown));
         for (idle, usage) in [(false, Usage::Mounted), (true, Usage::History)] {

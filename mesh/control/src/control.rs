@@ -336,6 +336,7 @@ impl Control {
                 return step.answer(dispatcher.statuses(draft, id, session_id, &caller, updates));
             }
             Input::SessionOpened { session_id, caller, request } => {
+                self.roles.inventory.role.session_opened(draft, Id::of(&caller));
                 let dispatcher = self.roles.dispatcher_mut();
                 step.closed.extend(dispatcher.opened(draft, session_id, &caller, request, now));
                 return;

@@ -11,6 +11,7 @@ use shoal_api::id::IdSource;
 use shoal_api::time::Timestamp;
 
 use crate::draft::{Draft, Touched};
+use crate::id::Id;
 use crate::log::LogLine;
 use crate::refusal::Refusal;
 use crate::store::Store;
@@ -54,13 +55,22 @@ pub(crate) struct StepContext<'a> {
     /// The managers may be cut off, or the leader is new: silent nodes may be well. The dispatcher
     /// sets it.
     pub(crate) is_in_doubt: bool,
+    /// Nodes whose list of volumes is about to come. The inventory sets it.
+    pub(crate) unlisted: BTreeSet<Id>,
     /// Lines for the leader's log that do not follow from the batch.
     pub(crate) log: Vec<LogLine>,
 }
 
 impl<'a> StepContext<'a> {
     pub(crate) fn new(ids: &'a mut IdSource) -> Self {
-        Self { ids, held_by_all: 0, closed: Vec::new(), is_in_doubt: false, log: Vec::new() }
+        Self {
+            ids,
+            held_by_all: 0,
+            closed: Vec::new(),
+            is_in_doubt: false,
+            unlisted: BTreeSet::new(),
+            log: Vec::new(),
+        }
     }
 }
 

@@ -51,11 +51,19 @@ pub enum VolumeRefusal {
         "service {service} uses its own copy of volume {volume} on node {node}: choose another node"
     )]
     TargetInUse { volume: String, node: String, service: String },
-    #[error("task {task} may still be running on node {node}: try again when it has stopped")]
+    #[error(
+        "task {task} may still be running on node {node}: try again when that is Ready or Down"
+    )]
     StillRunning { task: String, node: String },
     #[error(
-        "task {task} is running with this volume, and node {node} is healthy: take the data along \
-         with `shoal volume move`, or drain the node first"
+        "task {task} uses this volume, and node {node} is healthy: take the data along with \
+         `shoal volume move`, or drain the node first. To start over, scale the service to 0 and \
+         run `shoal volume rm --force`"
     )]
     Healthy { task: String, node: String },
+    #[error(
+        "tasks mount these volumes together, and stay with any that is left: to go on without all \
+         of them, run `shoal volume abandon {volumes}`"
+    )]
+    Together { volumes: String },
 }

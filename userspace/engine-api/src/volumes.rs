@@ -146,7 +146,7 @@ async fn remove(
     let even_if_idle = match judged(&daemon, volumes).await?.pop() {
         // The node refuses a mounted one, in Docker's words.
         None | Some((_, Some(Usage::Mounted))) => false,
-        Some((volume, None)) => volume.idle,
+        Some((volume, None | Some(Usage::Unverified))) => volume.idle,
         Some((_, Some(usage))) => {
             return Err(Error::conflict(format!(
                 "remove {name}: volume is in use: {usage}. Use `shoal volume rm --force` to delete \

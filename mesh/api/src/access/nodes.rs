@@ -26,6 +26,15 @@ impl Node {
     }
 }
 
+impl crate::Task {
+    /// The feature level that its node needs to enforce the filters of its service.
+    #[must_use]
+    pub fn filter_level(&self, service: &crate::Service) -> u32 {
+        let is_filtered = || service.spec.as_ref().is_some_and(|spec| spec.access().is_filtered());
+        if self.holds_host_network_ports() && is_filtered() { HOST_NETWORK_FILTERS } else { 0 }
+    }
+}
+
 /// The names of nodes, for a message; `None` without any.
 pub fn hostnames<'n>(nodes: impl IntoIterator<Item = &'n Node>) -> Option<String> {
     let names: BTreeSet<&str> = nodes.into_iter().map(Node::hostname).collect();

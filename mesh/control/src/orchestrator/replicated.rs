@@ -60,18 +60,13 @@ fn fill(pass: &mut ServicePass<'_, '_, u64>) {
     if pass.slots.filled() <= replicas {
         return pass.slots.forget_scale_down();
     }
-    if replicas == 1
-        && let Some(kept) = bound_slot(pass.draft, &pass.service)
-    {
-        let others: Vec<_> =
-            pass.slots.holders().map(|(slot, _)| slot).filter(|slot| *slot != kept).collect();
-        if !others.into_iter().all(|slot| pass.empty(slot)) {
-            return;
-        }
-    }
+    let kept = bound_slot(pass.draft, &pass.service).filter(|_| replicas > 0);
     let mut expendable = pass.expendable_slots().into_iter();
     while pass.slots.filled() > replicas {
-        let Some(slot) = expendable.next().or_else(|| pass.slots.next_to_remove()) else { return };
+        let may_go = |slot: &u64| Some(*slot) != kept;
+        let next = expendable.find(may_go).or_else(|| pass.slots.next_to_remove().filter(may_go));
+        let next = next.or_else(|| pass.slots.holders().map(|(slot, _)| slot).filter(may_go).max());
+        let Some(slot) = next else { return };
         if !pass.empty(slot) {
             return;
         }

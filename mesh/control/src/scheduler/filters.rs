@@ -102,7 +102,9 @@ impl Needs {
                 .and_then(|spec| spec.container.as_ref())
                 .is_some_and(|container| container.image.starts_with("rootfs:/")),
             needs_wireguard: task.needs_wireguard(),
-            feature_level: spec.map_or(0, |spec| spec.node_level()),
+            feature_level: spec
+                .map_or(0, |spec| spec.node_level())
+                .max(service.map_or(0, |it| task.filter_level(it))),
             has_local_volume: spec.is_some_and(|spec| spec.has_local_volume()),
             spread: spread.filter(is_label).cloned().collect(),
         }
@@ -152,6 +154,10 @@ impl Needs {
             return Some(Filter::Wireguard);
         }
         (node.feature_level() < self.feature_level).then_some(Filter::FeatureLevel)
+    }
+
+    pub(super) fn unconstrained(&self) -> Self {
+        Self { constraints: Some(Vec::new()), ..self.clone() }
     }
 
     /// Whether a node without any task would have too little.

@@ -88,10 +88,11 @@ pub(crate) struct Scheduler {
     cut: bool,
     /// When waiting tasks may be told of a new reason.
     tell_at: Option<Timestamp>,
-    /// When a task may have waited long enough for the dead node that has its volume.
+    /// When a task that waits for the node with its volume must be checked again.
     reschedule_at: Option<Timestamp>,
-    /// As in [`StepContext`].
+    /// Both as in [`StepContext`].
     is_in_doubt: bool,
+    unlisted: BTreeSet<Id>,
     pace: Pace,
 }
 
@@ -154,6 +155,7 @@ impl Role for Scheduler {
             }
         }
         self.is_in_doubt = context.is_in_doubt;
+        self.unlisted = std::mem::take(&mut context.unlisted);
         self.wake_for_volumes(news, now);
         self.confirm_bound(draft);
         self.serve_groups(draft);

@@ -20,6 +20,8 @@ use crate::volumes::{Home, reschedule_after};
 const ASSIGNED: &str = "scheduler assigned task to the node that has its volume";
 /// Between two checks of a task whose wait is over, while the managers may be partitioned.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// Between two checks of a task that waits for its node's list of volumes.
+const LIST_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Scheduler {
     /// Has waiting tasks checked again if their homes may have changed.
@@ -54,10 +56,20 @@ impl Scheduler {
                 continue;
             }
             let home = self.home_of(draft, id);
-            let ran = draft
-                .tasks_of_slot(&key.0.0, slot)
-                .filter(|it| it.running_at_ns != 0 && !it.displaced);
-            let last = ran.max_by_key(|task| task.running_at_ns).map(|task| Id::of(&task.node_id));
+            if matches!(&home, Home::On { nodes, .. } if !nodes.is_disjoint(&self.unlisted)) {
+                self.check_again(draft.now() + LIST_INTERVAL);
+                held.push((slot, id));
+                continue;
+            }
+            let ran = draft.tasks_of_slot(&key.0.0, slot).filter(|it| it.running_at_ns != 0);
+            // Not back to a copy that was abandoned.
+            let last = ran.max_by_key(|task| task.running_at_ns).filter(|task| {
+                task.bound_volumes
+                    .iter()
+                    .all(|name| draft.copy_on(name, &task.node_id).is_some_and(|it| it.is_active()))
+                    && !task.displaced
+            });
+            let last = last.map(|task| Id::of(&task.node_id));
             let mut nodes = Vec::from_iter(last.filter(|node| home.allows(node)));
             if let Home::On { nodes: all, .. } = &home {
                 nodes.extend(all.iter().filter(|node| Some(**node) != last));
@@ -81,8 +93,8 @@ impl Scheduler {
         (held, is_full)
     }
 
-    /// Undoes the stop of a cancelled move, although the volume's node is paused or drained: the
-    /// task would have run on there. Returns whether it was assigned.
+    /// Undoes the stop of a cancelled move, although the volume's node is paused, drained or has
+    /// lost a label: the task would have run on there. Returns whether it was assigned.
     fn resume(
         &mut self,
         draft: &mut Draft<'_>,
@@ -97,7 +109,11 @@ impl Scheduler {
         let row = node.and_then(|node| self.nodes.row_of(&node));
         let Some((row, group)) = row.zip(self.groups.get(&key)) else { return false };
         let of_service = self.nodes.tasks_of(&key.0.0).and_then(|tasks| tasks.get(&row)).copied();
-        group.needs.fails_if_active(self.nodes.info(row), of_service.unwrap_or(0)).is_none()
+        group
+            .needs
+            .unconstrained()
+            .fails_if_active(self.nodes.info(row), of_service.unwrap_or(0))
+            .is_none()
             && assign(&mut self.nodes, draft, &group.needs, id, row, None, ASSIGNED)
     }
 
@@ -107,6 +123,10 @@ impl Scheduler {
         let Some(reason) = home.and_then(|home| reason(draft, &home, None)) else { return false };
         tell(draft, &id, &reason);
         true
+    }
+
+    fn check_again(&mut self, at: Timestamp) {
+        self.reschedule_at = self.reschedule_at.into_iter().chain([at]).min();
     }
 
     /// A task's home, without the dead nodes that it has waited for as long as its service says.
@@ -121,7 +141,7 @@ impl Scheduler {
                 _ if self.is_in_doubt && !wait.is_zero() => now + RECHECK_INTERVAL,
                 _ => return true,
             };
-            self.reschedule_at = self.reschedule_at.into_iter().chain([at]).min();
+            self.check_again(at);
             false
         })
     }
@@ -135,6 +155,11 @@ fn reason(store: &Store, home: &Home, excluded: Option<(Id, Filter)>) -> Option<
     let details = match home {
         Home::Anywhere => return None,
         Home::Moving(volume) => format!("waits for volume {volume}, which is being moved"),
+        Home::Missing(volume, node) => format!(
+            "waits for volume {volume}, which is missing on node {}: restore it there, or start \
+             without the data with `shoal volume abandon {volume}`",
+            name(node)
+        ),
         Home::Split([(first, here), (second, there)]) => {
             let (here, there) = (name(here), name(there));
             format!(

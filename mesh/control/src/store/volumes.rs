@@ -46,7 +46,13 @@ impl Store {
     /// Whether a copy of this volume is being moved.
     #[must_use]
     pub fn is_moving(&self, name: &str) -> bool {
-        self.holder(&Claim::VolumeMove(name.to_owned())).is_some()
+        self.source_of_move(name).is_some()
+    }
+
+    /// That copy.
+    #[must_use]
+    pub fn source_of_move(&self, name: &str) -> Option<&Arc<VolumeLocation>> {
+        self.volume_location(self.holder(&Claim::VolumeMove(name.to_owned()))?)
     }
 
     fn claimed(&self, [first, last]: [Claim; 2]) -> impl Iterator<Item = &Arc<VolumeLocation>> {

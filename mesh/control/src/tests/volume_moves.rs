@@ -14,7 +14,7 @@ use super::volumes::{constrain, mounts};
 use crate::{Refusal, VolumeRefusal};
 
 impl Bed {
-    fn act(&mut self, node: &str, action: Action) -> Result<(), VolumeRefusal> {
+    pub(super) fn act(&mut self, node: &str, action: Action) -> Result<(), VolumeRefusal> {
         let request = UpdateVolumeLocationRequest {
             name: "data".into(),
             node_id: node.into(),
@@ -60,6 +60,9 @@ fn a_move_stops_the_task_takes_all_its_volumes_and_starts_it_whatever_its_restar
     assert_eq!(bed.live("db")[0].bound_volumes, ["data", "wal"]);
     let back = bed.begin_move(["n2", "n3"], ExistingCopy::Refuse);
     assert!(matches!(back, Err(VolumeRefusal::CopyExists { .. })), "{back:?}");
+    bed.set_availability("n2", NodeAvailability::Drain);
+    let one = bed.act("n2", Action::Abandon(<_>::default()));
+    assert_eq!(one, Err(VolumeRefusal::Together { volumes: "data wal".into() }));
 }
 
 #[test]
@@ -104,10 +107,13 @@ fn a_move_that_the_task_could_not_follow_is_refused_before_it_stops() {
 #[test]
 fn an_abandoned_volume_gives_way_to_an_imported_copy_and_can_be_used_again() {
     let mut bed = Bed::with_database(with_volume("db", 1));
-    assert!(matches!(bed.act("n3", Action::Abandon(true)), Err(VolumeRefusal::Healthy { .. })));
+    assert!(matches!(
+        bed.act("n3", Action::Abandon(<_>::default())),
+        Err(VolumeRefusal::Healthy { .. })
+    ));
     bed.live_through(5_000, &[], &["n3"]);
     bed.act("n2", Action::Imported(true)).unwrap();
-    bed.act("n3", Action::Abandon(true)).unwrap();
+    bed.act("n3", Action::Abandon(<_>::default())).unwrap();
     bed.upgrade("n3");
     bed.converge("db");
     assert_eq!(bed.nodes_of("db"), ["n2"]);
@@ -115,4 +121,28 @@ fn an_abandoned_volume_gives_way_to_an_imported_copy_and_can_be_used_again() {
     bed.stop_unwanted("db");
     bed.act("n2", Action::CommitMove(id)).unwrap();
     assert_eq!(bed.nodes_of("db"), ["n3"]);
+}
+
+#[test]
+fn a_cancelled_move_returns_the_task_to_a_node_that_has_lost_its_label() {
+    let mut bed = Bed::with_database(with_volume("db", 1));
+    bed.update("db", |spec| constrain(spec, &["node.labels.old!=yes"])).unwrap();
+    bed.update_node("n3", |spec| drop(spec.labels.insert("old".into(), "yes".into())));
+    let mut unrelated = with_volume("unrelated", 1);
+    constrain(&mut unrelated, &["node.id==n1"]);
+    bed.deploy(unrelated);
+    let id = bed.begin_move(["n3", "n2"], ExistingCopy::Refuse).unwrap();
+    bed.report(&bed.live("unrelated")[0].clone(), shoal_api::TaskState::Failed);
+    assert_eq!(bed.nodes_of("unrelated"), ["n1"], "it has its own copy");
+    bed.act("n3", Action::CancelMove(id)).unwrap();
+    assert_eq!(bed.nodes_of("db"), ["n3"]);
+}
+
+#[test]
+fn no_move_begins_while_a_task_may_run_on_a_silent_source() {
+    let mut bed = Bed::with_database(with_volume("db", 1));
+    bed.act("n2", Action::Imported(true)).unwrap();
+    bed.live_through(5_000, &["n3"], &[]);
+    let refusal = bed.begin_move(["n3", "n2"], ExistingCopy::Use);
+    assert!(matches!(refusal, Err(VolumeRefusal::StillRunning { .. })), "{refusal:?}");
 }

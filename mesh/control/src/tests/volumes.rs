@@ -162,6 +162,7 @@ fn scaling_back_to_one_keeps_the_task_with_the_data_even_while_it_restarts() {
     bed.scale(3);
     assert_eq!(bed.empty_starts(), 3);
     bed.end_task(TaskState::Failed);
+    bed.scale(2);
     bed.scale(1);
     assert_eq!(bed.nodes_of("db"), ["n3"]);
 }
@@ -268,14 +269,17 @@ fn a_volume_of_a_file_server_lets_its_task_go_to_the_nodes_that_have_it() {
 }
 
 #[test]
-fn a_volume_that_disappears_is_forgotten_only_without_its_service() {
+fn a_volume_that_disappears_is_waited_for_and_forgotten_only_without_its_service() {
     let mut bed = database();
     bed.list_volumes("n3", local(&["data"]));
-    bed.scale(0);
+    // The host boots without its disk, and the task's end is stored before the list of volumes.
+    bed.upgrade("n3");
+    bed.report(&bed.live("db")[0].clone(), TaskState::Failed);
     bed.list_volumes("n3", local(&[]));
-    bed.scale(1);
-    assert_eq!((bed.nodes_of("db"), bed.empty_starts()), (vec!["n3".into()], 2));
+    assert!(bed.wait_reason().starts_with("waits for volume data, which is missing on node n3"));
     bed.list_volumes("n3", local(&["data"]));
+    bed.converge("db");
+    assert_eq!((bed.nodes_of("db"), bed.empty_starts()), (vec!["n3".into()], 1));
     bed.remove("db").unwrap();
     bed.converge("db");
     bed.list_volumes("n3", local(&[]));
@@ -328,4 +332,22 @@ fn a_change_that_parts_a_task_from_its_data_gets_a_warning() {
     assert!(warnings(|spec| constrain(spec, &["node.id==n2"])).contains("constraints exclude n3"));
     assert!(warnings(|spec| spec.replicas = 2).contains("not on n3 start with an empty copy"));
     assert!(warnings(|spec| mounts(spec)[0].source = "dta".into()).contains("stays in data"));
+}
+
+#[test]
+fn a_backup_job_waits_with_its_database_and_follows_it() {
+    let mut bed = database();
+    let mut job = with_volume("backup", 1);
+    job.set_mode(shoal_api::ServiceMode::ReplicatedJob);
+    job.set_reschedule_after_ns(Some(0));
+    bed.create(job).unwrap();
+    bed.report(&bed.all("backup")[0].clone(), TaskState::Complete);
+    bed.live_through(5_000, &[], &["n3"]);
+    bed.update("backup", |spec| spec.task.as_mut().unwrap().force_update += 1).unwrap();
+    let node = |bed: &Bed| bed.all("backup").pop().unwrap().node_id;
+    assert_eq!(node(&bed), "");
+    bed.update("db", |spec| spec.set_reschedule_after_ns(Some(0))).unwrap();
+    bed.run_all("db");
+    assert_eq!(bed.nodes_of("db"), [node(&bed)]);
+    assert_ne!(node(&bed), "n3");
 }

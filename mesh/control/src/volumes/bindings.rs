@@ -95,7 +95,15 @@ pub(super) fn bind(
     let others = draft.copies_of(name).filter(|copy| copy.node_id != node.id);
     let others = others.filter(|copy| copy.binding(service.name()).is_some_and(is_replaced));
     for copy in others.cloned().collect::<Vec<_>>() {
-        let is_last = bound_services(draft, &copy).all(|other| other.name() == service.name());
+        // Jobs follow the service whose data they read.
+        let follows = |other: &Service| {
+            confirms
+                && !service.mode().is_job()
+                && other.mode().is_job()
+                && !is_excluded(other, None, &node)
+        };
+        let is_last = bound_services(draft, &copy)
+            .all(|other| other.name() == service.name() || follows(other));
         edit(draft, &copy, |copy| {
             copy.bindings.retain(|binding| binding.service != service.name());
             if is_last && !copy.remote && copy.state() == VolumeState::Current {

@@ -12,11 +12,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use shoal_api::duration::NEVER_NS;
+use shoal_api::local_volume::MountedVolume;
 use shoal_api::{
-    Node, Service, ServiceSpec, Task, TaskState, VolumeBinding, VolumeLocation, constraint,
+    Node, Service, ServiceSpec, Task, TaskState, VolumeBinding, VolumeLocation, VolumeState,
+    constraint,
 };
 
-use super::location::volumes_of_slot;
+use super::location::{bound_services, volumes_of_slot};
 use crate::id::Id;
 use crate::orchestrator::is_wanted;
 use crate::store::Store;
@@ -30,6 +32,8 @@ pub(crate) enum Home {
     On { volume: String, nodes: BTreeSet<Id> },
     /// Nowhere until the move of this volume ends.
     Moving(String),
+    /// Nowhere until this node has the volume again, or a user gives it up.
+    Missing(String, Id),
     /// Nowhere, since no node has both of these volumes. Each comes with a node that has it.
     Split([(String, Id); 2]),
 }
@@ -38,14 +42,27 @@ impl Home {
     /// * `is_lost` - whether the task has waited long enough for a node.
     pub(crate) fn of(store: &Store, task: &Task, mut is_lost: impl FnMut(&Node) -> bool) -> Self {
         let Some(service) = store.service(&task.service_id) else { return Self::Anywhere };
-        let volumes = task.local_volumes(service);
-        if let Some(volume) = volumes.iter().find(|volume| store.is_moving(&volume.name)) {
-            return Self::Moving(volume.name.clone());
-        }
         let mut home = Self::Anywhere;
-        for name in volumes.into_iter().filter(|it| it.is_exclusive).map(|it| it.name) {
-            let nodes = nodes_with(store, service, &name, &mut is_lost);
+        for MountedVolume { name, is_exclusive } in task.local_volumes(service) {
+            let nodes = if is_exclusive {
+                nodes_with(store, service, &name, &mut is_lost)
+            } else {
+                BTreeSet::new()
+            };
+            let may_use = |node: &String| match task.per_node {
+                true => task.node_id == *node,
+                false => nodes.is_empty() || nodes.contains(&Id::of(node)),
+            };
+            if let Some(source) = store.source_of_move(&name)
+                && (may_use(&source.node_id)
+                    || source.moving.iter().any(|it| may_use(&it.target_node_id)))
+            {
+                return Self::Moving(name);
+            }
             let Some(&first) = nodes.first() else { continue };
+            if store.copy_on(&name, &first).is_some_and(|it| it.state() == VolumeState::Missing) {
+                return Self::Missing(name, first);
+            }
             home = match home {
                 Self::On { volume, nodes: others } if others.is_disjoint(&nodes) => {
                     let other = others.first().copied().unwrap_or_default();
@@ -67,7 +84,7 @@ impl Home {
         match self {
             Self::Anywhere => true,
             Self::On { nodes, .. } => nodes.contains(node),
-            Self::Moving(_) | Self::Split(_) => false,
+            Self::Moving(_) | Self::Missing(..) | Self::Split(_) => false,
         }
     }
 }
@@ -81,7 +98,12 @@ pub(super) fn nodes_with(
 ) -> BTreeSet<Id> {
     let mut ranked = Vec::new();
     for copy in store.copies_of(name).filter(|copy| copy.is_active()) {
-        let Some(node) = store.node(&copy.node_id).filter(|node| !is_lost(node)) else { continue };
+        // A backup of an empty copy would succeed, so a job waits as long as its database.
+        let waits =
+            || service.mode().is_job() && bound_services(store, copy).any(|it| !it.mode().is_job());
+        let Some(node) = store.node(&copy.node_id).filter(|node| !is_lost(node) || waits()) else {
+            continue;
+        };
         let rank = match copy.binding(service.name()) {
             binding if is_excluded(service, binding, node) => continue,
             Some(binding) => 2 + u8::from(binding.confirmed),
@@ -128,8 +150,8 @@ pub(crate) fn reschedule_after(service: &Service) -> Option<Duration> {
     after.filter(|after| *after != NEVER_NS).map(Duration::from_nanos)
 }
 
-/// The slot that must remain when a service goes back to one replica: the one whose task is on the
-/// copy that the service had before it grew.
+/// The slot that a scale-down removes last: the one whose task is on the copy that the service had
+/// before it grew.
 pub(crate) fn bound_slot(store: &Store, service: &Service) -> Option<u64> {
     let volume = volumes_of_slot(service, 1).into_iter().next()?;
     let is_own = |copy: &&std::sync::Arc<VolumeLocation>| {

@@ -19,6 +19,8 @@ use crate::store::Store;
 
 /// For each location that a report has changed, the node's next report waits this long.
 const DELAY_PER_CHANGE: Duration = Duration::from_millis(20);
+/// How long tasks wait for a new session's first report. A Docker Engine may not respond.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The nodes' last reports. They are kept, since the batch that stores one may be lost.
 #[derive(Debug, Default)]
@@ -27,6 +29,8 @@ pub(crate) struct Inventory {
     /// Nodes whose report, or removal, is not stored yet.
     due: BTreeSet<Id>,
     next: Option<Timestamp>,
+    /// Nodes whose new session has not listed their volumes yet, and until when tasks wait for it.
+    awaited: BTreeMap<Id, Timestamp>,
 }
 
 #[derive(Debug, Default)]
@@ -38,6 +42,13 @@ struct Report {
 }
 
 impl Inventory {
+    /// A node may have booted without the disk of its volumes.
+    pub(crate) fn session_opened(&mut self, draft: &Draft<'_>, node: Id) {
+        if draft.volumes_on(&node).any(|copy| copy.reported && !copy.bindings.is_empty()) {
+            self.awaited.insert(node, draft.now() + REPORT_TIMEOUT);
+        }
+    }
+
     pub(crate) fn heard(&mut self, node: Id, stated: VolumeReport) {
         let VolumeReport { local, remote, truncated } = stated;
         let report = self.reports.entry(node).or_default();
@@ -49,6 +60,7 @@ impl Inventory {
         report.volumes =
             names.take(MOST_REPORTED_VOLUMES).filter(|(name, _)| is_valid_name(name)).collect();
         self.due.insert(node);
+        self.awaited.remove(&node);
     }
 }
 
@@ -59,7 +71,14 @@ impl Role for Inventory {
             orphans.map(|it| Id::of(&it.node_id)).chain(self.reports.keys().copied()).collect();
     }
 
-    fn step(&mut self, draft: &mut Draft<'_>, news: &BTreeSet<Touched>, _: &mut StepContext<'_>) {
+    fn step(
+        &mut self,
+        draft: &mut Draft<'_>,
+        news: &BTreeSet<Touched>,
+        context: &mut StepContext<'_>,
+    ) {
+        self.awaited.retain(|_, until| *until > draft.now());
+        context.unlisted = self.awaited.keys().copied().collect();
         self.due.extend(news.iter().filter_map(|touched| match touched {
             Touched::Node(id) if draft.node(id).is_none() => Some(*id),
             _ => None,

@@ -10,8 +10,8 @@ use shoal_api::id::IdSource;
 use shoal_api::local_volume::{MOVE_LEASE, is_valid_name};
 use shoal_api::update_volume_location_request::Action;
 use shoal_api::{
-    BeginVolumeMove, ExistingCopy, Node, NodeState, TaskState, UpdateState,
-    UpdateVolumeLocationRequest, VolumeBinding, VolumeLocation, VolumeMove, VolumeState,
+    BeginVolumeMove, ExistingCopy, Kind, Node, NodeState, UpdateState, UpdateVolumeLocationRequest,
+    VolumeBinding, VolumeLocation, VolumeMove, VolumeState,
 };
 
 use super::home::constraints;
@@ -40,9 +40,7 @@ pub(crate) fn update(
         draft.managers().try_for_each(|node| check_release(node))?;
     }
     let node = find_node(draft, &node_id)?;
-    let missing = || Refusal::NotFound { what: "volume", id: name.clone() };
-    let copy =
-        draft.copy_on(&name, &node_id).filter(|it| it.is_active()).cloned().ok_or_else(missing);
+    let copy = find_copy(draft, &name, &node_id);
     let changed = match action.ok_or(Refusal::Empty)? {
         Action::BeginMove(wish) => begin(draft, ids, &node, copy?, &wish)?,
         Action::RenewMove(id) => {
@@ -57,8 +55,22 @@ pub(crate) fn update(
             let sources = sources(draft, &id, &name)?;
             sources.iter().map(|it| edit(draft, it, |it| it.moving = None)).collect()
         }
-        Action::Abandon(_) => abandon(draft, &node, copy?)?,
-        Action::Imported(_) if !is_valid_name(&name) => return Err(missing()),
+        Action::Abandon(wish) => {
+            let others = wish.others.iter().map(|name| find_copy(draft, name, &node_id));
+            let copies = std::iter::once(copy).chain(others).collect::<Result<_, _>>()?;
+            abandon(draft, &node, &copies)?
+        }
+        Action::Removed(_) => {
+            if let Some(copy) =
+                draft.copy_on(&name, &node_id).filter(|it| users(draft, it).is_empty()).cloned()
+            {
+                draft.remove(Kind::VolumeLocation, &copy.id);
+            }
+            Vec::new()
+        }
+        Action::Imported(_) if !is_valid_name(&name) => {
+            return Err(Refusal::NotFound { what: "volume", id: name });
+        }
         Action::Imported(_) => {
             let state = VolumeState::Current;
             vec![upsert(draft, (&name, &node_id), state, |copy| copy.set_state(state))]
@@ -69,6 +81,11 @@ pub(crate) fn update(
 
 fn find_node(store: &Store, id: &str) -> Result<Arc<Node>, Refusal> {
     store.node(id).cloned().ok_or_else(|| Refusal::NotFound { what: "node", id: id.to_owned() })
+}
+
+fn find_copy(store: &Store, name: &str, node_id: &str) -> Result<Arc<VolumeLocation>, Refusal> {
+    let copy = store.copy_on(name, node_id).filter(|it| it.is_active()).cloned();
+    copy.ok_or_else(|| Refusal::NotFound { what: "volume", id: name.to_owned() })
 }
 
 fn check_release(node: &Node) -> Result<(), Refusal> {
@@ -126,6 +143,11 @@ fn begin(
     check_available(&target)?;
     let group = mounted_together(draft, copy)?;
     for copy in &group {
+        if let Some((task, _)) =
+            users(draft, copy).first().filter(|_| source.state() == NodeState::Unknown)
+        {
+            return Err(VolumeRefusal::StillRunning { task: task.name(), node }.into());
+        }
         check_users(draft, copy, &target)?;
         check_existing(draft, &copy.name, &target, wish.existing())?;
     }
@@ -181,8 +203,9 @@ fn check_existing(
 ) -> Result<(), VolumeRefusal> {
     let (volume, node) = (name.to_owned(), target.hostname().to_owned());
     let copy = store.copy_on(name, &target.id);
-    let has_data =
-        copy.is_some_and(|it| matches!(it.state(), VolumeState::Current | VolumeState::Outdated));
+    let has_data = copy.is_some_and(|it| {
+        it.reported || matches!(it.state(), VolumeState::Current | VolumeState::Outdated)
+    });
     let user = copy.and_then(|copy| {
         let bound = bound_services(store, copy).next().map(|it| it.name().to_owned());
         bound.or_else(|| users(store, copy).first().map(|(task, _)| task.service_name.clone()))
@@ -247,23 +270,32 @@ fn commit(draft: &mut Draft<'_>, sources: &Copies) -> Result<Vec<String>, Refusa
 fn abandon(
     draft: &mut Draft<'_>,
     node: &Node,
-    copy: Arc<VolumeLocation>,
+    copies: &Copies,
 ) -> Result<Vec<String>, VolumeRefusal> {
-    let group = mounted_together(draft, copy)?;
-    for (task, _) in group.iter().flat_map(|copy| users(draft, copy)) {
-        let fits = draft.service(&task.service_id).is_some_and(|it| placement_fits(it, node));
-        if is_available(node) && fits && is_wanted(&task) && task.state() == TaskState::Running {
-            return Err(VolumeRefusal::Healthy {
-                task: task.name(),
-                node: node.hostname().to_owned(),
-            });
+    // Where there is no data, nothing is left behind.
+    for copy in copies.iter().filter(|copy| copy.state() != VolumeState::Missing) {
+        let group = mounted_together(draft, copy.clone())?;
+        let is_needed = |it: &&Arc<VolumeLocation>| bound_services(draft, it).next().is_some();
+        if is_needed(&copy) && group.iter().filter(is_needed).any(|it| !copies.contains(it)) {
+            let volumes: Vec<_> =
+                group.iter().filter(is_needed).map(|it| it.name.as_str()).collect();
+            return Err(VolumeRefusal::Together { volumes: volumes.join(" ") });
+        }
+        for (task, _) in users(draft, copy) {
+            let fits = draft.service(&task.service_id).is_some_and(|it| placement_fits(it, node));
+            if is_available(node) && fits && is_wanted(&task) {
+                return Err(VolumeRefusal::Healthy {
+                    task: task.name(),
+                    node: node.hostname().to_owned(),
+                });
+            }
         }
     }
     let abandon = |copy: &Arc<VolumeLocation>| {
         displace(draft, copy);
         retire(draft, copy)
     };
-    Ok(group.iter().map(abandon).collect())
+    Ok(copies.iter().map(abandon).collect())
 }
 
 /// Takes a copy out of use. Its data stays on its node.

@@ -6,7 +6,7 @@ use shoal_api::constraint::abridged;
 use shoal_api::local_volume::MountedVolume;
 use shoal_api::{Service, ServiceSpec, VolumeLocation, VolumeState};
 
-use super::home::nodes_with;
+use super::home::{bound_slot, nodes_with};
 use super::location::{hostname, is_available, is_enabled, volumes_of_slot};
 use crate::draft::{Draft, Touched};
 use crate::id::Id;
@@ -44,6 +44,10 @@ pub(crate) fn service_warnings(
                     Some(format!("volume {name} is new and starts empty; the data stays in {dropped}"))
                 }
                 _ if holders.is_empty() => None,
+_ if volume.is_exclusive && was.is_some_and(|it| !it.is_exclusive) && bound_slot(store, now).is_none() => Some(format!(
+                    "volume {name} has a copy on each of {holders}, and the remaining task keeps \
+                     that of its node: `shoal volume move --use-existing` switches to another"
+)),
                 _ if volume.is_exclusive => placement_warning(store, now, name, &holders),
                 _ => was.filter(|it| it.is_exclusive).map(|_| format!(
                     "its replicas do not share volume {name} across nodes: those that are not on \
@@ -104,6 +108,13 @@ fn log_line(store: &Store, old: &VolumeLocation, new: &VolumeLocation) -> Option
             (&start.task_name, if start.empty { "a new, empty" } else { "an outdated" });
         return Some(LogLine::warning(format!(
             "task {task} starts on {kind} copy of volume {name} on node {node}"
+        )));
+    }
+    let left = old.bindings.iter().find(|it| it.confirmed && new.binding(&it.service).is_none());
+    if let Some((left, stays)) = left.zip(new.bindings.first()) {
+        let (left, stays) = (&left.service, &stays.service);
+        return Some(LogLine::warning(format!(
+            "services {left} and {stays} no longer share volume {name} on node {node}"
         )));
     }
     match (new.state(), &old.moving) {

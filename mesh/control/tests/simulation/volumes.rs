@@ -8,8 +8,8 @@ use shoal_api::time::Timestamp;
 use shoal_api::update_volume_location_request::Action;
 use shoal_api::write::Write;
 use shoal_api::{
-    BeginVolumeMove, ExistingCopy, Mount, MountType, Reachability, UpdateVolumeLocationRequest,
-    VolumeLocation, VolumeReport,
+    AbandonVolume, BeginVolumeMove, ExistingCopy, Mount, MountType, Reachability,
+    UpdateVolumeLocationRequest, VolumeLocation, VolumeReport,
 };
 use shoal_control::{Input, Store};
 
@@ -99,7 +99,10 @@ pub fn wish(store: &Store, dice: &mut Dice) -> Option<Write> {
         (store.volume_locations().collect(), store.nodes().collect());
     let copy = copies.get(dice.below(copies.len() * 2 + 1))?;
     if dice.below(4) == 0 {
-        return Some(request(copy, Action::Abandon(true)));
+        let others =
+            store.volumes_on(&copy.node_id).filter(|it| it.is_active() && dice.below(2) == 0);
+        let others = others.map(|it| it.name.clone()).collect();
+        return Some(request(copy, Action::Abandon(AbandonVolume { others })));
     }
     let (target_node_id, existing) = (dice.of(&nodes).id.clone(), ExistingCopy::Replace.into());
     Some(request(

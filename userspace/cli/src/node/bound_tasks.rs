@@ -33,10 +33,11 @@ pub(super) async fn after_update(client: &Client, mut node: Node) -> Result<Vec<
             _ => return None,
         };
         let (task, node, volume) = (task.name(), node.hostname(), task.bound_volumes.first()?);
+        let all = task.bound_volumes.join(" ");
         Some(format!(
             "task {task} keeps running on {node}, which has its volume {volume}; if it stops, it \
              waits while the node {why}. To run it elsewhere, use `shoal volume move {volume} \
-             NODE`, or `shoal volume abandon {volume}` to start without the data"
+             NODE`, or `shoal volume abandon {all}` to start without the data"
         ))
     };
     Ok(tasks.iter().filter_map(warning).collect())

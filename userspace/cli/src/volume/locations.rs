@@ -4,7 +4,8 @@ use anyhow::{Result, bail};
 use shoal_api::features::Feature;
 use shoal_api::update_volume_location_request::Action;
 use shoal_api::{
-    ListVolumeLocationsRequest, Node, UpdateVolumeLocationRequest, VolumeLocation, VolumeState,
+    AbandonVolume, ListVolumeLocationsRequest, Node, UpdateVolumeLocationRequest, VolumeLocation,
+    VolumeState,
 };
 
 use crate::client::{Client, needs_upgrade};
@@ -17,17 +18,18 @@ pub struct AbandonArgs {
     /// Node whose copy to abandon, by name or ID [default: the one whose copy is in use].
     #[arg(long, value_name = "NODE")]
     node: Option<String>,
-    /// Name.
-    #[arg(value_name = "VOLUME")]
-    volume: String,
+    /// Names: all volumes that a task mounts together.
+    #[arg(required = true, value_name = "VOLUME")]
+    volumes: Vec<String>,
 }
 
 /// Releases the tasks of a copy, and says where they go.
 pub async fn abandon(client: &Client, args: &AbandonArgs) -> Result<()> {
     let nodes = client.nodes().await?;
-    let node = source(client, &nodes, &args.volume, ("--node", args.node.as_deref())).await?;
-    let before = list(client, &[]).await?;
-    for copy in update(client, &args.volume, &node.id, Action::Abandon(true)).await? {
+    let (first, others) = (&args.volumes[0], args.volumes[1..].to_vec());
+    let node = source(client, &nodes, first, ("--node", args.node.as_deref())).await?;
+    let before = list(client, &Vec::from_iter(args.volumes.iter().map(String::as_str))).await?;
+    for copy in update(client, first, &node.id, Action::Abandon(AbandonVolume { others })).await? {
         let name = &copy.name;
         say(&format!("Abandoned {name} on {}; its data stays there\n", node.hostname()));
         let mut others = before.clone();

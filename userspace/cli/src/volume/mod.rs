@@ -6,6 +6,7 @@ use anyhow::Result;
 use clap::Subcommand;
 use serde_json::{Value, json};
 use shoal_api::Volume;
+use shoal_api::volume_use::Usage;
 
 use self::inventory::Scope;
 use crate::client::Client;
@@ -128,7 +129,11 @@ async fn ls(
         volumes.dedup_by(|a, b| a.1.name == b.1.name);
     }
     for found in volumes {
-        let status = if inventory.usage(&found).is_some() { "in use" } else { "unused" };
+        let status = match inventory.usage(&found) {
+            None => "unused",
+            Some(Usage::Unverified) => "unknown",
+            Some(_) => "in use",
+        };
         let copy = inventory.location(&found).map(locations::describe).unwrap_or_default();
         let (node, volume) = found;
         let mut cells = vec![volume.driver, volume.name.clone(), node.name, status.to_owned()];

@@ -131,14 +131,16 @@ impl Move<'_> {
                 ensure!(exists, "node {to} has no copy of volume {name}: leave out --use-existing");
                 continue;
             }
-            let known = locations::list(self.client, &[name]).await?;
+
             ensure!(
-                !exists || self.args.replace || known.iter().any(|it| it.node_id == self.to.id),
+                !exists || self.args.replace,
                 "node {to} already has a volume {name}: overwrite it with --replace"
             );
             let listed = self.from.volumes(false).await.with_context(|| format!("node {from}"))?;
             let volume = listed.iter().find(|it| it.name == *name);
-            let volume = volume.with_context(|| format!("volume {name} is missing on node {from}: release its tasks with `shoal volume abandon {name}`"))?;
+            let volume = volume.with_context(|| {
+                format!("volume {name} is missing on {from}: see `shoal volume abandon`")
+            })?;
             ensure!(
                 !volume.may_be_shared() && volume.options.is_empty(),
                 "volume {name} has a plugin or driver options, so its files are not Shoal's to \
@@ -218,7 +220,7 @@ impl Move<'_> {
         let (error, name) = (sentence(error), &self.args.volume);
         match self.update(Action::CancelMove(id.to_owned())).await {
             Ok(_) => anyhow!(
-                "{error}\nVolume {name} stays on {}, and its tasks start there again.",
+                "{error}\nVolume {name} stays on {}, and its tasks return there.",
                 self.from.name
             ),
             // It may be the response to the commit that was lost.

@@ -2,8 +2,11 @@
 
 use anyhow::{Context as _, Result, bail, ensure};
 use shoal_api::Volume;
+use shoal_api::update_volume_location_request::Action;
+use shoal_api::volume_use::Usage;
 
 use super::inventory::{Inventory, Scope};
+use super::locations;
 use crate::client::Client;
 use crate::each::each;
 
@@ -40,15 +43,20 @@ pub async fn run(client: &Client, args: &Args) -> Result<()> {
         if inventory.on_manager && found.iter().any(|(_, volume)| volume.may_be_shared()) {
             check_other_nodes(client, name, args.force).await?;
         }
-        if let Some(usage) = found.iter().find_map(|it| inventory.usage(it))
+        if let Some(usage) =
+            found.iter().find_map(|it| inventory.usage(it).filter(|it| *it != Usage::Unverified))
             && !args.force
         {
             bail!(
                 "remove {name}: volume is in use: {usage}. Use --force to delete its data anyway"
             );
         }
-        for (node, volume) in found {
+        for found @ (node, volume) in found {
             node.remove_volume(volume).await.with_context(|| format!("node {}", node.name))?;
+            if inventory.location(found).is_some() {
+                // Or its tasks would wait for it to come back.
+                locations::update(client, name, &node.id, Action::Removed(true)).await?;
+            }
         }
         Ok(())
     })

@@ -53,5 +53,8 @@ fn has_other_cause(commit: &Commit<'_>, service: &Service, task: &Task) -> bool 
             && oracle::meets(service, node)
     });
     let slot = SlotTuple::of(commit.before, task).tasks(commit.before);
-    !stays || !task.misplaced.is_empty() || slot.iter().any(|it| it.id != task.id && is_wanted(it))
+    !stays
+        || task.displaced
+        || !task.misplaced.is_empty()
+        || slot.iter().any(|it| it.id != task.id && is_wanted(it))
 }

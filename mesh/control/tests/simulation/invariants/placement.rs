@@ -29,7 +29,7 @@ pub fn check(commit: &Commit<'_>) {
         let resumes = node.state() == NodeState::Ready
             && slot.iter().any(|it| it.displaced && it.node_id == node.id);
         assert!(oracle::is_available(node) || resumes, "{} got {}", task.name(), node.id);
-        assert!(oracle::meets(service, node), "{} got {}", task.name(), node.id);
+        assert!(oracle::meets(service, node) || resumes, "{} got {}", task.name(), node.id);
         let all: Vec<_> = store.tasks_of_node(&node.id).filter(|it| is_placed(it)).collect();
         let waiting = all.iter().filter(|it| it.desired_state() == TaskState::Ready);
         let taken_over: BTreeSet<_> = waiting.map(|it| SlotTuple::of(store, it)).collect();

@@ -55,7 +55,19 @@ impl Memory {
                 let key = (volume, task.service_name.clone());
                 if self.data.get(&key).is_none_or(|data| data.node != task.node_id) {
                     let constraints = placement.clone().unwrap_or_default().constraints;
-                    self.data.insert(key, Data { node: task.node_id.clone(), constraints });
+                    let left = self
+                        .data
+                        .insert(key.clone(), Data { node: task.node_id.clone(), constraints });
+                    // Jobs go along, and so do services that do not exist now.
+                    self.data.retain(|(volume, name), data| {
+                        let is_left = *volume == key.0
+                            && left.as_ref().is_some_and(|it| it.node == data.node);
+                        !is_left
+                            || commit
+                                .after
+                                .service_by_name(name)
+                                .is_some_and(|it| !oracle::is_job(it))
+                    });
                 }
             }
         }
@@ -99,7 +111,14 @@ pub fn check(commit: &Commit<'_>, memory: &mut Memory, seen: &mut Seen) {
         }
         let service = commit.after.service(&task.service_id).expect("it is of a service");
         for volume in oracle::volumes(task) {
-            assert!(!commit.after.is_moving(&volume), "{} starts during a move", task.name());
+            let source = commit.after.source_of_move(&volume);
+            let ends =
+                source.and_then(|it| Some([&it.node_id, &it.moving.as_ref()?.target_node_id]));
+            assert!(
+                ends.is_none_or(|ends| !ends.contains(&&task.node_id)),
+                "{} starts during a move",
+                task.name()
+            );
             let Some(data) = memory.data.get(&(volume.clone(), task.service_name.clone())) else {
                 continue;
             };
