@@ -122,8 +122,9 @@ impl CanaryWatch {
         let tally = self.counts.get(&key).filter(|_| key == canaries)?;
         let Count { failures, attempts } = tally.total();
         // What clients make every version refuse or reset is not the canary's fault.
-        let usual = self.counts.get(&stable).map_or(0.0, Tally::uninflated_share);
-        let is_borne = tally.undiluted_share() <= usual + f64::from(limit) / f64::from(WHOLE);
+        let unknown = Tally::default();
+        let usual = self.counts.get(&stable).unwrap_or(&unknown);
+        let is_borne = tally.is_within(f64::from(limit) / f64::from(WHOLE), usual);
         // Without room, the next sample decides the same.
         if failures.round() < FAILURES_MIN || is_borne || !draft.has_room() {
             return None;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use shoal_api::{Node, NodeAvailability, NodeState, Task, TaskState};
+use shoal_api::{Node, NodeAvailability, NodeState, Service, Task, TaskState};
 
 use crate::draft::{Draft, Touched};
 use crate::id::Id;
@@ -30,11 +30,13 @@ impl LogLine {
 /// What a step's batch changes, nodes first.
 pub(crate) fn of_changes(draft: &Draft<'_>) -> Vec<LogLine> {
     let (mut nodes, mut tasks) = (BTreeSet::<Id>::new(), BTreeSet::<Id>::new());
+    let mut services = BTreeSet::new();
     let is_stopped =
         |id: &Id| draft.task(id).is_some_and(|task| task.desired_state() == TaskState::Shutdown);
     for touched in draft.touched_since(0) {
         match touched {
             Touched::Node(id) => drop(nodes.insert(*id)),
+            Touched::Service(id) => drop(services.insert(*id)),
             Touched::Task { id, .. } if is_stopped(id) => drop(tasks.insert(*id)),
             _ => {}
         }
@@ -47,7 +49,19 @@ pub(crate) fn of_changes(draft: &Draft<'_>) -> Vec<LogLine> {
         before.task(id).filter(|task| task.desired_state() <= TaskState::Complete)?;
         of_task(draft, draft.task(id)?)
     });
-    nodes.chain(tasks).collect()
+    let services =
+        services.iter().filter_map(|id| of_rollback(before.service(id)?, draft.service(id)?));
+    nodes.chain(services).chain(tasks).collect()
+}
+
+/// An automatic rollback has no client that could be warned if it widens access.
+fn of_rollback(old: &Service, new: &Service) -> Option<LogLine> {
+    if old.previous_spec.is_none() || new.previous_spec.is_some() {
+        return None;
+    }
+    let wider = new.spec.as_ref()?.access().widenings(&old.spec.as_ref()?.access()).join(", and ");
+    (!wider.is_empty())
+        .then(|| LogLine::warning(format!("service {}: the rollback {wider}", new.name())))
 }
 
 fn of_node(old: Option<&Node>, new: Option<&Node>) -> Option<LogLine> {

@@ -155,6 +155,12 @@ fn beside_canary(
     if let Some(why) = canary_obstacle(service, stable, spec).filter(|_| waits) {
         return Err(Refusal::CanaryImpossible { service: spec.name.clone(), why });
     }
+    // `--canary none` is the explicit way to roll out a canary that has failed.
+    let is_paused = service.update_status.as_ref().is_some_and(|it| it.state().is_paused());
+    let label = |spec: &ServiceSpec| spec.labels.get("shoal.canary").cloned();
+    if is_paused && !waits && stands_for(&old, spec) && label(&old) != label(spec) {
+        return Err(Refusal::UpdatePaused { service: spec.name.clone(), what: "its canary label" });
+    }
     let status = match service.stable_version() {
         Some(_) if waits && stands_for(&old, spec) => service.update_status.clone(),
         version if waits => status.map(|status| UpdateStatus {

@@ -11,9 +11,9 @@ use shoal_api::balancing::WEIGHT_LABEL;
 use shoal_api::time::Timestamp;
 use shoal_api::{
     Address, Attachment, BackendNames, BackendState, DenyList, Encryption, Network, Node,
-    NodeAvailability, NodeState, RouteAddress, RouteAddresses, RouteBackend, RouteNetwork,
-    RouteNode, RouteService, RouteVirtualIp, RouteWireguard, Service, Task, TaskState, VirtualIp,
-    constraint,
+    NodeAvailability, NodeState, Predefined, RouteAddress, RouteAddresses, RouteBackend,
+    RouteNetwork, RouteNode, RouteService, RouteVirtualIp, RouteWireguard, Service, ServiceSpec,
+    Task, TaskState, VirtualIp, constraint,
     template::{self, NodeFacts},
 };
 
@@ -168,7 +168,13 @@ impl Routes {
         let old: Vec<u32> = old.iter().map(|virtual_ip| virtual_ip.number).collect();
         let new = service.map(|service| self.routes_of(service, places)).unwrap_or_default();
         self.virtual_ips.set_all(id, &old, new);
-        let published = service.filter(|service| service.number != 0 && !service.ports.is_empty());
+        // Until they are replaced, tasks on the host network listen, and need their filters.
+        let listens = |spec: &ServiceSpec| {
+            spec.predefined_network() == Some(Predefined::Host) && !spec.ports().is_empty()
+        };
+        let has_ports =
+            |it: &Service| !it.ports.is_empty() || it.previous_spec.as_ref().is_some_and(listens);
+        let published = service.filter(|service| service.number != 0 && has_ports(service));
         let route = published.map(|service| {
             let endpoint = service.spec.as_ref().and_then(|spec| spec.endpoint.as_ref());
             let ports = service.ports.iter().filter(|port| !port.is_host()).copied();

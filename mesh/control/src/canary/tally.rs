@@ -62,14 +62,26 @@ impl Tally {
         self.by_node().fold(Count::default(), Count::plus)
     }
 
+    /// Whether a canary's failure share is within `limit` of the stable version's. Where one node's
+    /// failures are limited in the stable version, the canary's on that node do not count either.
+    pub(super) fn is_within(&self, limit: f64, stable: &Self) -> bool {
+        let nodes = stable.0.keys().zip(stable.by_node());
+        let worst = nodes.max_by(|a, b| a.1.failures.total_cmp(&b.1.failures)).map(|(id, _)| id);
+        let mut others = Self(self.0.clone());
+        others.0.retain(|id, _| Some(id) != worst);
+        let share = self.undiluted_share();
+        share <= stable.total().share() + limit
+            && share.min(others.undiluted_share()) <= stable.uninflated_share() + limit
+    }
+
     /// The failure share, limiting the node that reports most failures.
-    pub(super) fn uninflated_share(&self) -> f64 {
+    fn uninflated_share(&self) -> f64 {
         let others = self.share_without_highest(|count| count.failures);
         self.total().share().min(others.unwrap_or(1.0) * INFLUENCE)
     }
 
     /// The failure share, limiting the node that reports most connections.
-    pub(super) fn undiluted_share(&self) -> f64 {
+    fn undiluted_share(&self) -> f64 {
         let others = self.share_without_highest(|count| count.attempts);
         self.total().share().max(others.unwrap_or(0.0) / INFLUENCE)
     }
@@ -110,6 +122,19 @@ mod tests {
         ] {
             assert!((share - expected).abs() < 1e-9, "{share} is not {expected}");
         }
+    }
+
+    #[test]
+    fn failures_that_both_versions_have_on_one_node_do_not_count_against_the_canary() {
+        let tally = |failures: [f64; 2]| {
+            let mut tally = Tally::default();
+            for (node, failures) in ["n1", "n2"].into_iter().zip(failures) {
+                tally.add(Id::of(node), Timestamp(0), Count { attempts: 1_000.0, failures });
+            }
+            tally
+        };
+        assert!(tally([100.0, 0.0]).is_within(0.01, &tally([100.0, 0.0])));
+        assert!(!tally([0.0, 100.0]).is_within(0.01, &tally([1_000.0, 0.0])));
     }
 
     #[test]

@@ -47,6 +47,7 @@ pub(super) fn with_edit(target: &ServiceSpec, old: &ServiceSpec, new: &ServiceSp
     merge(&mut merged.task, [&old.task, &new.task], |it, old, new| task(it, old, new));
     merge(&mut merged.endpoint, [&old.endpoint, &new.endpoint], endpoint);
     merge(&mut merged.balancing, [&old.balancing, &new.balancing], balancing);
+    merge_lists(&mut merged, [target, old, new]);
     merged.join_ports();
     // The edit may depend on another option that the update has set, or even on its tasks. A
     // rollback must remain possible, with the filters at least.
@@ -54,6 +55,29 @@ pub(super) fn with_edit(target: &ServiceSpec, old: &ServiceSpec, new: &ServiceSp
     merge(&mut filtered.endpoint, [&old.endpoint, &new.endpoint], filters);
     let mut candidates = [merged, with_tasks_of(target, new), filtered].into_iter();
     candidates.find(|spec| validate::service_spec(spec).is_ok()).unwrap_or_else(|| target.clone())
+}
+
+/// Applies an edit of the allow and deny lists entry by entry: the update's own entries may be what
+/// the rollback has to undo. A list that a label sets must stay as that says.
+fn merge_lists(merged: &mut ServiceSpec, specs: [&ServiceSpec; 3]) {
+    let Some(endpoint) = &mut merged.endpoint else { return };
+    let [target, old, new] = specs.map(|spec| spec.endpoint.clone().unwrap_or_default());
+    let edited = |mut list: Vec<String>, old: &[String], new: &[String]| {
+        let (before, after) = (BTreeSet::from_iter(old), BTreeSet::from_iter(new));
+        list.retain(|entry| before.contains(entry) == after.contains(entry));
+        list.extend(new.iter().filter(|entry| !before.contains(entry)).cloned());
+        list
+    };
+    if !merged.labels.contains_key("shoal.deny-from") {
+        endpoint.deny_from = edited(target.deny_from, &old.deny_from, &new.deny_from);
+    }
+    // An empty allow list admits everybody, so it is no base for entries, and no result of them.
+    if !merged.labels.contains_key("shoal.allow-from") && !target.allow_from.is_empty() {
+        let allowed = edited(target.allow_from, &old.allow_from, &new.allow_from);
+        if !allowed.is_empty() {
+            endpoint.allow_from = allowed;
+        }
+    }
 }
 
 fn merge<T: Default + PartialEq>(

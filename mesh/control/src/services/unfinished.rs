@@ -65,9 +65,11 @@ impl<'a> Unfinished<'a> {
         if self.status.state().is_paused() && is_alike(self.spec, new) && !failed_for_ports {
             return Err(self.refusal("these ports"));
         }
+        // An update that is reverted by hand becomes the target only if it has not failed.
+        let stays = |target: &&ServiceSpec| *target != new || self.status.state().is_paused();
         let target = self
             .previous
-            .filter(|target| !self.rolls_back() && !self.status.rebalances && *target != new);
+            .filter(|target| !self.rolls_back() && !self.status.rebalances && stays(target));
         let Some(target) = target else { return Ok(fresh) };
         let previous_version = self.status.previous_version;
         Ok((fresh.0.map(|it| UpdateStatus { previous_version, ..it }), Some(target.clone())))

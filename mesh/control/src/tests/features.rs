@@ -169,3 +169,20 @@ fn no_rollback_restores_an_option_that_a_node_would_ignore() {
     let request = UpdateServiceRequest { service_id, version, rollback: true, ..<_>::default() };
     assert!(matches!(bed.write(Write::UpdateService(request)), Err(Refusal::OldNode { .. })));
 }
+
+#[test]
+fn a_task_on_the_host_network_is_never_without_its_filters() {
+    let mut bed = Bed::upgraded(2);
+    bed.open_at_level("n1", 4);
+    let mut edge = spec("edge", 1, &[(9002, 9002)]);
+    let endpoint = edge.endpoint.as_mut().unwrap();
+    endpoint.ports[0].set_publish_mode(shoal_api::PublishMode::Host);
+    endpoint.allow_from.push("10.0.0.0/8".into());
+    let host = shoal_api::NetworkAttachmentConfig { target: "host".into(), ..<_>::default() };
+    edge.task.as_mut().unwrap().networks.push(host);
+    bed.deploy(edge);
+    assert_eq!(bed.nodes_of("edge"), ["n2"], "0.2.0 would ignore the list");
+    bed.update("edge", |spec| spec.endpoint.as_mut().unwrap().ports.clear()).unwrap();
+    let mut changes = bed.sent.iter().flat_map(|(_, sent)| &sent.changes);
+    assert!(!changes.any(|it| it.remove && matches!(it.item, Some(Item::Service(_)))));
+}

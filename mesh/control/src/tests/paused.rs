@@ -116,3 +116,55 @@ fn a_resumed_or_corrected_update_completes_and_keeps_its_rollback_target() {
         assert_eq!(bed.service("web").previous_spec, Some(good));
     }
 }
+
+#[test]
+fn a_failed_version_that_is_reverted_by_hand_is_no_rollback_target() {
+    let (mut bed, good) = paused(config(1));
+    bed.update("web", |spec| *spec = good.clone()).unwrap();
+    assert_eq!(bed.service("web").previous_spec, Some(good));
+}
+
+#[test]
+fn a_rollback_restores_the_bans_that_the_update_lifted_beside_later_ones() {
+    let mut bed = Bed::upgraded(1);
+    let ban = |spec: &mut ServiceSpec, list: &[&str]| {
+        spec.endpoint.as_mut().unwrap().deny_from = list.iter().map(|it| (*it).into()).collect();
+    };
+    let mut web = spec("web", 2, &[(8080, 80)]);
+    ban(&mut web, &["203.0.113.1"]);
+    bed.deploy(web.clone());
+    bed.update("web", |spec| {
+        spec.task.as_mut().unwrap().force_update = 1;
+        ban(spec, &[]);
+    })
+    .unwrap();
+    bed.update("web", |spec| ban(spec, &["203.0.113.2"])).unwrap();
+    ban(&mut web, &["203.0.113.1", "203.0.113.2"]);
+    assert_eq!(bed.service("web").previous_spec, Some(web));
+}
+
+#[test]
+fn no_label_rolls_out_a_failed_canary() {
+    let mut bed = Bed::upgraded(1);
+    let labels = [("shoal.canary".into(), "5%".into())].into();
+    bed.deploy(ServiceSpec { labels, ..spec("web", 2, &[(8080, 80)]) });
+    force(&mut bed);
+    bed.report(&of(&bed, 2)[0], TaskState::Failed);
+    let refusal = bed.update("web", |spec| spec.labels.clear());
+    assert!(matches!(refusal, Err(Refusal::UpdatePaused { .. })), "{refusal:?}");
+}
+
+#[test]
+fn an_automatic_rollback_that_widens_access_is_logged() {
+    let mut bed = Bed::upgraded(1);
+    let update = Some(super::update::with_action(shoal_api::FailureAction::Rollback));
+    bed.deploy(ServiceSpec { update, ..spec("web", 2, &[(8080, 80)]) });
+    bed.update("web", |spec| {
+        spec.task.as_mut().unwrap().force_update = 1;
+        spec.endpoint.as_mut().unwrap().allow_from.push("10.0.0.0/8".into());
+    })
+    .unwrap();
+    stop_all(&mut bed);
+    bed.report(&of(&bed, 2)[0], TaskState::Failed);
+    assert!(bed.log.iter().any(|it| it.starts_with("service web: the rollback ")), "{:?}", bed.log);
+}

@@ -151,19 +151,9 @@ async fn finish(
     }
     let outcome = rollout::wait(client, changed.clone(), operation, wait.begin()).await;
     if outcome.is_err() {
-        warn_of_automatic_rollback(client, &changed).await;
+        warnings::of_automatic_rollbacks(client, &[changed]).await;
     }
     outcome
-}
-
-/// The managers roll a failed update back as a whole, with the restrictions that it added.
-async fn warn_of_automatic_rollback(client: &Client, written: &Service) {
-    let services = client.services().await.unwrap_or_default();
-    let now = services.iter().find(|it| it.id == written.id).and_then(|it| it.spec.as_ref());
-    if let Some((written, now)) = written.spec.as_ref().zip(now) {
-        let wider = now.access().widenings(&written.access());
-        warn::print(wider.iter().map(|how| format!("service {}: the rollback {how}", now.name)));
-    }
 }
 
 impl Edit {

@@ -3,6 +3,7 @@
 use shoal_api::{ServiceSpec, validate};
 
 use super::shared_volumes;
+use crate::client::Client;
 
 /// Prints those that a change brings about.
 ///
@@ -19,5 +20,18 @@ pub fn warn(before: Option<&ServiceSpec>, now: &ServiceSpec) {
 pub fn warn_beside_notes(before: Option<&ServiceSpec>, now: &ServiceSpec) {
     if let Some(warning) = shared_volumes::warning(before, now) {
         eprintln!("{warning}");
+    }
+}
+
+/// The managers roll a failed update back as a whole, with the restrictions that it added.
+pub(super) async fn of_automatic_rollbacks(client: &Client, written: &[shoal_api::Service]) {
+    for now in client.services().await.unwrap_or_default() {
+        let written = written.iter().find(|it| it.id == now.id).and_then(|it| it.spec.as_ref());
+        if let Some((written, now)) = written.zip(now.spec.as_ref()) {
+            let wider = now.access().widenings(&written.access());
+            crate::warn::print(
+                wider.iter().map(|how| format!("service {}: the rollback {how}", now.name)),
+            );
+        }
     }
 }

@@ -13,6 +13,7 @@ use crate::client::Client;
 use crate::service::convergence::{Convergence, Snapshot, evaluate};
 use crate::service::flags::WaitPolicy;
 use crate::service::progress::{Progress, overall};
+use crate::service::warnings;
 
 /// A service to wait for.
 pub struct Awaited {
@@ -34,6 +35,7 @@ pub async fn wait_all(
     services: Vec<Awaited>,
     policy: WaitPolicy,
 ) -> anyhow::Result<bool> {
+    let written: Vec<_> = services.iter().map(|it| it.service.clone()).collect();
     let mut progress = Progress::new(policy.quiet);
     let mut left = Unconverged::new();
     let outcome = tokio::select! {
@@ -42,6 +44,9 @@ pub async fn wait_all(
         signal = tokio::signal::ctrl_c() => signal.map(|()| false).map_err(Into::into),
     };
     progress.stop();
+    if outcome.is_err() {
+        warnings::of_automatic_rollbacks(client, &written).await;
+    }
     outcome
 }
 
