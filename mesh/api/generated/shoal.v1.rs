@@ -1913,7 +1913,7 @@ pub struct VolumeBinding {
     pub service: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
     pub slot: u64,
-    /// The service's constraints when the node last met them. Only another one releases the task.
+    /// The constraints that the service has had with this data. Only another one releases the task.
     #[prost(string, repeated, tag = "3")]
     pub constraints: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// A task has run here. Until then, a confirmed binding to another copy takes precedence.

@@ -41,8 +41,8 @@ pub enum VolumeRefusal {
     )]
     UpdatePaused { service: String },
     #[error(
-        "node {node} already has a copy of volume {volume}: overwrite it with --replace, or switch \
-         to its data with --use-existing"
+        "node {node} already has a copy of volume {volume}: switch to its data with \
+         --use-existing, or delete that data with --replace"
     )]
     CopyExists { volume: String, node: String },
     #[error("node {node} has no copy of volume {volume}: leave out --use-existing, or import one")]

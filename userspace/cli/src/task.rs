@@ -147,6 +147,10 @@ fn name_silent_nodes(tasks: &mut [Task], names: &Names<'_>) {
                 NodeState::Down => "waits for its node: Down".into(),
                 _ => "waits for its node: Unknown".into(),
             };
+            if !task.bound_volumes.is_empty() {
+                let volumes = task.bound_volumes.join(" ");
+                status.err += &format!("; `shoal volume abandon {volumes}` ends the wait");
+            }
         }
     }
 }

@@ -268,7 +268,8 @@ pub const SUITES: [Suite; 19] = [
 
 /// Tests of rotating suites that run every time: the README, Docker's tutorial, and some for each
 /// section of `docs/guarantees.md`.
-pub const CORE: [&str; 18] = [
+pub const CORE: [&str; 19] = [
+    "postgres_keeps_its_rows_through_a_crash_loop_a_drain_and_an_interrupted_move",
     "an_encrypted_network_takes_no_cleartext_and_no_replay_from_anyone",
     "the_readme_works_as_it_stands",
     "dockers_tutorial_runs_word_for_word_on_three_hosts",

@@ -10,7 +10,7 @@ use super::service_pass::ServicePass;
 use crate::draft::{Draft, Touched};
 use crate::role::{Role, StepContext};
 use crate::store::Store;
-use crate::volumes::bound_slot;
+use crate::volumes::{bound_slot, has_slot_volumes};
 
 /// The orchestrator of replicated services.
 #[derive(Debug)]
@@ -61,7 +61,12 @@ fn fill(pass: &mut ServicePass<'_, '_, u64>) {
         return pass.slots.forget_scale_down();
     }
     let kept = bound_slot(pass.draft, &pass.service).filter(|_| replicas > 0);
-    let mut expendable = pass.expendable_slots().into_iter();
+    let mut expendable = pass.expendable_slots();
+    if has_slot_volumes(&pass.service) {
+        let filled: BTreeSet<_> = pass.slots.holders().map(|(slot, _)| slot).collect();
+        expendable.extend(filled.into_iter().rev());
+    }
+    let mut expendable = expendable.into_iter();
     while pass.slots.filled() > replicas {
         let may_go = |slot: &u64| Some(*slot) != kept;
         let next = expendable.find(may_go).or_else(|| pass.slots.next_to_remove().filter(may_go));

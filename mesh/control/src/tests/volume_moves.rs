@@ -146,3 +146,17 @@ fn no_move_begins_while_a_task_may_run_on_a_silent_source() {
     let refusal = bed.begin_move(["n3", "n2"], ExistingCopy::Use);
     assert!(matches!(refusal, Err(VolumeRefusal::StillRunning { .. })), "{refusal:?}");
 }
+
+#[test]
+fn the_constraint_from_before_a_move_does_not_lead_back_to_the_old_copy() {
+    let mut db = with_volume("db", 1);
+    constrain(&mut db, &["node.id==n3"]);
+    let mut bed = Bed::with_database(db.clone());
+    bed.update("db", |spec| constrain(spec, &[])).unwrap();
+    let id = bed.begin_move(["n3", "n2"], ExistingCopy::Refuse).unwrap();
+    bed.stop_unwanted("db");
+    bed.act("n3", Action::CommitMove(id)).unwrap();
+    bed.converge("db");
+    bed.update("db", |spec| *spec = db).unwrap();
+    assert_eq!(bed.nodes_of("db"), ["n2", ""]);
+}

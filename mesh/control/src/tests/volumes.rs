@@ -147,6 +147,9 @@ fn each_slot_returns_to_its_own_volume_and_replicas_that_share_one_move() {
     let mut db = with_volume("db", 3);
     mounts(&mut db)[0].source = "data-{{.Task.Slot}}".into();
     let mut bed = Bed::with_database(db);
+    bed.end_task(TaskState::Failed);
+    bed.scale(2);
+    assert_eq!(Vec::from_iter(bed.live("db").iter().map(|task| task.slot)), [1, 2]);
     bed.scale(0);
     bed.scale(3);
     bed.deploy(with_volume("cache", 9));

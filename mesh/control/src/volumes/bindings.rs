@@ -15,6 +15,8 @@ use crate::orchestrator::is_wanted;
 
 /// With more bindings than this, a copy forgets those of removed services.
 const BINDINGS_KEPT: usize = 16;
+/// Constraints that a binding remembers after its service has dropped them.
+const FORMER_CONSTRAINTS: usize = 8;
 
 /// The scheduler has given a task its node.
 pub(crate) fn task_assigned(draft: &mut Draft<'_>, id: &str) {
@@ -124,7 +126,7 @@ pub(super) fn bind(
     let binding = &mut bindings[at];
     (binding.slot, binding.confirmed) = (task.slot, binding.confirmed || confirms);
     if !is_excluded(service, Some(binding), &node) {
-        binding.constraints = constraints(service).to_vec();
+        note_constraints(binding, service);
     }
     upsert(draft, (name, &node.id), VolumeState::Current, |copy| {
         copy.bindings = bindings;
@@ -132,6 +134,14 @@ pub(super) fn bind(
             copy.set_state(VolumeState::Current);
         }
     });
+}
+
+/// Makes a service's constraints known to its binding, so that they never release it. Former ones
+/// stay: after a move, a rollback or an unchanged stack file restores those of the old node.
+pub(super) fn note_constraints(binding: &mut VolumeBinding, service: &Service) {
+    let present = constraints(service);
+    let former = binding.constraints.iter().filter(|it| !present.contains(it));
+    binding.constraints = present.iter().chain(former.take(FORMER_CONSTRAINTS)).cloned().collect();
 }
 
 /// Brings [`Task::bound_volumes`] up to date, which is all that other roles read.

@@ -117,7 +117,7 @@ pub(super) fn nodes_with(
     ranked.iter().map(|(_, copy)| Id::of(&copy.node_id)).collect()
 }
 
-/// Whether a node fails a constraint that the service did not have when it was bound there. A node
+/// Whether a node fails a constraint that the service has not had since it was bound. A node
 /// that loses a label or its role keeps the task: nobody has decided about the data.
 pub(super) fn is_excluded(service: &Service, binding: Option<&VolumeBinding>, node: &Node) -> bool {
     let known = binding.and_then(|it| constraint::parse(&it.constraints).ok()).unwrap_or_default();
@@ -153,7 +153,8 @@ pub(crate) fn reschedule_after(service: &Service) -> Option<Duration> {
 /// The slot that a scale-down removes last: the one whose task is on the copy that the service had
 /// before it grew.
 pub(crate) fn bound_slot(store: &Store, service: &Service) -> Option<u64> {
-    let volume = volumes_of_slot(service, 1).into_iter().next()?;
+    let volume =
+        volumes_of_slot(service, 1).into_iter().next().filter(|_| !has_slot_volumes(service))?;
     let is_own = |copy: &&std::sync::Arc<VolumeLocation>| {
         copy.binding(service.name()).is_some_and(|binding| binding.confirmed)
     };
@@ -162,4 +163,10 @@ pub(crate) fn bound_slot(store: &Store, service: &Service) -> Option<u64> {
         store.tasks_of_service_on(&copy.node_id, &service.id).filter(|task| is_wanted(task));
     let tasks = tasks.filter(|task| task.local_volumes(service).contains(&volume));
     tasks.min_by_key(|task| (task.state() != TaskState::Running, task.slot)).map(|task| task.slot)
+}
+
+/// Whether each slot has a volume of its own. Then a scale-down removes the highest slots, since a
+/// redeployment fills the lowest.
+pub(crate) fn has_slot_volumes(service: &Service) -> bool {
+    volumes_of_slot(service, 1) != volumes_of_slot(service, 2)
 }

@@ -18,7 +18,7 @@ mod warnings;
 
 pub(crate) use binder::Binder;
 pub(crate) use bindings::{task_advanced, task_assigned};
-pub(crate) use home::{Home, bound_slot, reschedule_after};
+pub(crate) use home::{Home, bound_slot, has_slot_volumes, reschedule_after};
 pub(crate) use inventory::Inventory;
 pub(crate) use requests::update;
 pub(crate) use warnings::{log_lines, service_warnings};

@@ -14,7 +14,7 @@ use shoal_api::{
     VolumeBinding, VolumeLocation, VolumeMove, VolumeState,
 };
 
-use super::home::constraints;
+use super::bindings::note_constraints;
 use super::location::{
     bound_services, edit, hostname, is_available, is_enabled, knows_locations, upsert, users,
     volumes_of_slot,
@@ -252,15 +252,15 @@ fn commit(draft: &mut Draft<'_>, sources: &Copies) -> Result<Vec<String>, Refusa
     let commit = |source: &Arc<VolumeLocation>| {
         let mut bindings = source.bindings.clone();
         for binding in &mut bindings {
-            // Whatever they are now, they are no permission to leave the new node.
             if let Some(service) = draft.service_by_name(&binding.service) {
-                binding.constraints = constraints(service).to_vec();
+                note_constraints(binding, service);
             }
         }
         retire(draft, source);
         upsert(draft, (&source.name, &target.id), VolumeState::Current, |copy| {
             copy.bindings.retain(|it| source.binding(&it.service).is_none());
             copy.bindings.extend(bindings);
+            copy.start = None;
             copy.set_state(VolumeState::Current);
         })
     };

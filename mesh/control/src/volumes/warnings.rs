@@ -6,9 +6,10 @@ use shoal_api::constraint::abridged;
 use shoal_api::local_volume::MountedVolume;
 use shoal_api::{Service, ServiceSpec, VolumeLocation, VolumeState};
 
-use super::home::{bound_slot, nodes_with};
+use super::home::{bound_slot, constraints, nodes_with};
 use super::location::{hostname, is_available, is_enabled, volumes_of_slot};
 use crate::draft::{Draft, Touched};
+use crate::enforcer::placement_fits;
 use crate::id::Id;
 use crate::log::LogLine;
 use crate::store::Store;
@@ -48,7 +49,9 @@ _ if volume.is_exclusive && was.is_some_and(|it| !it.is_exclusive) && bound_slot
                     "volume {name} has a copy on each of {holders}, and the remaining task keeps \
                      that of its node: `shoal volume move --use-existing` switches to another"
 )),
-                _ if volume.is_exclusive => placement_warning(store, now, name, &holders),
+                _ if volume.is_exclusive => placement_warning(store, now, name, &holders).or_else(|| {
+left_behind(store, now, name).filter(|_| constraints(&old) != constraints(now))
+}),
                 _ => was.filter(|it| it.is_exclusive).map(|_| format!(
                     "its replicas do not share volume {name} across nodes: those that are not on \
                      {holders} start with an empty copy, and any of them may be rescheduled"
@@ -72,6 +75,11 @@ fn placement_warning(
             "its constraints exclude {holders}, where volume {name} is, so its task starts without \
              that data. `shoal volume move` takes a volume along"
         )),
+        [node] if store.node(&node).is_some_and(|node| !placement_fits(service, node)) => Some(format!(
+                "its constraints exclude {}, but its task stays there with volume {name}, and a \
+                 new one waits: change the constraints, or run `shoal volume move`",
+                hostname(store, &node)
+        )),
         [node] => store.node(&node).filter(|node| !is_available(node)).map(|node| format!(
             "volume {name} is on {}, which accepts no tasks now: a new task waits for that node",
             node.hostname()
@@ -82,6 +90,19 @@ fn placement_warning(
             names(store, nodes.iter().map(Id::as_str))
         )),
     }
+}
+
+/// For whoever expects that undoing a constraint brings the data back.
+fn left_behind(store: &Store, service: &Service, name: &str) -> Option<String> {
+    let own = store
+        .copies_of(name)
+        .find(|it| it.binding(service.name()).is_some() && it.start.is_some())?;
+    let old = store.copies_of(name).find(|it| it.state() == VolumeState::Outdated)?;
+    let [own, old] = [own, old].map(|copy| hostname(store, &copy.node_id));
+    Some(format!(
+        "its task stays with the copy of volume {name} on {own}: `shoal volume move \
+         --use-existing {name} {old}` returns to the data on {old}"
+    ))
 }
 
 fn names<'s>(store: &'s Store, node_ids: impl Iterator<Item = &'s str>) -> String {

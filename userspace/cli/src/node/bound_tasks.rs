@@ -55,8 +55,13 @@ pub(super) async fn of_removal(client: &Client, node: &Node) -> Result<Vec<Strin
             .map(|it| (it.name(), &copy.name))
     });
     let node = node.hostname();
-    Ok(users.map(|(service, volume)| format!(
-        "service {service} goes on without its data in volume {volume}, which stays on {node}: \
-         `shoal volume export {volume}` there saves it"
-    )).collect())
+    Ok(users
+        .map(|(service, volume)| {
+            format!(
+                "service {service} no longer waits for volume {volume} on {node}, and starts \
+                 empty unless another node has a copy. `shoal volume export {volume}` on that \
+                 host saves the data"
+            )
+        })
+        .collect())
 }

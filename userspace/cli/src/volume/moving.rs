@@ -75,7 +75,7 @@ pub async fn run(client: &Client, args: &Args) -> Result<()> {
     });
     let awaited = services.into_iter().map(|service| Awaited {
         service,
-        changed: false,
+        changed: true,
         until_complete: false,
     });
     wait_all(client, awaited.collect(), args.wait.begin()).await.map(drop)

@@ -131,8 +131,11 @@ fn follows(commit: &Commit<'_>, before: &Service, after: &Service, is_edited: bo
         |service: &Service| service.update_status.as_ref().map_or(0, |status| status.started_at_ns);
     let (was, is) = (update_state(before), update_state(after));
     if is == UpdateState::RollbackStarted && (was != is || start(before) != start(after)) {
-        // Or an update began and failed in one batch.
-        let back = is_restored || after.spec == before.spec;
+        // Or an update began and failed in one batch, or an edit has resumed a paused rollback.
+        let is_resumed = is_edited
+            && was == UpdateState::RollbackPaused
+            && program(&after.spec) == program(&before.spec);
+        let back = is_restored || is_resumed || after.spec == before.spec;
         assert!(back, "{} rolls back to {:?}", after.name(), after.spec);
         assert!(after.spec_version >= before.spec_version);
     }
