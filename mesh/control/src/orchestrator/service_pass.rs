@@ -29,6 +29,7 @@ use shoal_api::time::Timestamp;
 use shoal_api::{Service, ServiceSpec, Task, TaskSpec, TaskState, UpdateOrder};
 
 use super::canaries::Track;
+use super::dirty;
 use super::restart::{self, OLD_TASK_TIMEOUT};
 use super::service_slots::{Holder, Progress, ServiceSlots};
 use super::slot_key::{SlotKey, SlotState};
@@ -228,7 +229,10 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
 
     /// Gives a new task that fits on no node the room of the one that it replaces.
     fn make_room(&mut self, slot: K, old: &Task, head: &Task) {
-        if !has_no_node(head) || !self.has_room_at(slot) {
+        // A later update replaces both at its own pace.
+        let is_superseded =
+            head.by_update && self.is_updating() && !dirty::is_current(&self.service, head);
+        if !has_no_node(head) || is_superseded || !self.has_room_at(slot) {
             return;
         }
         let now = self.draft.now();

@@ -45,10 +45,13 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
                 && target_state(&service) == TaskState::Complete;
             (head, best.filter(|_| !done).unwrap_or(SlotState::Finished))
         } else {
-            let newest = self.last_to_serve(tasks)?;
-            let finished = newest.desired_state() == TaskState::Shutdown
-                && !restart::may_restart(&service, newest, tasks, now);
-            (finished.then_some(newest)?, SlotState::Finished)
+            let is_finished = |task: &&Arc<Task>| {
+                task.desired_state() == TaskState::Shutdown
+                    && !restart::may_restart(&service, task, tasks, now)
+            };
+            let last =
+                tasks.last().filter(is_finished).or_else(|| self.ran_on(tasks).filter(is_finished));
+            (last?, SlotState::Finished)
         };
         let of_update =
             |task: &&Arc<Task>| task.by_update && task.spec_version == service.spec_version;
@@ -103,17 +106,13 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
         })
     }
 
-    /// The newest task of a slot, unless a rollback has withdrawn it and the one before ran on.
-    fn last_to_serve<'t>(&mut self, tasks: &'t [Arc<Task>]) -> Option<&'t Arc<Task>> {
-        let newest = tasks.last()?;
-        if !newest.by_update
-            || newest.desired_state() != TaskState::Shutdown
-            || self.is_current(newest)
-        {
-            return Some(newest);
-        }
+    /// The task that ran on and has ended by itself, after a rollback withdrew its replacement.
+    fn ran_on<'t>(&mut self, tasks: &'t [Arc<Task>]) -> Option<&'t Arc<Task>> {
+        tasks
+            .last()
+            .filter(|it| it.desired_state() == TaskState::Shutdown && !self.is_current(it))?;
         let current = tasks.iter().rev().find(|task| self.is_current(task));
-        current.filter(|task| restart::ended_by_itself(task)).or(Some(newest))
+        current.filter(|task| restart::ended_by_itself(task))
     }
 
     /// The task that the slot goes by, of those that are wanted.

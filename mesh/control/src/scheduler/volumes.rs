@@ -103,7 +103,10 @@ impl Scheduler {
         key: GroupKey,
     ) -> bool {
         let Home::On { nodes, .. } = home else { return false };
-        let older = draft.tasks_of_slot(&key.0.0, slot).filter(|task| !task.node_id.is_empty());
+        let run = draft.task(&id).map(|task| task.job_iteration);
+        let older = draft
+            .tasks_of_slot(&key.0.0, slot)
+            .filter(|task| !task.node_id.is_empty() && Some(task.job_iteration) == run);
         let stopped = older.max_by_key(|task| age_key(task)).filter(|task| task.displaced);
         let node = stopped.map(|task| Id::of(&task.node_id)).filter(|node| nodes.contains(node));
         let row = node.and_then(|node| self.nodes.row_of(&node));

@@ -104,12 +104,16 @@ pub(super) fn bind(
                 && other.mode().is_job()
                 && !is_excluded(other, None, &node)
         };
-        let is_last = bound_services(draft, &copy)
-            .all(|other| other.name() == service.name() || follows(other));
+        let users: Vec<_> = bound_services(draft, &copy)
+            .filter(|it| it.name() != service.name())
+            .cloned()
+            .collect();
+        let followers = if users.iter().all(|it| follows(it)) { &users[..] } else { &[] };
         edit(draft, &copy, |copy| {
-            copy.bindings.retain(|binding| binding.service != service.name());
-            if is_last && !copy.remote && copy.state() == VolumeState::Current {
-                copy.bindings.clear();
+            copy.bindings.retain(|it| {
+                it.service != service.name() && followers.iter().all(|job| job.name() != it.service)
+            });
+            if copy.bindings.is_empty() && !copy.remote && copy.state() == VolumeState::Current {
                 copy.set_state(VolumeState::Outdated);
             }
         });

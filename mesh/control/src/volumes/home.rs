@@ -106,7 +106,8 @@ pub(super) fn nodes_with(
         };
         let rank = match copy.binding(service.name()) {
             binding if is_excluded(service, binding, node) => continue,
-            Some(binding) => 2 + u8::from(binding.confirmed),
+            Some(binding) => 3 + u8::from(binding.confirmed),
+            None if bound_services(store, copy).next().is_some() => 2,
             None => u8::from(!copy.bindings.is_empty()),
         };
         ranked.push((rank, copy));

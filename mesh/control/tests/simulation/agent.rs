@@ -49,7 +49,7 @@ pub struct Agent {
     pub virtual_ips: BTreeMap<u32, RouteVirtualIp>,
     /// Ids of the secrets that it holds.
     pub secrets: BTreeSet<String>,
-    /// It was marked down, and was not sent its complete set since.
+    /// It was marked down or silent, and was not sent its complete set since.
     pub was_down: bool,
     /// Instance id of this start of its daemon.
     pub instance: String,

@@ -316,7 +316,9 @@ impl World {
         }
         for agent in &mut self.agents {
             let node = self.store.node(&agent.node);
-            agent.was_down |= node.is_some_and(|node| node.state() == NodeState::Down);
+            agent.was_down |= node.is_some_and(|node| {
+                node.state() == NodeState::Down || node.silent_since().is_some()
+            });
         }
         for agent in &mut self.agents {
             for (ticket, _) in &step.on_commit {
@@ -371,6 +373,7 @@ impl World {
     /// last proposal may still be committed.
     fn change_leader(&mut self) {
         self.seen.leaders += 1;
+        self.memory.edits.clear();
         let wish = self.user_wish();
         let inputs = wish.map(|wish| self.input(wish)).into_iter().collect();
         let step = self.control.step(&self.store, inputs, self.now);

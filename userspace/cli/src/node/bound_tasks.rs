@@ -32,8 +32,8 @@ pub(super) async fn after_update(client: &Client, mut node: Node) -> Result<Vec<
             }
             _ => return None,
         };
-        let (task, node, volume) = (task.name(), node.hostname(), task.bound_volumes.first()?);
         let all = task.bound_volumes.join(" ");
+        let (task, node, volume) = (task.name(), node.hostname(), task.bound_volumes.first()?);
         Some(format!(
             "task {task} keeps running on {node}, which has its volume {volume}; if it stops, it \
              waits while the node {why}. To run it elsewhere, use `shoal volume move {volume} \

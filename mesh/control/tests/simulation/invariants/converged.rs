@@ -76,7 +76,7 @@ fn settled(store: &Store, service: &Service, task: &Task) {
 fn complete(store: &Store, service: &Service, slots: &Slots) {
     let filled = |tasks: &Vec<Arc<Task>>| {
         let newest = tasks.last().expect("a slot has tasks");
-        let is_withdrawn = newest.by_update && newest.spec_version < service.spec_version;
+        let is_withdrawn = newest.spec_version < service.spec_version;
         tasks.iter().any(|task| is_wanted(task))
             || (newest.desired_state() == TaskState::Shutdown
                 && (oracle::may_be_finished(service, newest)

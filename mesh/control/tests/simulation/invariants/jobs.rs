@@ -25,7 +25,8 @@ pub fn check(store: &Store) {
         for (slot, tasks) in oracle::slots(store, service) {
             assert!(slot.slot < spec.replicas, "{slot:?} of {}", spec.replicas);
             let live = tasks.iter().filter(|it| is_wanted(it) && !it.state().is_terminal());
-            active += live.count() as u64;
+            // An evicted task stays wanted until its replacement has a node.
+            active += live.filter(|it| it.evicted.is_empty()).count() as u64;
         }
         assert!(active <= most, "{} runs {active} of {most}", service.name());
     }

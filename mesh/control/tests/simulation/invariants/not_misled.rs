@@ -1,5 +1,5 @@
 //! No ready node's kernel sends packets for an ended task to another task that has its address or
-//! number now. A node that was down may do so until it has its complete set.
+//! number now. A node that was down or silent may do so until it has its complete set.
 
 use std::collections::BTreeMap;
 

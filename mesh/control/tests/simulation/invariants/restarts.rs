@@ -60,10 +60,19 @@ pub fn check(commit: &Commit<'_>, told: &super::Told, memory: &mut Memory) {
                 && SlotTuple::of(store, new) == slot
                 && new.spec_version >= task.spec_version
         });
+        // Of two that end together, the newer one is replaced.
+        let ends_too = |it: &std::sync::Arc<Task>| {
+            is_wanted(it)
+                && it.spec_version > task.spec_version
+                && store.task(&it.id).is_some_and(|it| it.state().is_terminal())
+        };
+        let successor = successor.filter(|_| !slot.tasks(commit.before).iter().any(ends_too));
         let ended = memory.ended.entry((slot.clone(), task.spec_version)).or_default();
         // Another slot's failure may have rolled the service back later in the same commit. The
         // policy that held for this slot is then in no service any more, only in the new task.
-        let former = successor.filter(|new| new.spec_version < service.spec_version);
+        let was = commit.before.service(&service.id).map_or(0, |it| it.spec_version);
+        let former = successor
+            .filter(|new| was < service.spec_version && new.spec_version < service.spec_version);
         let former = former.and_then(|new| new.spec.as_ref());
         let policy = former.map_or_else(|| service.restart_policy(), |spec| spec.restart_policy());
         if let Some(new) = successor {

@@ -151,6 +151,8 @@ fn follows(commit: &Commit<'_>, before: &Service, after: &Service, is_edited: bo
         S::RollbackStarted => {
             matches!(is, S::RollbackStarted | S::RollbackPaused | S::RollbackCompleted)
         }
+        // A new update in the instant in which the last one began.
+        S::Completed | S::RollbackCompleted if before.spec != after.spec => true,
         same => same == is,
     };
     assert!(may, "{}: {was:?} to {is:?}", after.name());

@@ -58,7 +58,7 @@ impl Memory {
                     let left = self
                         .data
                         .insert(key.clone(), Data { node: task.node_id.clone(), constraints });
-                    // Jobs go along, and so do services that do not exist now.
+                    // Jobs go along.
                     self.data.retain(|(volume, name), data| {
                         let is_left = *volume == key.0
                             && left.as_ref().is_some_and(|it| it.node == data.node);
@@ -66,7 +66,7 @@ impl Memory {
                             || commit
                                 .after
                                 .service_by_name(name)
-                                .is_some_and(|it| !oracle::is_job(it))
+                                .is_none_or(|it| !oracle::is_job(it))
                     });
                 }
             }
@@ -105,6 +105,13 @@ impl Memory {
 pub fn check(commit: &Commit<'_>, memory: &mut Memory, seen: &mut Seen) {
     memory.follow_tasks(commit);
     memory.follow_requests(commit, seen);
+    // Replicas that share a name are not bound.
+    memory.data.retain(|(volume, name), _| {
+        let is_shared = |store: &shoal_control::Store| {
+            store.service_by_name(name).is_some_and(|it| it.replicas() > 1)
+        };
+        volume.starts_with("shard-") || !is_shared(commit.before) && !is_shared(commit.after)
+    });
     for (before, task) in &commit.tasks {
         if !is_placed(task) || before.is_some_and(|it| it.state() >= TaskState::Assigned) {
             continue;
