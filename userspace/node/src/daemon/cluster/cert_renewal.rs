@@ -240,14 +240,7 @@ mod tests {
         let native = Chosen { runtime: shoal_agent::Runtime::Native, release: None };
         let state = StateDir::open(dir).unwrap();
         let answer = shoal_agent::TunnelHandler::new(|_| Box::pin(std::future::ready(())));
-        let cluster = Cluster::new(
-            config,
-            native,
-            state,
-            images,
-            answer,
-            tokio::sync::watch::channel(None).1,
-        );
+        let cluster = Cluster::new(config, native, state, images, answer, watch::channel(None).1);
         let root = Root::found(&[1; 32], issued);
         let key = Key::from_seed(&[2; 32]);
         let identity =
