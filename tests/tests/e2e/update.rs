@@ -303,6 +303,41 @@ fn no_request_fails_while_host_after_host_is_upgraded_from_a_former_release() {
 }
 
 #[test]
+fn the_volumes_of_a_former_release_are_learned_and_it_cannot_open_the_new_state() {
+    needs_root!();
+    let Some(former) = former_release() else { return };
+    let mut cluster = Cluster::hosts("uv", 3);
+    let new = cluster.lab.binary().to_owned();
+    form_with_former(&mut cluster, former.clone());
+    cluster.shoal(&["update", "--dispatcher-heartbeat", "5s"]);
+    let db = database(&cluster);
+    let home = format!("node.hostname=={}", db[0].host);
+    let mount = ["--mount", "type=volume,source=old,target=/mnt", "--stop-grace-period", "0s"];
+    cluster.shells("old", &[&mount[..], &["--constraint", &home]].concat());
+    cluster.shoal(&["service", "rm", "old"]);
+
+    cluster.lab.run_binary(new);
+    restart_daemons(&cluster);
+    cluster.wait("the database to be bound", 30, || {
+        let listed = cluster.lab.shoal("n1", &["volume", "ls"])?;
+        ensure!(listed.contains("bound to db"), "{listed}");
+        Ok(())
+    });
+    assert!(cluster.shoal(&["service", "inspect", "db"]).contains("RescheduleAfter"));
+    assert_eq!(cluster.shells("again", &mount)[0].host, db[0].host, "it is the fullest node");
+    assert_eq!(tasks_of(&cluster, "db"), db);
+
+    cluster.must(cluster.lab.kill("n1"));
+    cluster.lab.run_binary(former);
+    let _ = cluster.lab.start("n1");
+    cluster.wait("the former release to refuse the state", 30, || {
+        let log = cluster.lab.log_tail("n1");
+        ensure!(log.contains("is of version 5"), "{log}");
+        Ok(())
+    });
+}
+
+#[test]
 fn a_manager_goes_back_to_a_former_release_while_the_upgrade_is_unfinished() {
     needs_root!();
     let Some(former) = former_release() else { return };

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use futures::{StreamExt as _, TryStreamExt as _};
-use shoal_api::VolumePiece;
 use shoal_api::volume_use::VIEW_TIMEOUT;
+use shoal_api::{VolumePiece, VolumeState};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
@@ -110,14 +110,14 @@ pub async fn import(client: &Client, args: ImportArgs) -> Result<()> {
     Ok(())
 }
 
-/// The only node that has a volume of this name, or whose copy is in use.
+/// The only node that has a volume of this name, apart from outdated copies.
 fn holder<'a>(inventory: &'a Inventory<'_>, name: &str) -> Result<Option<&'a NodeRuntime<'a>>> {
     inventory.complete()?;
     let mut found = inventory.named(name).unwrap_or_default();
-    let used =
-        locations::in_use(found.iter().filter_map(|it| inventory.location(it).cloned()).collect());
-    if let [only] = &used[..] {
-        found.retain(|(node, _)| node.id == only.node_id);
+    let is_outdated =
+        |it| inventory.location(it).is_some_and(|it| it.state() == VolumeState::Outdated);
+    if !found.iter().all(|it| is_outdated(*it)) {
+        found.retain(|it| !is_outdated(*it));
     }
     // Both runtimes of a node may have one.
     found.dedup_by(|a, b| a.0.id == b.0.id);

@@ -82,7 +82,7 @@ pub async fn update(
 }
 
 /// Of one volume's copies, those that services are bound to, or else the current ones.
-pub fn in_use(mut copies: Vec<VolumeLocation>) -> Vec<VolumeLocation> {
+fn in_use(mut copies: Vec<VolumeLocation>) -> Vec<VolumeLocation> {
     let rank = |copy: &VolumeLocation| copy.bindings.iter().map(|it| it.confirmed).max();
     let best = copies.iter().filter_map(rank).max();
     copies.retain(|copy| copy.is_active() && rank(copy) == best);
