@@ -243,8 +243,12 @@ fn update(cluster: &Cluster, round: usize, seconds: u64) {
 fn drain(cluster: &Cluster, seconds: u64) {
     cluster.shoal(&["node", "update", "--availability", "drain", HOME]);
     cluster.wait("the stateless tasks to leave", 60 + seconds, || {
-        let left = cluster.lab.tasks().into_iter().filter(|task| task.host == HOME);
-        let mut left: Vec<_> = left.map(|task| task.name).collect();
+        // Redis overwrites the environment by which the lab finds a task's process.
+        let tasks = cluster
+            .lab
+            .shoal("n1", &["node", "ps", "--format", "{{.Name}} {{.CurrentState}}", HOME])?;
+        let mut left: Vec<_> =
+            tasks.lines().filter_map(|it| Some(it.split_once(" Running")?.0)).collect();
         left.sort();
         ensure!(left == ["db.1", "redis.1"], "{left:?}");
         Ok(())
