@@ -213,11 +213,12 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
 
     /// Whether a task serves until its replacement has a node, and stops before that one starts.
     fn makes_way(&self, old: &Task, new: &Task) -> bool {
+        let runs = old.state() == TaskState::Running && Fate::of(self.draft, old) != Fate::Gone;
         new.desired_state() == TaskState::Ready
             && age_key(old) < age_key(new)
             && is_wanted(old)
             && (self.may_return(old)
-                || self.serves(old) && self.order(&self.config()) == UpdateOrder::StopFirst)
+                || runs && self.order(&self.config()) == UpdateOrder::StopFirst)
     }
 
     /// Whether a task was evicted from a silent node, where it may still be running.

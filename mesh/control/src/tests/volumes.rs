@@ -354,3 +354,12 @@ fn a_backup_job_waits_with_its_database_and_follows_it() {
     assert_eq!(bed.nodes_of("db"), [node(&bed)]);
     assert_ne!(node(&bed), "n3");
 }
+
+#[test]
+fn a_task_that_a_constraint_releases_from_a_drained_node_stops_before_the_next_one_starts() {
+    let mut bed = database();
+    bed.set_availability("n3", NodeAvailability::Drain);
+    bed.update("db", |spec| constrain(spec, &["node.id==n2"])).unwrap();
+    assert_eq!(bed.nodes_of("db"), ["n2"]);
+    assert_eq!(bed.live("db")[0].desired_state(), TaskState::Ready);
+}

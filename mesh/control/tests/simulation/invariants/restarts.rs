@@ -104,7 +104,7 @@ pub fn check(commit: &Commit<'_>, told: &super::Told, memory: &mut Memory) {
                 let at = commit.now + policy.delay();
                 let waits = at == commit.now || new.desired_state() <= TaskState::Ready;
                 let is = (new.desired_state(), new.start_after_ns);
-                let soon = !waits || new.start_after_ns < at.nanos();
+                let soon = !waits || at > commit.now && new.start_after_ns < at.nanos();
                 assert!(
                     !soon,
                     "{is:?} of {} after {} {:?} not at {at:?} {policy:?}",
