@@ -40,12 +40,16 @@ impl Memory {
     fn follow_tasks(&mut self, commit: &Commit<'_>) {
         // A task that has begun to run counts, even if the same commit replaces it.
         let began = commit.tasks.iter().filter_map(|(before, task)| {
-            let before = before.filter(|it| is_wanted(it) && it.evicted.is_empty())?;
+            let before =
+                before.filter(|it| is_wanted(it) && it.evicted.is_empty() && !it.displaced)?;
             let runs = matches!(task.state(), TaskState::Running | TaskState::Complete);
             (runs && before.state() != task.state()).then_some(*task)
         });
         let running = commit.after.tasks().filter(|it| {
-            it.state() == TaskState::Running && is_wanted(it) && it.evicted.is_empty()
+            it.state() == TaskState::Running
+                && is_wanted(it)
+                && it.evicted.is_empty()
+                && !it.displaced
         });
         let mut running: Vec<_> = running.collect();
         running.sort_by_key(|task| task.running_at_ns);
