@@ -72,12 +72,12 @@ fn is_bounded(commit: &Commit<'_>, service: &Service, told: &Told, memory: &mut 
         // A later one may have been withdrawn, because the one before it could stay after all.
         let wanted = tasks.iter().rev().filter(of_it).find(|task| is_wanted(task));
         let Some(task) = wanted.or_else(|| tasks.iter().rev().find(of_it)) else { return false };
-        // The slot may have been emptied, or its node lost. A paused node gets no new task of a
-        // global service, so there the slot ends with its task.
+        // The slot may have been emptied, or its node lost. A paused or drained node gets no new
+        // task of a global service, so there the slot ends with its task.
         let node = commit.after.node(&slot.node);
-        let is_paused = node.is_some_and(|node| node.availability() == NodeAvailability::Pause);
+        let is_closed = node.is_some_and(|node| node.availability() != NodeAvailability::Active);
         let left = tasks.iter().all(|task| !is_wanted(task))
-            && (is_paused || !oracle::ended_by_itself(task));
+            && (is_closed || !oracle::ended_by_itself(task));
         if left || task.desired_state() == TaskState::Remove {
             return false;
         }
