@@ -35,7 +35,10 @@ fn a_dry_run_names_what_is_missing_and_volumes_are_managed_from_a_manager() {
     let cluster = Cluster::up_with("vm", 1, 1);
     let image = cluster.lab.image_of_tools();
     check(&cluster, image);
+}
 
+/// A volume that a service names is in use for both clients, even if no task has it.
+fn check_usage(cluster: &Cluster, image: &str) {
     let job = ["service", "create", "-q", "--name", "dump", "--mode", "replicated-job"];
     let flags = ["--constraint", "node.hostname==n1", "--mount", "source=dumps,target=/var/opt"];
     cluster.shoal(&[&job[..], &flags, &[image, "true"]].concat());
@@ -47,6 +50,11 @@ fn a_dry_run_names_what_is_missing_and_volumes_are_managed_from_a_manager() {
         ensure!(refusal.contains("service dump names it"), "{refusal}");
         Ok(())
     });
+    // The job's container would protect the volume from an engine.
+    let engine = format!("docker -H unix://{}", cluster.lab.engine_socket("n1").display());
+    if cluster.lab.engine_socket("n1").exists() {
+        cluster.must(cluster.lab.sh("n1", &format!("{engine} container prune --force")));
+    }
     for client in ["shoal", "/usr/bin/docker"] {
         let run = |args: &[&str]| cluster.lab.command("n1", client).args(args).output().unwrap();
         assert_eq!(run(&["volume", "ls", "-qf", "dangling=true"]).stdout, b"", "{client}");
@@ -165,4 +173,5 @@ pub fn check(cluster: &Cluster, image: &str) {
     assert_eq!(cluster.shoal(&["volume", "rm", "--all-nodes", "s_share"]), "s_share\n");
     assert_eq!(listed(), "");
     assert_eq!(fs::read_to_string(dir.join("share/note")).unwrap(), "shared");
+    check_usage(cluster, image);
 }

@@ -1,8 +1,8 @@
-//! `/volumes` where no Docker Engine is: the volumes of this node's native runtime.
+//! `/volumes`: all routes where no Docker Engine is, and else those that [`needs_usage`] names.
 
 use axum::Router;
 use axum::extract::State;
-use axum::http::StatusCode;
+use axum::http::{Method, StatusCode, Uri};
 use axum::response::Response;
 use axum::routing::{get, post};
 use serde::Deserialize;
@@ -30,6 +30,17 @@ pub fn routes() -> Router<Daemon> {
         .route("/volumes/create", post(create))
         .route("/volumes/prune", post(prune))
         .route("/volumes/{name}", get(inspect).delete(remove))
+}
+
+/// Whether a request depends on which volumes are in use. An engine counts only its containers, and
+/// would delete the data of a service that has none at the moment.
+pub fn needs_usage(method: &Method, uri: &Uri) -> bool {
+    match (method, uri.path()) {
+        (&Method::GET, "/volumes") => uri.query().is_some_and(|query| query.contains("dangling")),
+        (&Method::POST, "/volumes/prune") => true,
+        (&Method::DELETE, path) => path.starts_with("/volumes/"),
+        _ => false,
+    }
 }
 
 #[derive(Default, Deserialize)]

@@ -35,7 +35,15 @@ pub async fn absent(State(daemon): State<Daemon>, request: Request) -> Response 
     let Some((_, what)) = ENGINE.iter().find(|(path, _)| *path == first) else {
         return Error::not_found("page not found").into_response();
     };
-    let line = match &daemon.engine {
+    let mut engine = daemon.engine.as_ref();
+    if engine.is_some() && volumes::needs_usage(&method, request.uri()) {
+        // Only an engine that runs tasks has volumes of services.
+        match daemon.info().await {
+            Ok(info) => engine = engine.filter(|_| !info.runtime.starts_with("docker")),
+            Err(error) => return error.into_response(),
+        }
+    }
+    let line = match engine {
         Some(engine) => engine.connect().await,
         None => None,
     };
