@@ -6,7 +6,7 @@
 
 use crate::{
     Reason, Skb, Tables, Verdict,
-    abi::{Counter, Frontend},
+    abi::{Counter, REFUSES_NEW},
     health,
     ip::{ETHERTYPE_IPV4, Family, V4, V6},
     packet::ethertype,
@@ -39,7 +39,7 @@ fn decide<F: Family, const PROBE: usize, P: Skb, T: Tables>(
     match F::parse(packet) {
         Ok(ip) if ip.protocol == Protocol::Tcp => {
             let frontend = tables.frontend(frontend_index(ip.protocol, ip.destination_port));
-            match frontend.is_some_and(Frontend::is_health) {
+            match frontend.is_some_and(|it| it.is_health() && it.flags & REFUSES_NEW == 0) {
                 true => health::answer(packet, &ip, config),
                 false => refusal::reset(packet, &ip, config),
             }

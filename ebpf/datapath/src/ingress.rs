@@ -85,9 +85,9 @@ pub fn choose<'t, F: Family, T: Tables>(
     if backend.node == 0 {
         return Err(Miss::NoBackend);
     }
-    // Its stack refuses, and the client comes back by IPv4 at once.
+    // It is refused, and the client comes back by IPv4 at once.
     if !F::reaches(backend) {
-        return Err(Miss::Foreign);
+        return Err(Miss::NoBackend);
     }
     Ok(Choice { service, target_port, hash, ring, slot, backend })
 }

@@ -101,8 +101,10 @@ fn by_port<F: Family, P: Skb, T: Tables>(
         Err(Miss::NoBackend | Miss::Unreachable) if refusal::is_syn(packet, &ip) => {
             leave_to(Stage::Answer)
         }
-        Err(Miss::NoBackend) => (Verdict::PASS, Reason::TcNoBackend),
-        Err(Miss::Unreachable) => (Verdict::PASS, Reason::TcUnreachable),
+        Err(Miss::NoBackend | Miss::Unreachable) if refusal::is_due(&ip) => {
+            reject(Reason::TcNoTask, 0, tables)
+        }
+        Err(Miss::NoBackend | Miss::Unreachable) => (Verdict::PASS, Reason::TcNoBackend),
         Err(Miss::Health) => leave_to(Stage::Answer),
     }
 }

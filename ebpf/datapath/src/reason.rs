@@ -92,8 +92,8 @@ reasons! {
     TcForwarded = 12, "tc_forwarded", Sent;
     /// TC at the uplink gave it to a local task.
     TcDelivered = 13, "tc_delivered", Sent;
-    /// TC at the uplink passed it: the service has no backend, the stack refuses. Clients' SYNs
-    /// count as `tc_reset`.
+    /// TC passed it to the stack: an ICMP error, or the host's own packet, for a service with no
+    /// backend. Clients' packets count as `tc_reset` or `tc_no_task`.
     TcNoBackend = 14, "tc_no_backend", Passed;
     /// TC at the uplink passed it: IP options.
     TcOptions = 15, "tc_options", Passed;
@@ -231,8 +231,8 @@ reasons! {
 
     /// XDP left it to TC: a new connection or a datagram for a service with no reachable task.
     XdpUnreachable = 75, "xdp_unreachable", Passed;
-    /// TC passed it: a datagram, or the host's own SYN, for a service with no reachable task; the
-    /// stack refuses.
+    /// TC passed it: the host's own SYN or datagram for a service with no reachable task; the stack
+    /// refuses.
     TcUnreachable = 76, "tc_unreachable", Passed;
     /// XDP left it to TC: it is for the health endpoint.
     XdpHealth = 77, "xdp_health", Passed;
@@ -253,7 +253,7 @@ reasons! {
     NoStage = 84, "no_stage", Dropped;
     /// TC at the uplink responded with a reset: a SYN for a service with no backend, or with no
     /// reachable task.
-    TcReset = 85, "tc_reset", Sent;
+    TcReset = 85, "tc_reset", Rejected;
     /// TC at a task rejected it: the host has no route or no source address for its destination, or
     /// the route leads by an interface that is no uplink.
     TaskNoRoute = 86, "task_no_route", Rejected;
@@ -279,7 +279,7 @@ reasons! {
     TcClientRateLimited = 95, "tc_client_rate_limited", Dropped;
     /// XDP left it to TC, which counts it against the service's rate limits.
     XdpMetered = 96, "xdp_metered", Passed;
-    /// TC at the uplink rejected it: for a floating IP, and for no published port with a task.
+    /// TC at the uplink rejected it: for a floating IP, and for no published port.
     TcNotPublished = 97, "tc_not_published", Rejected;
 
     /// XDP left it to TC: it must be encrypted.
@@ -306,6 +306,9 @@ reasons! {
     /// TC at the uplink dropped it: IP options or extension headers, for a filtered port on the
     /// host network.
     TcUnscreened = 108, "tc_unscreened", Dropped;
+    /// TC at the uplink rejected it: a datagram for a service with no reachable task, or a segment
+    /// for one with no backend. SYNs count as `tc_reset`.
+    TcNoTask = 109, "tc_no_task", Rejected;
 }
 
 impl Reason {

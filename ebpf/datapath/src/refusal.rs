@@ -7,7 +7,7 @@ use crate::{
     Reason, Skb, Verdict,
     abi::Config,
     ingress::opens,
-    ip::{Family, Ip},
+    ip::{Coverage, Family, Ip},
     protocol::{ACK, Protocol, RST},
     reply::uplink_to,
     segment::{self, Header, NO_DATA},
@@ -19,6 +19,15 @@ pub(crate) fn is_syn<F: Family, P: Skb>(packet: &P, ip: &Ip<F>) -> bool {
     ip.protocol == Protocol::Tcp && opens(packet, ip)
 }
 
+/// Whether a packet from an uplink may get a refusal. An ICMP error gets none, and no wire leads to
+/// or from the loopback's addresses.
+#[inline(always)]
+pub(crate) fn is_due<F: Family>(ip: &Ip<F>) -> bool {
+    ip.coverage != Coverage::Quoted
+        && !F::is_host_local(ip.source)
+        && !F::is_host_local(ip.destination)
+}
+
 /// Turns a SYN from an uplink into the reset that refuses it.
 #[inline(always)]
 pub(crate) fn reset<F: Family, P: Skb>(
@@ -26,8 +35,7 @@ pub(crate) fn reset<F: Family, P: Skb>(
     ip: &Ip<F>,
     config: &Config,
 ) -> (Verdict, Reason) {
-    // No wire leads to or from the loopback's addresses.
-    if !is_syn(packet, ip) || F::is_host_local(ip.source) || F::is_host_local(ip.destination) {
+    if !is_syn(packet, ip) || !is_due(ip) {
         return (Verdict::PASS, Reason::TcForeign);
     }
     let (syn, _) = segment::read::<F, _>(packet);

@@ -49,7 +49,10 @@ fn respond<F: Family, P: Skb, T: Tables>(
             // An address may be missing from the tables for a moment: open connections wait.
             let is_final = matches!(
                 reason,
-                Reason::TaskPeerEnded | Reason::TaskNoPort | Reason::TcNotPublished
+                Reason::TaskPeerEnded
+                    | Reason::TaskNoPort
+                    | Reason::TcNotPublished
+                    | Reason::TcNoTask
             );
             reset(packet, &ip, is_final)
         }
@@ -58,7 +61,7 @@ fn respond<F: Family, P: Skb, T: Tables>(
     if !is_written {
         return None;
     }
-    if matches!(reason, Reason::TcTooBig | Reason::TcNotPublished) {
+    if matches!(reason, Reason::TcTooBig | Reason::TcNotPublished | Reason::TcNoTask) {
         let ends = F::addresses(packet)?;
         return Some(to_client::<F, _>(packet, ends, tables.config()?));
     }

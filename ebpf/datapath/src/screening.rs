@@ -73,9 +73,8 @@ pub enum Origin {
 /// Why there is no choice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Miss {
-    /// The port is not published here, the address is not one that serves frontends, the task has
-    /// no address of the client's family, or the packet responds to a task's own. Also a packet
-    /// that is admitted to a port on the host network.
+    /// The port is not published here, the address is not one that serves frontends, or the packet
+    /// responds to a task's own. Also a packet that is admitted to a port on the host network.
     Foreign,
     /// The service does not allow the client: it must hear nothing.
     NotAllowed,
@@ -87,7 +86,7 @@ pub enum Miss {
     OverClientRate,
     /// The packet is within the rate limits, and still to be charged.
     Uncharged,
-    /// The service has no backend.
+    /// The service has no backend, or the chosen one has no address of the client's family.
     NoBackend,
     /// The packet would open a flow, and this node reaches none of the service's backends.
     Unreachable,
@@ -120,11 +119,11 @@ pub fn screen<T: ScreeningTables + ?Sized>(
     if has(RESTRICTED) && !tables.allows(&client) {
         return Err(Miss::NotAllowed);
     }
-    if frontend.is_health() {
-        return Err(Miss::Health);
-    }
     if arrival.opens && flags & REFUSES_NEW != 0 {
         return Err(Miss::Unreachable);
+    }
+    if frontend.is_health() {
+        return Err(Miss::Health);
     }
     let admitted = if frontend.is_host_network() { Err(Miss::Foreign) } else { Ok(frontend) };
     // A datagram counts once, however many fragments it has.

@@ -1,9 +1,9 @@
 //! Computes the writes that bring a kernel's tables from one plan to another.
 //!
-//! Packets keep coming meanwhile, so after every write the tables are consistent: each frontend and
-//! each virtual IP has a ring, whose slots name existing backends of that service, on existing
-//! nodes. Therefore nodes are added first, then backends, rings and frontends, and removed in the
-//! reverse order.
+//! Packets keep coming meanwhile, so after every write the tables are consistent: each virtual IP
+//! has a ring, as has each frontend of a service with tasks. Its slots name existing backends of
+//! that service, on existing nodes. Therefore nodes are added first, then backends, rings and
+//! frontends, and removed in the reverse order.
 //!
 //! Numbers are reused. Before a number gets its new meaning, it leaves every ring, and a temporary
 //! ring without it is the fallback. Frontends that cannot do without the number are removed
@@ -174,6 +174,12 @@ pub fn diff(held: &Plan, want: &Plan) -> Vec<Step> {
         }
     }
     steps.append(&mut last_rings);
+    // A service without tasks must not inherit the ring of one that had its number.
+    let frontends = want.frontends.values().chain(want.bound.values()).filter(|it| it.has_ring());
+    let published: BTreeSet<u32> = frontends.map(|it| ring_key(it.service, false)).collect();
+    let (emptied, unused): (Vec<_>, Vec<_>) =
+        gone(&held.rings, &want.rings).partition(|ring| published.contains(ring));
+    steps.extend(emptied.into_iter().map(Step::DropRing));
     publish(held, want, (&away, &closed), &mut steps);
     for (key, peer) in &want.peers {
         if held.peers.get(key) != Some(peer) || peers_away.contains(key) {
@@ -185,7 +191,7 @@ pub fn diff(held: &Plan, want: &Plan) -> Vec<Step> {
     let undeny = held.denied.without(&want.denied).into_iter();
     steps.extend(undeny.map(|(bits, client)| Step::Undeny(bits, client)));
     steps.extend(gone(&held.limits, &want.limits).map(Step::DropLimit));
-    steps.extend(gone(&held.rings, &want.rings).map(Step::DropRing));
+    steps.extend(unused.into_iter().map(Step::DropRing));
     steps.extend(gone(&held.backends, &want.backends).map(Step::DropBackend));
     steps.extend(gone(&held.nodes, &want.nodes).map(Step::DropNode));
     steps

@@ -44,7 +44,7 @@ pub enum Refusal {
     #[error("this node has no number yet: the managers have not told it what to serve")]
     NoConfig,
     /// No service has the port.
-    #[error("no service with a task publishes this port here")]
+    #[error("no service publishes this port here")]
     NotPublished,
     /// The host had the port first.
     #[error("a process of this host has the port, and gets what clients send to it")]
@@ -59,7 +59,7 @@ pub enum Refusal {
     #[error("only clients on this host reach its loopback")]
     Loopback,
     /// The task cannot be reached by IPv6.
-    #[error("the task has no IPv6 address: the stack refuses, and the client tries IPv4")]
+    #[error("the task has no IPv6 address: the client is refused, and tries IPv4")]
     NoIpv6,
     /// It is in none of the service's networks.
     #[error("the service does not allow this client, who hears nothing")]
@@ -67,8 +67,8 @@ pub enum Refusal {
     /// A deny list has it.
     #[error("the service's or the cluster's deny list has this client, who hears nothing")]
     Denied,
-    /// No service with a task has the port on this address.
-    #[error("the port is published on single addresses, and on this one by no service with a task")]
+    /// No service has the port on this address.
+    #[error("the port is published on single addresses, and on this one by no service")]
     OtherAddress,
     /// Its ring is empty.
     #[error("the service has no task that could answer")]
@@ -219,6 +219,10 @@ impl MapReader {
         }
         let Choice { service, target_port, hash, ring, slot: chosen, .. } = match choice {
             Ok(choice) => choice,
+            Err(Miss::NoBackend) if live.lacks_family(&ip) => return Ok(Err(Refusal::NoIpv6)),
+            Err(Miss::Unreachable) if live.frontend_of(&ip).is_health() => {
+                return Ok(Err(Refusal::Health));
+            }
             Err(Miss::NoBackend) => return Ok(Err(Refusal::NoBackend)),
             Err(Miss::Unreachable) => return Ok(Err(Refusal::Unreachable)),
             Err(Miss::Health) => return Ok(Err(Refusal::Health)),
@@ -328,6 +332,13 @@ impl Live {
         self.on_address(port, index, &F::wide(ip.destination))
     }
 
+    /// Whether the frontend has tasks, but without an address of the packet's family.
+    fn lacks_family<F: Family>(&self, ip: &Ip<F>) -> bool {
+        let Frontend { service, backend, .. } = self.frontend_of(ip);
+        let any = self.slot(service.into(), 0).map_or(backend, Slot::backend);
+        self.backend(any).is_some_and(|backend| backend.node != 0 && !F::reaches(backend))
+    }
+
     /// Why the datapath would take the packet for the host's.
     fn why_foreign<F: Family>(&self, ip: &Ip<F>) -> Refusal {
         let frontend = self.frontend(frontend_index(ip.protocol, ip.destination_port));
@@ -338,8 +349,7 @@ impl Live {
             Some(_) if self.frontend_of(ip).is_host_network() => Refusal::HostNetwork,
             Some(own) if own & SERVES == 0 => Refusal::Address,
             Some(own) if own & frontend.flags & LEFT_TO_HOST != 0 => Refusal::LeftToHost,
-            Some(_) if self.frontend_of(ip).service == 0 => Refusal::OtherAddress,
-            Some(_) => Refusal::NoIpv6,
+            Some(_) => Refusal::OtherAddress,
             None => Refusal::Address,
         }
     }

@@ -59,7 +59,7 @@ impl Frontend {
 }
 
 /// Key of `BOUND`, the frontends of ports that are published on one address. None has a backend of
-/// its own. One of zeros is closed: its service has no task, and no other gets its clients.
+/// its own. One of zeros is closed during a change, and no other service gets its clients.
 #[repr(C, align(8))]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct BoundKey {
@@ -91,8 +91,8 @@ pub const HAS_BOUND: u32 = 2;
 /// Flag of a frontend: only clients that `ALLOWED` knows may ask, but for those of this host.
 pub const RESTRICTED: u32 = 4;
 
-/// Flag of a frontend: TCP SYNs and UDP datagrams pass to the host's stack, which refuses them.
-/// Open connections go on. Requests that another node has forwarded are served all the same.
+/// Flag of a frontend: TCP SYNs and UDP datagrams are refused. Open connections go on.
+/// Requests that another node has forwarded are served all the same.
 pub const REFUSES_NEW: u32 = 8;
 
 /// Flag of [`Frontend::HEALTH`]: the programs answer themselves.

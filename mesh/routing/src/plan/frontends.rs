@@ -24,7 +24,7 @@ impl State {
             };
             self.plan_screening(plan, number, service);
             let members = members.get(&u32::from(number));
-            let any = self.plan_ports(plan, number, service, members.is_some());
+            let any = self.plan_ports(plan, number, service);
             let Some(members) = members.filter(|_| any) else { continue };
             let RouteService { service_id, places, balancing, .. } = service;
             let (places, balancing) = (*places, balancing.as_ref());
@@ -40,20 +40,13 @@ impl State {
 
     /// Plans a service's frontends. Returns whether there are any.
     ///
-    /// * `has_tasks` - without any, only its ports on one address stay, closed. Else another
-    ///   service that has the port on all addresses would get their clients.
-    fn plan_ports(
-        &mut self,
-        plan: &mut Plan,
-        number: u16,
-        service: &RouteService,
-        has_tasks: bool,
-    ) -> bool {
+    /// They stay while it has no task, without a ring, so that the programs refuse its clients. The
+    /// host's firewall would drop them, or another service on all addresses would get them.
+    fn plan_ports(&mut self, plan: &mut Plan, number: u16, service: &RouteService) -> bool {
         let mut any = false;
         let affine = if service.affinity() == Affinity::ClientIp { BY_CLIENT_ADDRESS } else { 0 };
         let flags = affine | self.screening(service);
-        let unbound = if has_tasks { &service.ports[..] } else { &[] };
-        let ports = single_ports(unbound).chain(single_ports(&service.bound_ports));
+        let ports = single_ports(&service.ports).chain(single_ports(&service.bound_ports));
         for port in ports.filter(|port| !port.is_host()) {
             let name = || service.name.clone();
             let Some((index, target_port)) = numbers(&port) else {
@@ -65,10 +58,7 @@ impl State {
                 });
                 continue;
             };
-            let frontend = match has_tasks {
-                true => Frontend { service: number, target_port, backend: 0, flags },
-                false => Frontend::default(),
-            };
+            let frontend = Frontend { service: number, target_port, backend: 0, flags };
             let held = match port.ip() {
                 None => *plan.frontends.entry(index).or_insert(frontend),
                 Some(_) if plan.bound.len() == BOUND_MAX as usize => {

@@ -1,7 +1,7 @@
-//! The health endpoint: a frontend that a node has only while load balancers should use it.
+//! The health endpoint: a frontend that refuses connections unless load balancers may use the node.
 
 use shoal_api::Protocol;
-use shoal_datapath::abi::Frontend;
+use shoal_datapath::abi::{Frontend, HEALTH_ENDPOINT, REFUSES_NEW};
 
 use super::{Plan, State};
 use crate::keys::frontend_key;
@@ -33,8 +33,10 @@ impl State {
             .unhealthy
             .or_else(|| is_drained.then_some(Unhealthy::Drained))
             .or_else(|| is_isolated.then_some(Unhealthy::Isolated));
-        if let Some(port) = self.health_port().filter(|_| self.unhealthy.is_none()) {
-            plan.frontends.entry(frontend_key(Protocol::Tcp, port)).or_insert(Frontend::HEALTH);
+        if let Some(port) = self.health_port() {
+            let flags = HEALTH_ENDPOINT | if self.unhealthy.is_some() { REFUSES_NEW } else { 0 };
+            let frontend = Frontend { flags, ..Frontend::HEALTH };
+            plan.frontends.entry(frontend_key(Protocol::Tcp, port)).or_insert(frontend);
         }
         self.local_view.unhealthy.is_none() && !is_isolated
     }

@@ -216,11 +216,19 @@ fn a_service_whose_backends_all_drain_keeps_serving() {
 }
 
 #[test]
-fn a_service_without_backends_has_no_frontend() {
+fn a_service_without_backends_keeps_its_frontend_and_has_no_ring() {
     let mut state = web();
+    let served = state.plan("n1");
     then(&mut state, [7, 8].map(|n| (true, backend(n, 5, 0, BackendState::Active))).to_vec());
-    let plan = state.plan("n1");
-    assert!(plan.frontends.is_empty() && plan.rings.is_empty());
+    let mut plan = state.plan("n1");
+    assert_eq!((&plan.frontends, plan.rings.len()), (&served.frontends, 0));
+
+    // Another service has got its number.
+    let frontend = plan.frontends.remove(&8080).unwrap();
+    plan.frontends.insert(9090, frontend);
+    use crate::diff::Step::{DropFrontend, DropRing, PutFrontend};
+    let expected = [DropFrontend(8080), DropRing(5), PutFrontend(9090, frontend)];
+    assert_eq!(crate::diff::diff(&served, &plan)[..3], expected);
 }
 
 #[test]

@@ -8,6 +8,7 @@ use shoal_datapath::protocol::Protocol;
 use shoal_datapath::{PreviousOwners, Reason, Verdict, hash};
 
 use super::super::{Case, Hook, packet::Packet, packet::frame, world::*};
+use super::unreachable::reset;
 use super::{datagram, from_client, leave_to_host, request};
 
 /// What reaches the local task.
@@ -130,12 +131,7 @@ pub fn cases() -> Vec<Case> {
             .becomes(&at_task().tcp(40_000, 90).payload(http))
             .remembers(flow(Protocol::Tcp, 90, HERE, 2020, 1))
             .counts(Reason::FlowNew),
-        passed(
-            "a frontend's own backend that left serves nobody",
-            &request(2020),
-            Reason::TcNoBackend,
-        )
-        .when(|world| {
+        reset("a frontend's own backend that left serves nobody", 2020).when(|world| {
             let sole =
                 Frontend { service: LOCAL_SERVICE, backend: NO_BACKEND, ..Default::default() };
             world.frontends.insert((Protocol::Tcp, 2020), sole);
@@ -156,16 +152,8 @@ pub fn cases() -> Vec<Case> {
             .becomes(&at_task().tcp(40_000, 90).payload(http))
             .remembers(local_flow)
             .counts(Reason::FlowNew),
-        passed(
-            "the stack refuses for a ring without backends",
-            &request(7070),
-            Reason::TcNoBackend,
-        ),
-        passed(
-            "the stack refuses for a service without a ring",
-            &request(7171),
-            Reason::TcNoBackend,
-        ),
+        reset("a connection to a ring without backends is reset", 7070),
+        reset("so is one to a service without a ring", 7171),
         forwarded("a service that keeps its clients together asks for no port", &request(8080))
             .when(|world| {
                 let frontend = world.frontends.get_mut(&(Protocol::Tcp, 8080)).expect("8080");
@@ -175,15 +163,6 @@ pub fn cases() -> Vec<Case> {
                 ring[hash::slot(hash, RING_SIZE)] = Slot::new(REMOTE_BACKEND, [0; 2]);
                 world.rings.insert(REMOTE_SERVICE, ring);
             }),
-        passed(
-            "a task without IPv6 leaves its clients to the stack, which refuses",
-            &{ frame(UPLINK_MAC, ROUTER_MAC).ipv6(beside(CLIENT), beside(HERE)).tcp(40_000, 9090) },
-            Reason::TcForeign,
-        )
-        .when(|world| {
-            let backend = world.backends.get_mut(&LOCAL_BACKEND).expect("the task's");
-            backend.address = bytes(TASK);
-        }),
         passed(
             "no wire leads to the host's loopback",
             &{

@@ -1,16 +1,26 @@
 //! Frontends that refuse new flows, because the node reaches none of their tasks.
 
-use shoal_datapath::abi::{NO_PREVIOUS_OWNERS, REFUSES_NEW, VNI_INGRESS};
+use shoal_datapath::abi::{
+    Frontend, HEALTH_ENDPOINT, NO_PREVIOUS_OWNERS, REFUSES_NEW, VNI_INGRESS,
+};
 use shoal_datapath::protocol::{ACK, Protocol, RST, SYN};
 use shoal_datapath::{Reason, Verdict, hash};
 
 use super::super::{Case, Hook, packet::Packet, packet::frame, world::*};
-use super::{datagram, from_client, request};
+use super::{datagram, error_about, from_client, request};
 
 fn refusing(hook: Hook, name: &'static str, packet: &Packet) -> Case {
     Case::new(hook, name, packet).when(|world| {
         world.frontends.values_mut().for_each(|frontend| frontend.flags |= REFUSES_NEW);
     })
+}
+
+/// A segment of an open connection to a port without tasks.
+pub fn reset(name: &'static str, port: u16) -> Case {
+    let response = from_client().ipv4(HERE, CLIENT).id(0).tcp_with(RST, port, 40_000);
+    Case::new(Hook::IngressTc, name, &request(port))
+        .is(Verdict::neighbour(UPLINK), Reason::TcNoTask)
+        .becomes(&response.numbers(0x0506_0708, 0))
 }
 
 pub fn cases() -> Vec<Case> {
@@ -64,6 +74,18 @@ pub fn cases() -> Vec<Case> {
         from_client().ipv4(HERE, CLIENT).id(0).tcp_with(RST | ACK, port, 40_000).numbers(0, 0)
     };
     let last = |port| syn(port).numbers(u32::MAX, 0);
+    let closed = error_about(&datagram(5353), [CLIENT.into(), HERE.into()], (3, 3, 0));
+    let closed = closed.between(UPLINK_MAC, ROUTER_MAC);
+    let unhealthy = |hook, name, packet: &Packet| {
+        Case::new(hook, name, packet).when(|world| {
+            let flags = HEALTH_ENDPOINT | REFUSES_NEW;
+            world.frontends.insert((Protocol::Tcp, 8099), Frontend { flags, ..Frontend::HEALTH });
+        })
+    };
+    let by_ipv6 = |from, to| from_client().ipv6(beside(from), beside(to));
+    let empty = |name, packet: &Packet| {
+        Case::new(Hook::IngressTc, name, packet).when(|world| world.fill(REMOTE_SERVICE, 0, [0; 2]))
+    };
     cases.extend([
         refusing(Hook::IngressTc, "a SYN for an unreachable service gets a reset", &last(8080))
             .is(Verdict::neighbour(UPLINK), Reason::TcReset)
@@ -71,8 +93,30 @@ pub fn cases() -> Vec<Case> {
         Case::new(Hook::IngressTc, "so does one for a service without backends", &last(7070))
             .is(Verdict::neighbour(UPLINK), Reason::TcReset)
             .becomes(&reset(7070)),
-        refusing(Hook::IngressTc, "the stack refuses a datagram", &datagram(5353))
+        refusing(Hook::IngressTc, "a datagram gets an ICMP error", &datagram(5353))
+            .is(Verdict::neighbour(UPLINK), Reason::TcNoTask)
+            .becomes(&closed),
+        empty("so does a datagram for a service without backends", &datagram(5353))
+            .is(Verdict::neighbour(UPLINK), Reason::TcNoTask)
+            .becomes(&closed),
+        unhealthy(Hook::IngressTc, "a check of an unhealthy node gets a reset", &last(8099))
+            .is(Verdict::neighbour(UPLINK), Reason::TcReset)
+            .becomes(&reset(8099)),
+        unhealthy(Hook::IngressTc, "a check that has begun gets no 200 OK", &request(8099))
+            .is(Verdict::PASS, Reason::TcForeign),
+        unhealthy(Hook::HostTc, "the stack refuses the host's own check", &on_host(syn(8099)))
             .is(Verdict::PASS, Reason::TcUnreachable),
+        Case::new(
+            Hook::IngressTc,
+            "IPv6 clients of a task without IPv6 get a reset",
+            &by_ipv6(CLIENT, HERE).tcp_with(SYN, 40_000, 9090).numbers(u32::MAX, 0),
+        )
+        .when(|world| {
+            world.backends.get_mut(&LOCAL_BACKEND).expect("the task's").address = bytes(TASK);
+        })
+        .is(Verdict::neighbour(UPLINK), Reason::TcReset)
+        .becomes(&by_ipv6(HERE, CLIENT).tcp_with(RST | ACK, 9090, 40_000).numbers(0, 0)),
+        empty("an ICMP error is not refused", &error).is(Verdict::PASS, Reason::TcNoBackend),
     ]);
     for (name, packet) in [
         ("a SYN for an unreachable service is passed on", syn(8080)),

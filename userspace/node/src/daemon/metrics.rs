@@ -113,6 +113,10 @@ fn add_figures(scrape: &mut Scrape, figures: &Figures) {
     for (reason, counter) in &figures.reasons {
         let family = if reason.is_drop() { family::DROPS } else { family::PACKETS };
         scrape.add(family, &[reason.name()], counter.packets);
+        // Release 0.2.0 has this series.
+        if reason.name() == "tc_reset" {
+            scrape.add(family::PACKETS, &[reason.name()], counter.packets);
+        }
     }
     let Some(occupancy) = figures.occupancy else { return };
     for (map, fill) in

@@ -38,7 +38,7 @@ fn a_port_on_one_address_is_unaffected_by_the_service_on_all_and_never_falls_to_
     for (change, wanted) in [
         ((true, web()), [6, 0]),
         ((false, web()), [6, 5]),
-        ((true, task()), [0, 5]),
+        ((true, task()), [6, 5]),
         ((false, task()), [6, 5]),
     ] {
         then(&mut state, vec![change]);

@@ -47,7 +47,7 @@ fn a_node_that_reaches_no_task_is_unhealthy_at_once_and_refuses_a_moment_later()
     let mut state = three();
     let mut look = |nodes: &[(u16, Reach)]| {
         let plan = suspecting(&mut state, nodes);
-        let is_healthy = plan.frontends.get(&8099) == Some(&Frontend::HEALTH);
+        let is_healthy = plan.frontends[&8099] == Frontend::HEALTH;
         assert_eq!(is_healthy, state.unhealthy().is_none());
         (state.unhealthy(), plan.frontends[&8080].flags & REFUSES_NEW != 0)
     };
@@ -62,7 +62,7 @@ fn the_last_survivor_stays_healthy_while_it_has_a_task_of_each_service() {
     let mut state = three();
     then(&mut state, vec![(false, backend(1, 5, 1, BackendState::Active))]);
     let plan = suspecting(&mut state, &[(2, Reach::Lost), (3, Reach::Lost)]);
-    assert!(plan.frontends.contains_key(&8099));
+    assert_eq!(plan.frontends[&8099], Frontend::HEALTH);
 }
 
 #[test]

@@ -34,7 +34,7 @@ fn a_starting_task_that_keeps_its_place_moves_no_slot_of_another() {
         assert!(before.backend() == 8 || before == during, "{before:?} is {during:?} now");
     }
     then(&mut state, (1..=7).map(gone).collect());
-    assert!(state.plan("n1").frontends.is_empty(), "nobody is there to answer");
+    assert!(state.plan("n1").rings.is_empty(), "nobody is there to answer");
 }
 
 #[test]
