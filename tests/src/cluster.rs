@@ -49,6 +49,7 @@ impl Cluster {
         let binary = std::env::var_os("SHOAL_BINARY")
             .map_or_else(|| root().join("target/debug/shoal"), PathBuf::from);
         let lab = Lab::owned(&root(), &unique(letter), nodes).expect("root can make a lab");
+        lab.add_firewalls().expect("nft is installed");
         Self { lab: lab.with_binary(binary) }
     }
 

@@ -78,6 +78,7 @@ pub fn run(args: Args) -> Result<ExitCode> {
     let shoal = build::shoal(false)?;
     guard::guarded(&args.prefix, || {
         let lab = Lab::owned(&root(), &args.prefix, 3)?.with_binary(shoal);
+        lab.add_firewalls()?;
         if args.dashboard {
             return dashboard::show(&lab);
         }

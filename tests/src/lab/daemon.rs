@@ -29,7 +29,7 @@ const START_DEADLINE: Duration = Duration::from_secs(15);
 /// How long it may take to shut down in order.
 const EXIT_DEADLINE: Duration = Duration::from_secs(20);
 /// And to end after SIGKILL.
-const KILL_DEADLINE: Duration = Duration::from_secs(5);
+pub(super) const KILL_DEADLINE: Duration = Duration::from_secs(5);
 
 /// Enters cgroup `$1`, calls the host `$2`, and becomes the rest: all in one process.
 const ENTER: &str = "[ -z \"$1\" ] || echo $$ >\"$1\"; echo \"$2\" >/proc/sys/kernel/hostname; \
@@ -156,22 +156,6 @@ impl Lab {
         let exit = self.exits.lock().expect("nothing panics with it").get(host).cloned();
         let exit = exit.with_context(|| format!("no daemon was started on {host}"))?;
         wait_for("the daemon to end", EXIT_DEADLINE, || exit.get().copied().context("it runs"))
-    }
-
-    /// Kills a whole host: its link goes and so does every process on it.
-    ///
-    /// # Errors
-    /// The lab is not up, or a process does not end.
-    pub fn kill_host(&self, host: &str) -> Result<()> {
-        self.cut(host)?;
-        let cgroup = self.cgroup(host).context("needs cgroups of version 2")?;
-        fs::write(cgroup.join("cgroup.kill"), "1")
-            .with_context(|| format!("cannot kill {}", cgroup.display()))?;
-        wait_for(&format!("the processes of {host} to end"), KILL_DEADLINE, || {
-            let left = processes(&cgroup);
-            ensure!(left.iter().all(|pid| !is_alive(*pid)), "still running: {left:?}");
-            Ok(())
-        })
     }
 
     /// A command as a user of a host would run it: `shoal` is on its path, and it and `docker` find

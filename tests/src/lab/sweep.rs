@@ -140,7 +140,10 @@ pub(crate) fn is_alive(pid: i32) -> bool {
 }
 
 /// Mounts at or below a directory, the innermost first.
-fn mounts_below(dir: &Path) -> Result<Vec<PathBuf>> {
+///
+/// # Errors
+/// The mount table cannot be read.
+pub fn mounts_below(dir: &Path) -> Result<Vec<PathBuf>> {
     let table = fs::read_to_string("/proc/self/mounts").context("cannot read the mount table")?;
     let mut mounts: Vec<PathBuf> = table
         .lines()

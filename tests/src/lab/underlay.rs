@@ -190,6 +190,7 @@ impl Lab {
         mtu: u16,
         allowed: impl Fn(&str) -> String,
     ) -> Result<()> {
+        self.open_port(WIREGUARD_PORT)?;
         let key = |host: &str| format!("'{}'", self.host_dir(host).join("wireguard.key").display());
         for host in hosts {
             self.sh(host, &format!("umask 077; wg genkey >{}", key(host)))?;

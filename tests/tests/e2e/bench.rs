@@ -29,6 +29,7 @@ fn it_measures_three_paths_and_cleans_up_however_it_ends() {
     needs_root!();
     let cluster = Cluster::up_with("bn", 1, 2);
     let lab = &cluster.lab;
+    cluster.must(lab.accept("input", "tcp dport 20000-29999"));
     let output = bench(&cluster, &["--format", "json"]);
     assert!(output.status.success(), "{output:?}");
     let rows = serde_json::Deserializer::from_slice(&output.stdout).into_iter();

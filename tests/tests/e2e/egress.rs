@@ -26,6 +26,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 /// Answers HTTP and datagrams on a host until the test ends: how much came, to whom it answers, and
 /// as many bytes more as the path says.
 fn serve(cluster: &Cluster, host: &str) {
+    cluster.must(cluster.lab.open_port(PORT));
     // By IPv4, too.
     let any = (Ipv6Addr::UNSPECIFIED, PORT);
     let bind = || Ok((TcpListener::bind(any)?, UdpSocket::bind(any)?));

@@ -10,6 +10,8 @@ use shoal_tests::needs_root;
 fn a_service_on_its_nodes_own_network_listens_on_their_own_ports() {
     needs_root!();
     let cluster = Cluster::up_with("hn", 1, 1);
+    cluster.must(cluster.lab.open_port(9_100));
+    cluster.must(cluster.lab.open_port(9_101));
     let lab = &cluster.lab;
     let (image, binary) = cluster.must(lab.image());
     let create = ["service", "create", "--mode", "global", "--network", "host", "--name"];

@@ -4,7 +4,7 @@
 
 mod topologies;
 
-use std::io::{Read as _, Write as _};
+use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::Command;
@@ -156,4 +156,48 @@ fn a_lab_that_a_user_brought_up_outlives_another_and_is_no_orphan() {
     short.down().unwrap();
     let (stays, orphans) = seen.unwrap();
     assert!(stays && orphans.iter().all(|orphan| orphan.prefix() != long.prefix()));
+}
+
+#[test]
+fn a_firewall_drops_what_is_not_opened() {
+    needs_root!();
+    let lab = Lab::owned(&root(), &unique("h"), 1).unwrap();
+    lab.add_firewalls().unwrap();
+    let errors = |port| {
+        let timeout = Duration::from_millis(500);
+        let connect =
+            |ip| TcpStream::connect_timeout(&(ip, port).into(), timeout).unwrap_err().kind();
+        lab.inside(CLIENT, || lab.addrs("n1").map(connect)).unwrap()
+    };
+    assert_eq!(errors(daemon::MANAGER_PORT), [ErrorKind::ConnectionRefused; 2]);
+    assert_eq!(errors(80), [ErrorKind::TimedOut; 2]);
+    lab.open_port(80).unwrap();
+    assert_eq!(errors(80), [ErrorKind::ConnectionRefused; 2]);
+}
+
+#[test]
+fn a_reboot_keeps_only_the_disk() {
+    needs_root!();
+    let cluster = shoal_tests::cluster::Cluster::hosts("rb", 1);
+    let lab = &cluster.lab;
+    let script = format!(
+        "ip -brief address | cut -c26-; ip route show table all | sed 's/ linkdown//' | sort
+         ip link | grep -c xdp || true; cat /proc/sys/net/ipv4/conf/lo/route_localnet
+         grep '{0}' /proc/mounts; find '{0}/bpf'",
+        lab.host_dir("n1").display()
+    );
+    let kernel_state = || cluster.must(lab.sh("n1", &script));
+    let blank = cluster.wait("link-local addresses", 10, || {
+        ensure!(lab.sh("n1", "ip address show tentative")?.is_empty());
+        Ok(kernel_state())
+    });
+    cluster.must(lab.form());
+    cluster.shoal(&["address", "create", "front", "10.88.0.80", "fd88::80"]);
+    cluster.create("web", 1, "8080:80", &[]);
+    assert_ne!(kernel_state(), blank);
+
+    cluster.must(lab.kill_host("n1").and_then(|()| lab.heal("n1")));
+    assert_eq!(kernel_state(), blank);
+    cluster.must(lab.boot("n1"));
+    cluster.wait("the service to return", 30, || cluster.ask("n1", 8080, 1).remove(0));
 }

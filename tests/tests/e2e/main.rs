@@ -29,6 +29,7 @@ mod networks;
 mod on_call;
 mod priority;
 mod programs;
+mod refusals;
 mod regions;
 mod resilience;
 mod schedule;

@@ -36,6 +36,8 @@ fn every_host_answers_for_every_task_and_scaling_is_followed() {
     for host in cluster.lab.nodes() {
         cluster.wait("the port to close", 10, || {
             ensure!(cluster.ask(&host, 8080, 1)[0].is_err(), "{host} still answers");
+            // It is the host's again, and no longer reserved.
+            cluster.lab.inside(&host, || std::net::TcpListener::bind("0.0.0.0:8080"))??;
             Ok(())
         });
     }

@@ -205,6 +205,10 @@ fn programs_find_the_same_around_them_as_in_stock_docker() {
     needs_root!();
     let cluster = Cluster::hosts("ds", 2);
     let lab = &cluster.lab;
+    // The host routes for stock Docker's containers, and not for tasks.
+    for rule in ["iifname docker0", "oifname docker0"] {
+        cluster.must(lab.accept("forward", rule));
+    }
     // The first host has its name server where no task can ask it.
     let (near, far) = (Ipv4Addr::LOCALHOST, lab.addr(CLIENT));
     cluster.must(name_server::serve(lab, "n1", near));

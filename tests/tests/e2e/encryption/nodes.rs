@@ -125,6 +125,7 @@ fn nodes_with_only_ipv6_encrypt_with_a_smaller_mtu() {
     cluster.lab.use_underlay(Underlay::Ipv6Only).unwrap();
     cluster.must(cluster.lab.form_with(1, 1));
     let tasks = cluster.responders("web", &["--mode", "global", "-p", "8080:80"]);
+    cluster.must(cluster.lab.open_port(51820));
     cluster.shoal(&["update", "--encrypt", "all", "--wireguard-port", "51820"]);
     has_mtu(&cluster, &tasks[0], 1_370);
     assert_eq!(cluster.answering("n1", 8080, 40).len(), 2);

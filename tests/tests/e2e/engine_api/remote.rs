@@ -43,6 +43,7 @@ fn docker_asks_from_another_machine_with_a_certificate_and_not_without() {
     let dir = cluster.lab.dir().join("tls");
     cluster.must(certificates(&dir, &addr));
     cluster.lab.set("SHOAL_API_ADDR", &format!("{addr}:2376"));
+    cluster.must(cluster.lab.open_port(2376));
     cluster.lab.set("SHOAL_API_TLS", &dir.display().to_string());
     cluster.must(cluster.lab.form_with(1, 0));
 

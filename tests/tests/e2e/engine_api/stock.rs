@@ -107,6 +107,8 @@ fn both(sides: &[Side<'_>; 2], line: &str) -> [String; 2] {
 fn every_command_of_swarm_mode_says_what_it_says_with_a_stock_engine() {
     needs_root!();
     let cluster = Cluster::hosts("es", 4);
+    // Swarm's gossip.
+    cluster.must(cluster.lab.open_port(7946));
     for host in ["n3", "n4"] {
         cluster.must(cluster.lab.start_engine(host, &STOCK));
         load(&cluster, host);

@@ -18,6 +18,7 @@ fn says(cluster: &Cluster, line: &str, texts: &[&str]) {
 fn filters_apply_to_ports_on_the_host_network() {
     needs_root!();
     let cluster = Cluster::up_with("ih", 1, 1);
+    cluster.must(cluster.lab.open_port(80));
     let lab = &cluster.lab;
     let flags = "--network host -p mode=host,published=80,target=80 --allow-from 10.99.0.0/16 \
                  --constraint node.hostname==n2";

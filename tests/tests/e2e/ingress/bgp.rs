@@ -57,6 +57,9 @@ fn await_next_hops(cluster: &Cluster, count: usize) {
 fn ten_thousand_connections_stay_while_a_node_leaves_ecmp_and_returns() {
     needs_root!();
     let cluster = Cluster::up_with("ie", 1, 2);
+    for bgp_or_bfd in [179, 3784] {
+        cluster.must(cluster.lab.open_port(bgp_or_bfd));
+    }
     let ips: [IpAddr; 2] = ROUTED.map(|ip| ip.parse().unwrap());
     shoal(&cluster, &format!("address create --announce route front {} {}", ips[0], ips[1]));
     cluster.responders(

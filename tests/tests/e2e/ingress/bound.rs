@@ -15,6 +15,8 @@ const LOCALHOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 fn services_share_a_port_on_different_addresses_and_no_client_gets_the_wrong_one() {
     needs_root!();
     let cluster = Cluster::up_with("ib", 1, 1);
+    // So that the host's stack refuses what is not published.
+    cluster.must(cluster.lab.open_port(443));
     let ([n1, _], [n2, n2_ipv6]) = (cluster.lab.addrs("n1"), cluster.lab.addrs("n2"));
     shoal(&cluster, "address create front 10.88.0.80 fd88::80");
     cluster.responders("shop", &["-p", "10.88.0.80:443:80", "-p", "[fd88::80]:443:80"]);

@@ -27,6 +27,7 @@ fn monitored(cluster: &mut Cluster) -> Result<Background> {
     let token = format!("{dir}/token");
     fs::write(&token, TOKEN)?;
     cluster.lab.set("SHOAL_METRICS_ADDR", "0.0.0.0:9377");
+    cluster.must(cluster.lab.open_port(9377));
     cluster.lab.set("SHOAL_METRICS_TOKEN_FILE", &token);
     cluster.lab.set("SHOAL_FLOWS_MAX", "4096");
     cluster.lab.form_with(3, 1)?;

@@ -103,6 +103,7 @@ fn haproxy_loses_no_request_through_a_restart_a_drain_and_a_reboot_and_leaves_an
     balancer.await_using(&["n1", "n2"]);
     let info = cluster.must(lab.shoal("n3", &["info"]));
     assert!(info.contains("Health Port: 8099, unhealthy: the node is drained"), "{info}");
+    await_refusal(&cluster, "n3", HEALTH);
     cluster.wait("n3 to be empty", 30, || {
         ensure!(lab.tasks().iter().all(|task| task.host != "n3"), "it is not");
         Ok(())
