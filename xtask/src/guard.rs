@@ -22,6 +22,8 @@ const INNER: &str = "SHOAL_XTASK_GUARDED";
 pub fn guarded(prefix: &str, work: impl FnOnce() -> Result<ExitCode>) -> Result<ExitCode> {
     if std::env::var_os(INNER).is_some() {
         prctl::set_pdeathsig(Signal::SIGKILL)?;
+        // Daemons would inherit the guard's mask, and never see SIGTERM.
+        SigSet::empty().thread_set_mask()?;
         return work();
     }
     // Refuses a lab that another process uses; takes away what a killed one left.
@@ -30,8 +32,7 @@ pub fn guarded(prefix: &str, work: impl FnOnce() -> Result<ExitCode>) -> Result<
     for signal in [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP, Signal::SIGCHLD] {
         signals.add(signal);
     }
-    // Blocked from here on, so that none can arrive between the check and the wait. The child
-    // does not inherit this: the standard library gives it an empty mask.
+    // Blocked from here on, so that none can arrive between the check and the wait.
     signals.thread_block()?;
     let own = std::env::current_exe().context("cannot find this program")?;
     let child = Command::new(own)
