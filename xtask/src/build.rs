@@ -14,15 +14,16 @@ use crate::{ebpf, protos};
 pub fn shoal(release: bool) -> Result<PathBuf> {
     ebpf::build(&root())?;
     protos::build(&root())?;
-    let mut build = cargo();
-    build.args(["build", "--bin", "shoal"]);
-    match release {
-        true => build.args(["--release", "--package", "shoal-node"]),
-        // With the features that tests want of what both use, which would be made twice else.
-        // Those of dev-dependencies count only where a target needs these, as an example does.
-        false => build.args(["--workspace", "--examples"]),
-    };
-    run(&mut build)?;
-    let profile = if release { "release" } else { "debug" };
-    Ok(target().join(profile).join("shoal"))
+    if !release {
+        return debug("shoal");
+    }
+    run(cargo().args(["build", "--bin", "shoal", "--release", "--package", "shoal-node"]))?;
+    Ok(target().join("release/shoal"))
+}
+
+/// Builds a binary with the features that tests enable, so that both share all artifacts.
+pub fn debug(binary: &str) -> Result<PathBuf> {
+    // There are no examples. The flag makes the features of dev-dependencies count.
+    run(cargo().args(["build", "--bin", binary, "--workspace", "--examples"]))?;
+    Ok(target().join("debug").join(binary))
 }

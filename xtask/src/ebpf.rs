@@ -1,9 +1,9 @@
 //! The programs for the kernel: the objects in `ebpf/objects`.
 //!
 //! They come with the source, so that only who changes `ebpf` needs their compiler: one whose
-//! sysroot holds the library's source, since nobody ships `core` for the BPF target. The first that
-//! is found is taken: rustup's nightly, then Debian's. `made-from` beside the objects tells by a
-//! hash what they were built from; where it is today's source, there is nothing to build.
+//! sysroot holds the library's source, since nobody ships `core` for the BPF target. Its version is
+//! pinned in `setup/pinned.rs`. `made-from` beside the objects tells by a hash what they were built
+//! from; where it is today's source, there is nothing to build.
 
 mod stack;
 
@@ -16,8 +16,9 @@ use std::time::Instant;
 use anyhow::{Context as _, Result, bail, ensure};
 
 use self::stack::Stacks;
-use crate::shell::{cargo, free, run, which};
-use crate::{made_from, setup};
+use crate::made_from;
+use crate::setup::pinned::{Compiler, DEBIAN_RUSTC};
+use crate::shell::{cargo, free, run, target};
 
 /// Where the objects are.
 const OBJECTS: &str = "ebpf/objects";
@@ -32,24 +33,11 @@ const STACK: &str = "ebpf/objects/stack";
 const SECTIONS: [&str; 8] =
     [".text", "classifier", "xdp.frags", "license", ".maps", ".rodata", ".BTF", ".BTF.ext"];
 
-/// A compiler with its library's source.
-#[derive(Debug, PartialEq, Eq)]
-enum Compiler {
-    /// A toolchain of rustup, by its name.
-    Rustup(String),
-    /// Debian's packages `rustc-web` and `cargo-web`.
-    Debian,
-}
-
 const TARGET: &str = "bpfel-unknown-none";
-/// Debian's compiler.
-const DEBIAN_RUSTC: &str = "/usr/bin/rustc";
 /// Debian's cargo.
 const DEBIAN_CARGO: &str = "/usr/share/cargo/bin/cargo";
 /// Of Debian's package `llvm-22`.
 const DEBIAN_OBJCOPY: &str = "/usr/lib/llvm-22/bin/llvm-objcopy";
-/// Where a sysroot holds the library's source.
-const SOURCE: &str = "lib/rustlib/src/rust/library/core";
 /// Version 3 has 32-bit arithmetic, and Linux 6.1 takes it. A packet's fields lie at odd places:
 /// the compiler may read them whole, as the kernel allows on the machines we support. With debug
 /// information the verifier's complaints name source lines, and maps are described by BTF.
@@ -68,8 +56,7 @@ pub fn build(root: &Path) -> Result<()> {
     if is_current(root)? {
         return Ok(());
     }
-    setup::for_ebpf()?;
-    let compiler = Compiler::find()?;
+    let compiler = Compiler::provide()?;
     let objects = root.join(OBJECTS);
     std::fs::create_dir_all(&objects).with_context(|| format!("cannot make {OBJECTS}"))?;
     for (name, new) in compile(root, &compiler)? {
@@ -129,7 +116,13 @@ fn hashes(root: &Path) -> Result<String> {
 /// # Errors
 /// They differ, or cannot be built.
 pub fn verify(root: &Path) -> Result<()> {
-    let compiler = Compiler::find()?;
+    let recorded = std::fs::read_to_string(root.join(MADE_FROM))?;
+    let recorded = recorded.lines().last().unwrap_or_default();
+    let is_theirs = |it: &Compiler| it.says("--version").is_ok_and(|version| version == recorded);
+    let Some(compiler) = Compiler::find().filter(is_theirs) else {
+        eprintln!("ebpf: SKIPPED: {recorded} is not set up; tidy has compared the hashes");
+        return Ok(());
+    };
     for (name, new) in compile(root, &compiler)? {
         for section in SECTIONS {
             let [old, new] = [object(root, name), new.clone()];
@@ -149,7 +142,7 @@ fn object(root: &Path, name: &str) -> PathBuf {
 
 /// What is in a section; nothing where there is none.
 fn dumped(compiler: &Compiler, object: &Path, section: &str) -> Result<Vec<u8>> {
-    let dump = object.with_extension("section");
+    let dump = target().join("ebpf-section");
     let mut objcopy = compiler.objcopy()?;
     let mut argument = OsString::from(format!("{section}="));
     argument.push(&dump);
@@ -173,32 +166,6 @@ pub fn sizes() -> Result<()> {
 }
 
 impl Compiler {
-    /// The first compiler with its library's source.
-    fn find() -> Result<Self> {
-        let home = std::env::var_os("RUSTUP_HOME")
-            .map(PathBuf::from)
-            .or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".rustup")));
-        let toolchains = home.and_then(|home| std::fs::read_dir(home.join("toolchains")).ok());
-        let mut nightlies: Vec<String> = toolchains
-            .into_iter()
-            .flatten()
-            .flatten()
-            .filter(|entry| entry.path().join(SOURCE).is_dir())
-            .map(|entry| entry.file_name().to_string_lossy().into_owned())
-            .filter(|name| name.starts_with("nightly"))
-            .collect();
-        // The plain nightly before dated ones, whose names are longer.
-        nightlies.sort_by_key(|name| (name.len(), name.clone()));
-        if let Some(name) = nightlies.into_iter().next() {
-            return Ok(Self::Rustup(name));
-        }
-        let source = Path::new("/usr").join(SOURCE);
-        if source.is_dir() && Path::new(DEBIAN_CARGO).is_file() {
-            return Ok(Self::Debian);
-        }
-        bail!("no compiler with the library's source: run `cargo xtask setup`")
-    }
-
     fn cargo(&self) -> Command {
         let mut command = match self {
             Self::Rustup(toolchain) => {
@@ -307,7 +274,7 @@ fn build_programs(
     compiler: &Compiler,
     selection: &[&str],
 ) -> Result<()> {
-    let linker = which("bpf-linker").context("no bpf-linker: run `cargo xtask setup`")?;
+    let linker = compiler.linker()?;
     let output = compiler
         .cargo()
         .current_dir(root.join("ebpf/programs"))

@@ -27,6 +27,9 @@ pub struct Args {
     /// Run this `shoal` instead of building one.
     #[arg(long, global = true, value_name = "PATH")]
     binary: Option<PathBuf>,
+    /// Give the nodes of a new lab no firewall.
+    #[arg(long, global = true)]
+    no_firewall: bool,
 }
 
 #[derive(Subcommand)]
@@ -40,7 +43,7 @@ enum Verb {
         /// of up to 6, 5 of more].
         #[arg(long, conflicts_with = "bare")]
         managers: Option<usize>,
-        /// Make only the hosts and their links: no daemon, no docker0, no secondary address.
+        /// Make only the hosts and their links: no daemon, docker0, secondary address or firewall.
         #[arg(long)]
         bare: bool,
         /// The network between the nodes; CONTRIBUTING.md describes each.
@@ -98,7 +101,7 @@ enum Verb {
     },
     /// Kill a host's daemon; its tasks live on.
     Kill {
-        /// Kill the whole host instead: its link goes, and every process on it.
+        /// Kill the whole host instead: its link, processes, BPF maps and interfaces go.
         #[arg(long)]
         host: bool,
         /// `n1`, `n2`, …
@@ -109,6 +112,17 @@ enum Verb {
     Start {
         /// `n1`, `n2`, …
         host: String,
+    },
+    /// Kill a host, then bring up its link and start its daemon. Disk and firewall are kept.
+    Reboot {
+        /// `n1`, `n2`, …
+        host: String,
+    },
+    /// Open a port in the firewalls of all nodes, for TCP and UDP.
+    Open {
+        /// The port of a host's own server, or of a task on the host network.
+        #[arg(value_parser = clap::value_parser!(u16).range(1..))]
+        port: u16,
     },
     /// Take the lab away, and those that crashed runs left behind.
     Down {
@@ -131,14 +145,13 @@ pub fn run(args: Args) -> Result<ExitCode> {
         Verb::Up { nodes, bare: true, underlay, .. } => bare(&args.prefix, nodes, underlay)?,
         Verb::Up { nodes, managers, bare: false, underlay } => {
             let managers = managers.unwrap_or_else(|| managers_of(nodes));
-            up(&args.prefix, (nodes, managers), underlay, given)?;
+            up(&args.prefix, (nodes, managers), underlay, given, !args.no_firewall)?;
         }
         Verb::Status => print!("{}", status(&open()?)),
         Verb::Exec { host, command } => return exec(&open()?, &host, &command),
         Verb::Cut { host } => open()?.cut(&host)?,
         Verb::Heal { host } => open()?.heal(&host)?,
         Verb::Block { from, to, data_path, control } => {
-            setup::for_faults()?;
             let traffic = match (data_path, control) {
                 (true, _) => Traffic::DataPath,
                 (_, true) => Traffic::Control,
@@ -151,6 +164,12 @@ pub fn run(args: Args) -> Result<ExitCode> {
         Verb::Kill { host: true, name } => open()?.kill_host(&name)?,
         Verb::Kill { host: false, name } => open()?.kill(&name)?,
         Verb::Start { host } => open()?.start(&host)?,
+        Verb::Reboot { host } => {
+            let lab = open()?;
+            lab.kill_host(&host)?;
+            lab.boot(&host)?;
+        }
+        Verb::Open { port } => open()?.open_port(port)?,
         Verb::Down { orphans: true } => down_orphans()?,
         Verb::Down { orphans: false } => {
             Lab::new(&root(), &args.prefix, 1)?.down()?;
@@ -184,7 +203,6 @@ fn underlays() -> impl TypedValueParser<Value = Underlay> {
 }
 
 fn delay(lab: &Lab, nodes: &[String], round_trip: Duration) -> Result<()> {
-    setup::for_faults()?;
     let _latency = lab.delay(&nodes.iter().map(String::as_str).collect::<Vec<_>>(), round_trip)?;
     eprintln!("lab: {round_trip:?} of round trip between {}; Ctrl-C ends it", nodes.join(", "));
     loop {
@@ -207,6 +225,7 @@ fn up(
     (nodes, managers): (usize, usize),
     underlay: Underlay,
     binary: Option<PathBuf>,
+    has_firewalls: bool,
 ) -> Result<()> {
     need_root("a lab")?;
     // Said before anything is built or made.
@@ -219,7 +238,9 @@ fn up(
     let binary = binary.map_or_else(|| build::shoal(false), Ok)?;
     let mut lab = lab.with_binary(binary);
     lab.up()?;
-    let formed = lab.add_extra_addresses().and_then(|()| lab.use_underlay(underlay));
+    let formed = if has_firewalls { lab.add_firewalls() } else { Ok(()) };
+    let formed =
+        formed.and_then(|()| lab.add_extra_addresses()).and_then(|()| lab.use_underlay(underlay));
     let formed = formed.and_then(|()| lab.form_with(managers, nodes - managers));
     formed.map_err(|error| stays_up(prefix, &error))?;
     print!("{}", status(&lab));

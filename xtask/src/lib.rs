@@ -28,7 +28,7 @@ mod vm;
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt as _;
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 
 use anyhow::{Context as _, Result};
 use clap::{Parser, Subcommand};
@@ -69,8 +69,14 @@ enum Chore {
     Vm(vm::Args),
     /// A cluster of three hosts, a service, two kills: the promises, shown on real packets.
     Demo(demo::Args),
-    /// Run the tests of the check; with `--changed` fewer, with `--all` every one.
+    /// Run unit tests, packet cases and ten cluster tests; with `--all`, every test.
     Test(test::Args),
+    /// Run a seeded sequence of commands and faults on a real cluster, and check the guarantees.
+    #[command(disable_help_flag = true)]
+    Chaos {
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        args: Vec<OsString>,
+    },
     /// Give the readers of strangers' bytes to cargo-fuzz.
     Fuzz(fuzz::Args),
     /// Run a simulated cluster under many seeds, or under one with all that happens.
@@ -91,7 +97,9 @@ enum Chore {
     Tidy(tidy::Args),
     /// Compare the lock files with the database of known vulnerabilities.
     Audit(audit::Args),
-    /// Everything that must pass before a change lands: fmt, clippy, tidy, test, demo.
+    /// The check's steps before its tests: fmt, tidy, the BPF objects, and a build with clippy.
+    Lint,
+    /// Everything that must pass before a change lands: `.ci/run`.
     Ci,
 }
 
@@ -140,6 +148,18 @@ fn run(chore: Chore) -> Result<ExitCode> {
         Chore::Vm(args) => return vm::run(args),
         Chore::Demo(args) => return demo::run(args),
         Chore::Test(args) => return test::run(&args),
+        Chore::Chaos { args } => {
+            let needs_no_daemon = |arg: &OsString| {
+                ["--binary", "--dry-run", "--help", "-h"]
+                    .iter()
+                    .any(|it| arg.to_string_lossy().starts_with(it))
+            };
+            if shell::is_root() && !args.iter().any(needs_no_daemon) {
+                build::shoal(false)?;
+            }
+            return Err(Command::new(build::debug("shoal-chaos")?).args(args).exec())
+                .context("cannot run shoal-chaos");
+        }
         Chore::Fuzz(args) => return fuzz::run_all(&args),
         Chore::Sim(args) => return sim::run(&args),
         Chore::Bench { args } => {
@@ -152,7 +172,10 @@ fn run(chore: Chore) -> Result<ExitCode> {
         Chore::Fmt { check } => format::all(check)?,
         Chore::Tidy(args) => return tidy::run(&args),
         Chore::Audit(args) => return audit::run(&args),
-        Chore::Ci => return ci::run_all(),
+        Chore::Lint => ci::lint()?,
+        Chore::Ci => {
+            return Err(shell::like_cargo("bash").arg(".ci/run").exec()).context("cannot run bash");
+        }
     }
     Ok(ExitCode::SUCCESS)
 }

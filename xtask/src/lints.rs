@@ -11,27 +11,21 @@ use std::process::{Command, ExitCode};
 
 use anyhow::{Context as _, Result};
 
-use crate::shell::target;
+use crate::shell::lint_wrapper;
 
-/// What this program is called where cargo calls it in the place of rustc.
-const NAME: &str = "compile-and-lint";
-
-/// What a build needs in its environment to lint what it compiles. All that follow it need the
-/// same, or cargo compiles the workspace anew.
-pub fn environment() -> Result<(&'static str, PathBuf)> {
-    let directory = target().join("lints");
-    std::fs::create_dir_all(&directory)?;
-    // A copy: the build puts another file in this program's place.
-    let compiler = directory.join(NAME);
-    std::fs::copy(std::env::current_exe()?, &compiler)?;
-    Ok(("RUSTC_WORKSPACE_WRAPPER", compiler))
+/// Puts a copy of this program where cargo calls it: the build replaces the original.
+pub fn install() -> Result<()> {
+    let (_, wrapper) = lint_wrapper();
+    std::fs::create_dir_all(wrapper.parent().expect("it is in the target directory"))?;
+    std::fs::copy(std::env::current_exe()?, wrapper)?;
+    Ok(())
 }
 
 /// Compiles, then lints; `None` where this program was not called for that.
 pub fn compile() -> Option<Result<ExitCode>> {
     let mut call = std::env::args_os();
     let own = PathBuf::from(call.next()?);
-    if own.file_name()? != NAME {
+    if own.file_name() != lint_wrapper().1.file_name() {
         return None;
     }
     let call: Vec<OsString> = call.collect();

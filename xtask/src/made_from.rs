@@ -12,10 +12,27 @@ pub const FNV_OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
 /// # Errors
 /// They cannot be read.
 pub fn hash(root: &Path, directories: &[&str], also: &[u8]) -> Result<u64> {
+    let is_source = |path: &Path| {
+        path.extension().is_some_and(|kind| ["rs", "lock", "proto"].iter().any(|it| kind == *it))
+            || path.ends_with("Cargo.toml")
+    };
+    hash_of(root, directories, is_source, also)
+}
+
+/// A hash of these files, and of every file under these directories.
+///
+/// # Errors
+/// They cannot be read.
+pub fn hash_of_all(root: &Path, paths: &[&str]) -> Result<u64> {
+    hash_of(root, paths, |_| true, b"")
+}
+
+fn hash_of(root: &Path, paths: &[&str], counts: fn(&Path) -> bool, also: &[u8]) -> Result<u64> {
     let mut files = Vec::new();
-    for directory in directories {
-        collect(&root.join(directory), &mut files)?;
+    for path in paths {
+        collect(root.join(path), &mut files)?;
     }
+    files.retain(|file| counts(file));
     files.sort();
     let mut hash = fnv(FNV_OFFSET, also);
     for file in &files {
@@ -31,20 +48,13 @@ pub fn fnv(hash: u64, bytes: &[u8]) -> u64 {
     bytes.iter().fold(hash, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3))
 }
 
-fn collect(directory: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
-    for entry in std::fs::read_dir(directory).with_context(|| format!("{}", directory.display()))? {
-        let path = entry?.path();
-        if path.is_dir() {
-            collect(&path, files)?;
-        } else if path
-            .extension()
-            .is_some_and(|kind| ["rs", "lock", "proto"].iter().any(|it| kind == *it))
-            || path.file_name().is_some_and(|name| name == "Cargo.toml")
-        {
-            files.push(path);
-        }
+fn collect(path: PathBuf, files: &mut Vec<PathBuf>) -> Result<()> {
+    if path.is_file() {
+        files.push(path);
+        return Ok(());
     }
-    Ok(())
+    let mut entries = std::fs::read_dir(&path).with_context(|| format!("{}", path.display()))?;
+    entries.try_for_each(|entry| collect(entry?.path(), files))
 }
 
 #[cfg(test)]

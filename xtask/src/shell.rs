@@ -1,6 +1,6 @@
 //! Small helpers around processes and the workspace's place.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -24,12 +24,28 @@ pub fn run(command: &mut Command) -> Result<()> {
 /// The cargo that runs us, for a chore in the workspace. Crates that look at what it told us of
 /// this package, such as `ring`, would be built anew after each command that a user runs directly.
 pub fn cargo() -> Command {
-    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    command.current_dir(root());
+    like_cargo(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
+}
+
+/// A program that calls cargo in the workspace, with the environment of [`cargo`].
+pub fn like_cargo(program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new(program);
+    command.current_dir(root()).envs(is_check().then(lint_wrapper));
     for name in told_by_cargo() {
         command.env_remove(name);
     }
     command
+}
+
+/// Whether `.ci/run` runs this program.
+pub fn is_check() -> bool {
+    std::env::var_os("SHOAL_CHECK").is_some()
+}
+
+/// What a build needs in its environment to lint what it compiles. All that follow it need the
+/// same, or cargo compiles the workspace anew.
+pub fn lint_wrapper() -> (&'static str, PathBuf) {
+    ("RUSTC_WORKSPACE_WRAPPER", target().join("lints/compile-and-lint"))
 }
 
 /// The cargo and rustup of the user, free of what this run of cargo put into the environment:

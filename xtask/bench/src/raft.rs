@@ -43,8 +43,8 @@ const LIBRARY: [(u64, u64, &str, &str); 6] = [
 /// Runs it.
 pub fn run(args: &Args) -> Result<ExitCode> {
     let mut bench = cargo();
-    bench.args(["run", "--release", "--package", "shoal-manager"]);
-    bench.args(["--example", "bench_raft", "--"]);
+    bench.args(["bench", "--package", "shoal-manager"]);
+    bench.args(["--bench", "raft", "--"]);
     for (name, value) in
         [("--seconds", args.seconds), ("--pause", args.pause), ("--tasks", args.tasks)]
     {

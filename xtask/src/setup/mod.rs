@@ -7,44 +7,32 @@
 mod apt;
 mod emulator;
 mod kernels;
+pub(crate) mod pinned;
 mod traefik;
 
-use std::path::PathBuf;
 use std::process::Command;
 use std::time::Instant;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use shoal_tests::lab::underlay::Underlay;
 use shoal_tests::{debian, qemu};
 
 pub use self::traefik::traefik;
 use crate::shell::{free, is_root, run, which};
 
-/// Version that loads the LLVM of the nightly toolchain.
-const LINKER: &str = "0.10.4";
-/// Version that links Debian's LLVM 22.
-const LINKER_DEBIAN: &str = "0.13.0";
-/// Debian's compiler for way B of building kernel programs.
-const DEBIAN_COMPILER: [&str; 5] =
-    ["rustc-web", "cargo-web", "rust-web-src", "libstd-rust-web-dev", "llvm-22-dev"];
-
 /// A program and the Debian package that has it.
 type Tool = (&'static str, &'static str);
 
 /// What a lab is made with.
-const LAB: [Tool; 3] = [("ip", "iproute2"), ("ethtool", "ethtool"), ("setsid", "util-linux")];
-/// What a lab's partitions, latency and NAT router are made with.
-const NFT: Tool = ("nft", "nftables");
+const LAB: [Tool; 4] =
+    [("ip", "iproute2"), ("ethtool", "ethtool"), ("setsid", "util-linux"), ("nft", "nftables")];
+const CURL: Tool = ("curl", "curl");
+const REDIS: Tool = ("redis-server", "redis-server");
 /// WireGuard without a kernel module: for its VPN, for benchmarks, and for virtual machines.
 const WIREGUARD: [Tool; 2] = [("wireguard-go", "wireguard-go"), ("wg", "wireguard-tools")];
-/// What tests ask and listen with, beside a lab's tools.
-const TEST: [Tool; 18] = [
-    NFT,
-    WIREGUARD[0],
-    WIREGUARD[1],
-    ("tcpdump", "tcpdump"),
-    ("curl", "curl"),
-    ("wrk", "wrk"),
+/// What unit tests compare with.
+const UNIT: [Tool; 9] = [
+    CURL,
     ("openssl", "openssl"),
     // An external CA, as an operator would run it.
     ("cfssl", "golang-cfssl"),
@@ -56,6 +44,13 @@ const TEST: [Tool; 18] = [
     // A volume plugin.
     ("rclone", "rclone"),
     ("fusermount", "fuse3"),
+];
+/// What tests of clusters ask and listen with, beside those and a lab's tools.
+const TEST: [Tool; 8] = [
+    WIREGUARD[0],
+    WIREGUARD[1],
+    ("tcpdump", "tcpdump"),
+    ("wrk", "wrk"),
     // Brings docker-py.
     ("pip3", "python3-pip"),
     // A load balancer in front of the nodes.
@@ -66,12 +61,8 @@ const TEST: [Tool; 18] = [
     ("dockerd", "docker.io"),
 ];
 /// Programs that tests run as services. The manual's image `nginx` is made of the first.
-const PROGRAMS: [Tool; 4] = [
-    ("nginx", "nginx"),
-    ("redis-server", "redis-server"),
-    ("pg_ctlcluster", "postgresql"),
-    ("pgbouncer", "pgbouncer"),
-];
+const PROGRAMS: [Tool; 4] =
+    [("nginx", "nginx"), REDIS, ("pg_ctlcluster", "postgresql"), ("pgbouncer", "pgbouncer")];
 /// Packages that would run a server from now on, and its unit.
 const SERVERS: [(&str, &str); 12] = [
     ("bird2", "bird"),
@@ -114,27 +105,17 @@ const QEMU: [Tool; 4] = [
     ("mke2fs", "e2fsprogs"),
 ];
 /// What benchmarks compare with and measure by.
-const BENCH: [Tool; 5] =
-    [NFT, ("haproxy", "haproxy"), ("wrk", "wrk"), ("iperf3", "iperf3"), ("dnsperf", "dnsperf")];
+const BENCH: [Tool; 4] =
+    [("haproxy", "haproxy"), ("wrk", "wrk"), ("iperf3", "iperf3"), ("dnsperf", "dnsperf")];
 
 /// Everything that any chore needs.
 pub fn all() -> Result<()> {
-    compiler()?;
-    packages(&[LAB.as_slice(), &TEST, &PROGRAMS, &BENCH].concat())?;
+    pinned::Compiler::provide()?.linker()?;
+    packages(&[LAB.as_slice(), &UNIT, &TEST, &PROGRAMS, &BENCH].concat())?;
     if let Err(error) = for_kernels() {
         eprintln!("setup: no tests on other kernels: {error:#}");
     }
-    nextest()
-}
-
-/// What the programs for the kernel are built with.
-pub fn for_ebpf() -> Result<()> {
-    compiler()
-}
-
-/// Whether that is there.
-pub fn has_ebpf_compiler() -> bool {
-    compiler_is_ready()
+    pinned::nextest().map(drop)
 }
 
 /// What a lab needs.
@@ -144,23 +125,28 @@ pub fn for_lab() -> Result<()> {
 
 /// What a lab with this underlay needs.
 pub(crate) fn for_underlay(underlay: Underlay) -> Result<()> {
-    let more: &[Tool] = match underlay {
-        Underlay::Nat => &[NFT],
-        Underlay::Vpn => &WIREGUARD,
-        Underlay::Lan | Underlay::Ipv6Only | Underlay::SecondNic | Underlay::TwoSubnets => &[],
-    };
+    let more: &[Tool] = if underlay == Underlay::Vpn { &WIREGUARD } else { &[] };
     packages(&[&LAB, more].concat())
 }
 
-/// What a lab's partitions and latency need.
-pub(crate) fn for_faults() -> Result<()> {
-    packages(&[NFT])
+/// What the default tier of tests needs.
+pub fn for_default_tests() -> Result<()> {
+    packages(&[LAB.as_slice(), &[CURL, ("wrk", "wrk"), ("ps", "procps")]].concat())
 }
 
-/// What tests need.
+/// What all unit tests need.
+pub fn for_unit_tests() -> Result<()> {
+    for_default_tests().and_then(|()| packages(&UNIT))
+}
+
+/// What chaos runs need.
+pub fn for_chaos() -> Result<()> {
+    packages(&[LAB.as_slice(), &WIREGUARD, &[REDIS]].concat())
+}
+
+/// What tests of nodes and clusters need.
 pub fn for_test() -> Result<()> {
-    packages(&[LAB.as_slice(), &TEST, &PROGRAMS].concat())?;
-    nextest()
+    packages(&[LAB.as_slice(), &UNIT, &TEST, &PROGRAMS].concat())
 }
 
 /// What tests on other kernels need. Nothing of the kernels' packages is installed: that would
@@ -302,107 +288,6 @@ fn apt(packages: &[&str]) -> Result<()> {
             }
         }
         Ok(())
-    })
-}
-
-fn nextest() -> Result<()> {
-    if which("cargo-nextest").is_some() {
-        return Ok(());
-    }
-    step("installing cargo-nextest (a few minutes)", || {
-        let mut cargo = free("cargo");
-        cargo.args(["install", "--quiet", "--locked", "cargo-nextest"]);
-        // It waits for tests most of the time: what counts is how soon it is here.
-        run(cargo.env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "1"))
-    })
-}
-
-/// A compiler with its library source, and the linker that fits its LLVM.
-fn compiler() -> Result<()> {
-    if compiler_is_ready() {
-        return Ok(());
-    }
-    let Err(first) = by_rustup() else { return Ok(()) };
-    eprintln!("setup: {first:#}; trying Debian's compiler instead");
-    by_debian()
-        .with_context(|| format!("no compiler for kernel programs: by rustup: {first:#}"))?;
-    ensure!(compiler_is_ready(), "the compiler is installed but not where it was expected");
-    Ok(())
-}
-
-fn compiler_is_ready() -> bool {
-    let linker = which("bpf-linker").is_some();
-    linker && (nightly_source().is_some() || debian_source().exists())
-}
-
-/// The library source of a nightly toolchain.
-fn nightly_source() -> Option<PathBuf> {
-    let toolchains = rustup_home()?.join("toolchains");
-    std::fs::read_dir(toolchains)
-        .ok()?
-        .flatten()
-        .filter(|entry| entry.file_name().to_string_lossy().starts_with("nightly"))
-        .map(|entry| entry.path().join("lib/rustlib/src/rust/library/core"))
-        .find(|source| source.is_dir())
-}
-
-fn rustup_home() -> Option<PathBuf> {
-    std::env::var_os("RUSTUP_HOME")
-        .map(PathBuf::from)
-        .or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".rustup")))
-}
-
-fn debian_source() -> PathBuf {
-    PathBuf::from("/usr/lib/rustlib/src/rust/library/core")
-}
-
-fn has_nightly() -> bool {
-    rustup_home().and_then(|home| std::fs::read_dir(home.join("toolchains")).ok()).is_some_and(
-        |mut entries| {
-            entries.any(|entry| {
-                entry.is_ok_and(|entry| entry.file_name().to_string_lossy().starts_with("nightly"))
-            })
-        },
-    )
-}
-
-/// Way A: rustup's nightly and the linker that loads its LLVM.
-fn by_rustup() -> Result<()> {
-    if nightly_source().is_none() {
-        if which("rustup").is_none() {
-            bail!("no rustup on this machine");
-        }
-        step("adding the library source to the nightly toolchain", || {
-            let mut rustup = free("rustup");
-            if has_nightly() {
-                rustup.args(["--quiet", "component", "add", "rust-src", "--toolchain", "nightly"]);
-            } else {
-                rustup.args(["--quiet", "toolchain", "install", "nightly", "--no-self-update"]);
-                rustup.args(["--profile", "minimal", "--component", "rust-src"]);
-            }
-            run(&mut rustup)
-        })?;
-    }
-    if which("bpf-linker").is_some() {
-        return Ok(());
-    }
-    step(&format!("installing bpf-linker {LINKER} (about a minute)"), || {
-        let mut cargo = free("cargo");
-        cargo.args(["install", "--quiet", "--locked", "bpf-linker", "--version", LINKER]);
-        run(&mut cargo)
-    })
-}
-
-/// Way B: Debian's compiler and LLVM, and the linker built against that.
-fn by_debian() -> Result<()> {
-    if !debian_source().exists() {
-        apt(&DEBIAN_COMPILER)?;
-    }
-    step(&format!("installing bpf-linker {LINKER_DEBIAN} (about a minute)"), || {
-        let mut cargo = free("cargo");
-        cargo.args(["install", "--quiet", "--force", "bpf-linker", "--version", LINKER_DEBIAN]);
-        cargo.args(["--no-default-features", "--features", "llvm-22"]);
-        run(cargo.env("LLVM_PREFIX", "/usr/lib/llvm-22"))
     })
 }
 

@@ -12,27 +12,66 @@ use crate::shell::{cargo, git, root};
 /// Whole clusters that any change to the product may break.
 const WHOLE: &str = "test(=mesh::every_host_answers_for_every_task_and_scaling_is_followed) \
                      | test(=update::no_request_fails_in_a_start_first_update_a_drain_and_a_paused_update)";
-/// Parts of the product, and the modules of cluster tests that are about them.
-const PARTS: [(&[&str], &str); 4] = [
+/// Each module of cluster tests, and what it is about: a change reaches it if its path has one of
+/// these in it. A test holds the list complete.
+const MODULES: &[(&str, &[&str])] = &[
+    ("api_socket", &["userspace/engine-api/", "userspace/proxy/"]),
+    ("bench", &["cli/src/bench", "cli/src/responder"]),
+    ("causes", &["userspace/node/", "doctor", "allocator"]),
+    ("crowd", &["ebpf/"]),
+    ("database", &["mesh/control/", "volume"]),
+    ("docker", &["agent/src/executor/docker", "engine-api/src/engine", "lab/engine"]),
+    ("egress", DATA_PLANE),
+    ("encryption", &["crypt", "wireguard"]),
+    ("engine_api", CLIENTS),
+    ("examples", &["examples/"]),
+    ("exec", RUNTIME),
+    ("figures", &["autoscal", "metrics", "usage", "meter", "cli/src/top", "cli/src/flows"]),
+    ("files", RUNTIME),
+    ("host_network", &["userspace/agent/", "userspace/shim/", "host_network"]),
+    ("host_settings", &["userspace/dataplane/", "docs/installation.md"]),
+    ("images", RUNTIME),
+    ("ingress", DATA_PLANE),
+    ("ingress", &["floating", "address", "canary", "balanc", "deny", "control/src/assignments"]),
+    ("lab", &[LAB]),
+    ("lifecycle", MANAGERS),
+    ("logs", RUNTIME),
+    ("long_life", &["userspace/agent/", "userspace/dataplane/", "reaper"]),
+    ("manual", &["README.md", "docs/"]),
+    ("mesh", DATA_PLANE),
+    ("monitoring", &["metrics", "dashboard", "examples/monitoring/"]),
+    ("networks", DATA_PLANE),
+    ("networks", &["resolver", "control/src/networks"]),
+    ("on_call", MANAGERS),
+    ("on_call", &["docs/troubleshooting.md"]),
+    ("priority", &["priority", "cgroup"]),
+    ("programs", &["orchestrator/update", "agent/src/task"]),
+    ("refusals", DATA_PLANE),
+    ("regions", &["userspace/manager/", "userspace/transport/"]),
+    ("resilience", &["probe", "suspicion", "local_view", "health", "accept_queue", "shutdown"]),
+    ("resilience", &["evictor", "node_failure", "node_liveness", "dispatcher", "lab/power"]),
+    ("schedule", &["orchestrator/"]),
+    ("secrets", MANAGERS),
+    ("senders", DATA_PLANE),
+    ("sizes", DATA_PLANE),
+    ("soak", &["userspace/manager/"]),
+    ("stack", CLIENTS),
+    ("trace", DATA_PLANE),
     (
-        &["ebpf/", "mesh/routing/", "userspace/dataplane/"],
-        "mesh|networks|egress|sizes|senders|trace",
+        "underlays",
+        &["userspace/dataplane/", "tunnel", "l3_tc", "advertise", "data_path", "lab/underlay"],
     ),
-    (
-        &["mesh/control/", "mesh/identity/", "userspace/manager/", "userspace/transport/"],
-        "database|lifecycle|on_call|secrets",
-    ),
-    (
-        &["userspace/agent/", "userspace/shim/", "userspace/images/", "userspace/proxy/"],
-        "exec|files|images|logs|host_network",
-    ),
-    (
-        &["userspace/cli/", "userspace/docker-model/", "userspace/engine-api/", "userspace/stack/"],
-        "engine_api|stack",
-    ),
+    ("update", &["orchestrator/", "mesh/routing/", "agent/src/task"]),
+    ("volume_archives", &["volume"]),
+    ("volumes", &["volume", "device"]),
 ];
-/// The manual's commands.
-const MANUAL: &str = "test(/^manual::/)";
+const DATA_PLANE: &[&str] = &["ebpf/", "mesh/routing/", "userspace/dataplane/"];
+const MANAGERS: &[&str] =
+    &["mesh/control/", "mesh/identity/", "userspace/manager/", "userspace/transport/"];
+const RUNTIME: &[&str] =
+    &["userspace/agent/", "userspace/shim/", "userspace/images/", "userspace/proxy/"];
+const CLIENTS: &[&str] =
+    &["userspace/cli/", "userspace/docker-model/", "userspace/engine-api/", "userspace/stack/"];
 /// The reference, beside what the binary says.
 const REFERENCE: &str = "test(=the_reference_is_what_the_binary_says)";
 /// What every crate is built by.
@@ -104,8 +143,8 @@ fn reached(files: &[String], packages: &[Package]) -> Reached {
         }
         if file.starts_with("docs/reference/") {
             reached.single.insert(REFERENCE.to_owned());
-        } else if file == "README.md" || file.starts_with("docs/") {
-            reached.single.insert(MANUAL.to_owned());
+        } else {
+            reached.single.extend(modules_about(file).map(of_modules));
         }
         // What is built from the programs' source, and by whom, is the datapath's affair.
         let is_program = file.starts_with("ebpf/") && !file.starts_with("ebpf/datapath/");
@@ -119,16 +158,24 @@ fn reached(files: &[String], packages: &[Package]) -> Reached {
             continue;
         }
         reached.crates.insert(format!("rdeps(={name})"));
-        if file.starts_with(LAB) {
-            reached.single.extend([WHOLE.to_owned(), of_modules("lab")]);
-        }
-        if PRODUCT.iter().any(|directory| file.starts_with(directory)) {
+        if file.starts_with(LAB) || PRODUCT.iter().any(|directory| file.starts_with(directory)) {
             reached.single.insert(WHOLE.to_owned());
         }
-        let parts = PARTS.iter().filter(|(paths, _)| paths.iter().any(|it| file.starts_with(it)));
-        reached.single.extend(parts.map(|(_, modules)| of_modules(modules)));
     }
     reached
+}
+
+fn modules_about(file: &str) -> impl Iterator<Item = &'static str> {
+    // A page or a test that has a feature in its name does not change that feature.
+    let is_source = file.contains("/src/");
+    let fits = move |part: &&str| {
+        if is_source {
+            file.contains(part)
+        } else {
+            file.starts_with(part) && !file.contains("/tests/")
+        }
+    };
+    MODULES.iter().filter(move |(_, parts)| parts.iter().any(fits)).map(|(module, _)| *module)
 }
 
 /// A file without is a helper of the others.
@@ -158,6 +205,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn every_module_of_cluster_tests_is_reached_by_files_that_exist() {
+        let main = std::fs::read_to_string(root().join("tests/tests/e2e/main.rs")).unwrap();
+        let declared = main.lines().filter_map(|line| line.strip_prefix("mod ")?.strip_suffix(';'));
+        let files =
+            git(&root(), &["ls-files", "--cached", "--others", "--exclude-standard"]).unwrap();
+        let reached: BTreeSet<_> = files.iter().flat_map(|file| modules_about(file)).collect();
+        assert_eq!(reached, declared.collect());
+        for part in MODULES.iter().flat_map(|(_, parts)| *parts) {
+            assert!(files.iter().any(|file| file.contains(part)), "no path has {part:?}");
+        }
+    }
+
+    #[test]
     fn a_change_reaches_who_uses_it_and_a_changed_test_itself() {
         let packages = [("api", "mesh/api/"), ("agent", "userspace/agent/"), ("tests", "tests/")]
             .map(|(name, directory)| (name.to_owned(), directory.to_owned()));
@@ -167,14 +227,16 @@ mod tests {
                 [crates, single].map(|filters| filters.iter().map(|&it| it.to_owned()).collect());
             assert_eq!(reached(&files, &packages), Reached { crates, single }, "{files:?}");
         };
-        check(&["README.md", "docs/security.md"], &[], &[MANUAL]);
+        check(&["README.md", "docs/security.md"], &[], &[&of_modules("manual")]);
         check(&["docs/reference/cli.md"], &[], &[REFERENCE]);
         check(&["vagrant/README.md", "Cargo.lock"], &["all()"], &[WHOLE]);
         check(&["tests/src/lab/mod.rs"], &["rdeps(=tests)"], &[WHOLE, &of_modules("lab")]);
         check(&["tests/tests/e2e/helper.rs"], &[], &["(package(=tests) & binary(=e2e))"]);
         check(&["mesh/api/src/id.rs"], &["rdeps(=api)"], &[WHOLE]);
-        let of_agent = "(binary(=e2e) & test(/^(exec|files|images|logs|host_network)::/))";
-        check(&["userspace/agent/src/task.rs"], &["rdeps(=agent)"], &[WHOLE, of_agent]);
+        let of_agent =
+            ["exec", "files", "images", "logs", "host_network", "long_life"].map(of_modules);
+        let of_agent: Vec<_> = of_agent.iter().map(String::as_str).chain([WHOLE]).collect();
+        check(&["userspace/agent/src/lib.rs"], &["rdeps(=agent)"], &of_agent);
         let both = ["tests/tests/e2e/mesh.rs", "userspace/agent/tests/agent/common/mod.rs"];
         let mesh = "(package(=tests) & binary(=e2e) & test(/^mesh::/))";
         check(&both, &[], &[mesh, "(package(=agent) & binary(=agent))"]);

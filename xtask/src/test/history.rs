@@ -1,7 +1,4 @@
-//! Git history: which share of the rotating tests is due, and which suites a recent change reaches.
-//!
-//! The check knows no base commit and keeps no record of what has passed, so both follow from the
-//! commit alone.
+//! Git history: which share of the rotating tests is due.
 
 use std::path::Path;
 
@@ -13,32 +10,20 @@ use crate::shell::git;
 pub const SHARES: u8 = 4;
 /// Commits for which a share stays, so that a fix meets the tests that failed.
 const COMMITS_PER_SHARE: u64 = 10;
-/// Changes land in batches. One is recent if it is this close to the newest commit, in seconds.
-const RECENT: u64 = 6 * 60 * 60;
+/// The same in seconds, for a shallow clone.
+const SECONDS_PER_SHARE: u64 = 6 * 60 * 60;
 
 /// The share that is due, from 1. The first one where there is no history.
 pub fn share(checkout: &Path) -> u8 {
     let is_shallow = git(checkout, &["rev-parse", "--is-shallow-repository"]);
     // A shallow clone always has as many commits.
     let round = if is_shallow.is_ok_and(|lines| lines == ["true"]) {
-        number(checkout, &["log", "-1", "--format=%ct"]).map(|seconds| seconds / RECENT)
+        number(checkout, &["log", "-1", "--format=%ct"]).map(|seconds| seconds / SECONDS_PER_SHARE)
     } else {
         number(checkout, &["rev-list", "--count", "HEAD"]).map(|it| it / COMMITS_PER_SHARE)
     };
     let share = round.unwrap_or(0) % u64::from(SHARES);
     u8::try_from(share).expect("it is below SHARES") + 1
-}
-
-/// Whether one of the paths has changed recently, committed or not. Without a history it may have.
-pub fn has_changed(checkout: &Path, paths: &[&str]) -> bool {
-    let changes = || -> Result<bool> {
-        let newest = number(checkout, &["log", "-1", "--format=%ct"])?;
-        let since = format!("--max-age={}", newest.saturating_sub(RECENT));
-        let committed = git(checkout, &[&["rev-list", &since, "HEAD", "--"], paths].concat())?;
-        let uncommitted = git(checkout, &[&["status", "--porcelain", "--"], paths].concat())?;
-        Ok(!committed.is_empty() || !uncommitted.is_empty())
-    };
-    changes().unwrap_or(true)
 }
 
 fn number(checkout: &Path, args: &[&str]) -> Result<u64> {
@@ -58,21 +43,6 @@ mod tests {
         commit.args(["-c", "user.name=a", "-c", "user.email=a@example.org", "commit", "-qm", "x"]);
         commit.env("GIT_COMMITTER_DATE", format!("{} +0000", 1_700_000_000 + hour * 3_600));
         assert!(commit.current_dir(checkout).status().unwrap().success());
-    }
-
-    #[test]
-    fn a_suite_joins_for_a_recent_or_uncommitted_change_and_without_a_history() {
-        let directory = tempfile::tempdir().unwrap();
-        let checkout = directory.path();
-        git(checkout, &["init", "-q"]).unwrap();
-        assert!(has_changed(checkout, &["unit"]));
-        commit(checkout, "unit", 0);
-        commit(checkout, "other", 5);
-        assert!(has_changed(checkout, &["unit"]));
-        commit(checkout, "other", 7);
-        assert!(!has_changed(checkout, &["unit"]));
-        std::fs::write(checkout.join("unit"), "edited").unwrap();
-        assert!(has_changed(checkout, &["unit"]));
     }
 
     #[test]

@@ -55,6 +55,28 @@ impl Report {
         Ok(())
     }
 
+    /// Adds a run of `cargo test -- --show-output`, which has printed the causes of failures.
+    pub fn add_libtest(&mut self, output: &str) {
+        let mut shown = None;
+        for line in output.lines() {
+            let between =
+                |start, end| line.strip_prefix(start)?.strip_suffix(end).map(str::to_owned);
+            if let Some(name) = between("test ", " ... FAILED") {
+                self.ran += 1;
+                self.failures.push((name, "    its output is above".to_owned()));
+            } else if between("test ", " ... ok").is_some() {
+                self.ran += 1;
+            } else if let Some(name) = between("---- ", " stdout ----") {
+                shown = Some(name);
+            } else if let Some((_, reason)) = line.split_once("SKIPPED: ")
+                && let Some(name) = shown.take()
+            {
+                self.ran = self.ran.saturating_sub(1);
+                self.skipped.push((name, reason.to_owned()));
+            }
+        }
+    }
+
     /// Takes each skip for a failure unless its reason begins as an allowed one. Returns whether
     /// there was any.
     pub fn forbid_skips(&mut self, allowed: &[&str]) -> bool {
@@ -124,6 +146,18 @@ mod tests {
         assert!(report.forbid_skips(&["another reason"]));
         assert_eq!(report.notes().next().unwrap(), "FAILED a\n    it skipped: needs root");
         assert_eq!(parse("<testcase name='b'/>").counts(), "1 tests");
+    }
+
+    #[test]
+    fn skips_and_failures_are_found_in_the_output_of_cargo_test() {
+        let mut report = Report::default();
+        report.add_libtest(
+            "test a ... ok\ntest b ... ok\ntest c ... FAILED\n\nsuccesses:\n\n\
+             ---- b stdout ----\nSKIPPED: needs root\n",
+        );
+        assert_eq!(report.counts(), "2 tests, 1 skipped");
+        let notes: Vec<_> = report.notes().collect();
+        assert_eq!(notes, ["SKIPPED b: needs root", "FAILED c\n    its output is above"]);
     }
 
     #[test]

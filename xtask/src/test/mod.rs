@@ -1,35 +1,42 @@
-//! Runs tests in one of three tiers: what a change can reach, the check, or all.
+//! Runs tests in one of four tiers: the default, what a change can reach, the rest of the check,
+//! or all.
 //!
 //! Nothing is skipped silently. A suite that cannot be prepared fails, and so does a test that
-//! skips itself for another reason than those in [`ALLOWED_SKIPS`].
+//! skips itself for another reason than those in [`suites::ALLOWED_SKIPS`].
 
 mod changed;
+mod default;
 mod former;
 mod history;
 mod junit;
+mod passed;
 mod suites;
+mod summary;
 
 use std::ffi::OsString;
 use std::path::Path;
-use std::process::{ExitCode, Stdio};
+use std::process::{Command, ExitCode, Stdio};
 use std::thread::available_parallelism;
-use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::builder::PossibleValuesParser;
 
 use self::changed::Reached;
 use self::history::SHARES;
-use self::junit::Report;
-use self::suites::{ALLOWED_SKIPS, Needs, SUITES, Suite, When};
-use crate::shell::{cargo, is_root, root, target};
-use crate::table::Table;
-use crate::{build, dist, lab, setup};
+use self::passed::Inputs;
+use self::suites::{Needs, SUITES, Suite, When};
+use self::summary::{Outcome, Summary};
+use crate::setup::pinned;
+use crate::shell::{is_root, like_cargo, root, target};
+use crate::{build, dist, setup};
 
-/// Which tests. Without a flag, the check: all fast tests, a core of the slow ones, a rotating
-/// share of the rest, and the suites whose inputs have changed recently.
-#[derive(clap::Args, Default)]
+/// Which tests. Without any argument, the default tier.
+#[derive(clap::Args, Default, PartialEq)]
 pub struct Args {
+    /// What the check runs after the default tier: a core of the slow tests, a rotating share of
+    /// the others, and the suites whose inputs have changed.
+    #[arg(long, group = "tier")]
+    rest: bool,
     /// Every suite, whole, with upgrades from all former releases.
     #[arg(long, group = "tier")]
     all: bool,
@@ -41,7 +48,7 @@ pub struct Args {
     #[arg(long, group = "tier", value_name = "COMMIT", require_equals = true)]
     #[arg(num_args = 0..=1, default_missing_value = "HEAD")]
     changed: Option<String>,
-    /// The check with this share of the rotating tests [default: by the number of commits].
+    /// As --rest, with this share of the rotating tests [default: by the number of commits].
     #[arg(long, group = "tier", value_parser = clap::value_parser!(u8).range(1..=i64::from(SHARES)))]
     share: Option<u8>,
     /// Only tests whose name has this in it, of every share.
@@ -49,7 +56,7 @@ pub struct Args {
 }
 
 /// Suites that would be reached whole by any change, were they chosen by their crates.
-const USE_EVERY_CRATE: [&str; 3] = ["cluster", "xdp", "docker"];
+const USE_EVERY_CRATE: [&str; 4] = ["cluster", "xdp", "docker", "chaos"];
 
 /// Which tests of a suite run.
 #[derive(Debug, PartialEq, Eq)]
@@ -60,62 +67,62 @@ struct Selection {
     rotating: Option<(u8, String)>,
 }
 
-/// What became of a suite.
-#[derive(Default)]
-struct Outcome {
-    report: Report,
-    has_failed: bool,
-}
-
 /// Runs the suites in their order. The check stops at the first that fails.
 pub fn run(args: &Args) -> Result<ExitCode> {
+    if *args == Args::default() {
+        return default::run();
+    }
     let reached = args.changed.as_deref().map(changed::reached_since).transpose()?;
     if reached.as_ref().is_some_and(Reached::is_empty) {
         println!("No test reaches what has changed.");
         return Ok(ExitCode::SUCCESS);
     }
-    setup::for_test()?;
     let shoal = build::shoal(false)?;
     let goes_on = args.all || !args.suites.is_empty();
-    let mut table = Table::new(&["SUITE", "SECONDS", "BUDGET", "RESULT"]);
-    let (mut notes, mut has_failed) = (Vec::new(), false);
-    let mut has_run_any = false;
-    for suite in &SUITES {
-        let selection = match select(suite, args, reached.as_ref(), &root()) {
-            Ok(_) if has_failed && !goes_on => Err("a suite before it failed".to_owned()),
-            selection => selection,
-        };
-        let started = Instant::now();
-        let result = match selection {
-            Err(why) => format!("not run: {why}"),
-            Ok(selection) => {
-                eprintln!("== {}", suite.name);
-                let outcome = run_suite(suite, &selection, args, &shoal);
-                has_failed |= outcome.as_ref().map_or(true, |outcome| outcome.has_failed);
-                has_run_any |= outcome.as_ref().is_ok_and(|outcome| !outcome.report.is_empty());
-                notes.extend(outcome.iter().flat_map(|outcome| outcome.report.notes()));
-                outcome
-                    .map_or_else(|error| format!("FAILED: {error:#}"), |it| it.result(&selection))
+    let mut summary = Summary::new();
+    for suite in SUITES.iter().filter(|it| args.suites.is_empty() || args.names(it)) {
+        match select(suite, args, reached.as_ref(), &root()) {
+            Err(why) => summary.omit(suite.name, &why),
+            Ok(_) if summary.has_failed && !goes_on => {
+                summary.omit(suite.name, "a suite before it failed")
             }
-        };
-        let seconds = started.elapsed().as_secs().to_string();
-        table.row(vec![suite.name.to_owned(), seconds, suite.budget.to_string(), result]);
+            Ok(selection) => {
+                // Before the run: a file that is edited meanwhile has not been tested.
+                let inputs = inputs(suite, &root()).filter(|_| args.filter.is_none());
+                let share = selection.rotating.as_ref().map(|(share, _)| *share);
+                if summary.run(suite.name, share, || run_suite(suite, &selection, args, &shoal))
+                    && is_root()
+                {
+                    inputs.iter().try_for_each(Inputs::record)?;
+                }
+            }
+        }
     }
-    if is_root() {
-        lab::down_orphans()?;
-    }
-    // Last, where whoever looks for them looks first.
-    println!("{}", table.render());
-    notes.iter().for_each(|note| println!("{note}"));
+    let code = summary.finish()?;
     if let Some(filter) = &args.filter {
-        ensure!(has_run_any || has_failed, "no test of these suites has {filter:?} in its name");
+        ensure!(
+            summary.has_run_any || summary.has_failed,
+            "no test of these suites has {filter:?} in its name"
+        );
     }
-    Ok(if has_failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+    Ok(code)
+}
+
+impl Args {
+    fn names(&self, suite: &Suite) -> bool {
+        self.suites.iter().any(|name| name == suite.name)
+    }
+}
+
+fn inputs(suite: &Suite, checkout: &Path) -> Option<Inputs> {
+    let When::Changed(paths) = suite.when else { return None };
+    Inputs::read(checkout, suite.name, paths).ok()
 }
 
 /// Fetches what the check's suites need, so that it can happen while the compiler runs.
 pub fn install_for_check() -> Result<()> {
     setup::for_test()?;
+    pinned::nextest()?;
     let mut due = SUITES.iter().filter(|it| select(it, &Args::default(), None, &root()).is_ok());
     due.try_for_each(|suite| install(suite.needs))
 }
@@ -129,21 +136,24 @@ fn select(
 ) -> Result<Selection, String> {
     let of = |tests: &str| format!("({}) & ({tests})", suite.tests);
     let only = |tests: &str| Ok(Selection { tests: of(tests), rotating: None });
-    if args.all || args.suites.iter().any(|name| name == suite.name) {
+    if args.all || args.names(suite) {
         return only("all()");
     }
     let on_request = || format!("`--suites {}` or `--all` runs it", suite.name);
+    let covered = default::covered(suite.name);
     match (suite.when, reached) {
         _ if !args.suites.is_empty() => Err("not asked for".to_owned()),
         (When::OnRequest, _) | (When::Changed(_), Some(_)) => Err(on_request()),
         (_, Some(reached)) => only(&reached.filter(USE_EVERY_CRATE.contains(&suite.name))),
-        (When::Changed(paths), None) if !history::has_changed(checkout, paths) => {
-            Err(format!("its inputs have no recent change; {}", on_request()))
+        (When::Changed(_), None) if inputs(suite, checkout).is_some_and(|it| it.have_passed()) => {
+            Err(format!("it has passed with these inputs; {}", on_request()))
         }
-        (When::Rotating(rotating), None) if args.filter.is_none() => {
-            let rotating = format!("({rotating}) - {}", suites::core());
+        _ if args.filter.is_some() => only("all()"),
+        _ if covered == "all()" => Err("the default tier has all of it".to_owned()),
+        (When::Rotating(rotating), None) => {
+            let rotating = format!("({rotating}) - {} - ({covered})", suites::core());
             let share = args.share.unwrap_or_else(|| history::share(checkout));
-            let tests = of(&format!("not ({rotating})"));
+            let tests = of(&format!("not ({rotating} | {covered})"));
             Ok(Selection { tests, rotating: Some((share, of(&rotating))) })
         }
         _ => only("all()"),
@@ -154,19 +164,13 @@ fn run_suite(suite: &Suite, selection: &Selection, args: &Args, shoal: &Path) ->
     ensure!(is_root() || !suite.needs_root, "it needs root; `--suites unit` runs without");
     let mut outcome = Outcome::default();
     let variants = prepare(suite.needs)?;
-    let tests = selection.filter()?;
-    let cpus = available_parallelism().map_or(1, usize::from);
-    let threads = (suite.tests_per_cpu * cpus).min(tests_that_fit_in_memory());
+    let (tests, threads) = (selection.filter(suite)?, threads(suite.tests_per_cpu));
     for variables in variants {
-        let mut nextest = cargo();
-        nextest.args(["nextest", "run", "--workspace", "--no-fail-fast", "--no-tests", "pass"]);
+        let mut nextest = nextest("run", suite)?;
+        nextest.args(["--no-fail-fast", "--no-tests", "pass"]);
         nextest.args(["--test-threads", &threads.to_string(), "-E", &tests]).args(&args.filter);
-        // Daemons inherit them; without, each chooses as on a user's host.
-        nextest.env_remove("SHOAL_RUNTIME").env_remove("SHOAL_XDP");
-        nextest.env("SHOAL_BINARY", shoal).envs(variables);
-        nextest.envs(args.all.then_some(("SHOAL_FULL_LOAD", "1")));
-        // Frames of the async runtime would bury the causes of failures.
-        nextest.env("RUST_BACKTRACE", "0");
+        prepare_environment(&mut nextest, Some(shoal));
+        nextest.envs(variables).envs(args.all.then_some(("SHOAL_FULL_LOAD", "1")));
         // As `.config/nextest.toml` says. Tests that do not build would leave the last run's.
         let junit = target().join("nextest/default/junit.xml");
         std::fs::remove_file(&junit).ok();
@@ -179,20 +183,36 @@ fn run_suite(suite: &Suite, selection: &Selection, args: &Args, shoal: &Path) ->
     }
     let is_narrowed = args.changed.is_some() || args.filter.is_some();
     ensure!(is_narrowed || !outcome.report.is_empty(), "its filter in suites.rs matches no test");
-    // Without root the check fails at the next suite anyway.
-    if is_root() {
-        outcome.has_failed |= outcome.report.forbid_skips(&ALLOWED_SKIPS);
-    }
     Ok(outcome)
+}
+
+/// With the whole workspace, so that all suites build with the same features.
+fn nextest(verb: &str, suite: &Suite) -> Result<Command> {
+    let mut nextest = like_cargo(pinned::nextest()?);
+    nextest.args(["nextest", verb, "--workspace"]);
+    nextest.args(suite.binaries.iter().flat_map(|binary| ["--test", binary]));
+    Ok(nextest)
+}
+
+fn prepare_environment(tests: &mut Command, shoal: Option<&Path>) {
+    // Daemons inherit them; without, each chooses as on a user's host.
+    tests.env_remove("SHOAL_RUNTIME").env_remove("SHOAL_XDP");
+    tests.envs(shoal.map(|shoal| ("SHOAL_BINARY", shoal)));
+    // Frames of the async runtime would bury the causes of failures.
+    tests.env("RUST_BACKTRACE", "0");
+}
+
+fn threads(tests_per_cpu: usize) -> usize {
+    (tests_per_cpu * available_parallelism().map_or(1, usize::from)).min(tests_that_fit_in_memory())
 }
 
 impl Selection {
     /// All in one filter. nextest can partition a run only as a whole, and a second run would leave
     /// CPUs idle at the end of the first, so the share's tests are named.
-    fn filter(&self) -> Result<String> {
+    fn filter(&self, suite: &Suite) -> Result<String> {
         let Some((share, rotating)) = &self.rotating else { return Ok(self.tests.clone()) };
-        let mut list = cargo();
-        list.args(["nextest", "list", "--workspace", "--message-format", "oneline"]);
+        let mut list = nextest("list", suite)?;
+        list.args(["--message-format", "oneline"]);
         list.args(["-E", rotating, &format!("--partition=count:{share}/{SHARES}")]);
         let listed = list.stderr(Stdio::inherit()).output().context("cannot run cargo nextest")?;
         ensure!(listed.status.success(), "the tests do not build");
@@ -206,23 +226,16 @@ impl Selection {
     }
 }
 
-impl Outcome {
-    /// A few words for the table.
-    fn result(&self, selection: &Selection) -> String {
-        let word = if self.has_failed { "FAILED" } else { "passed" };
-        let share = selection
-            .rotating
-            .as_ref()
-            .map(|(share, _)| format!(" with share {share} of {SHARES}"));
-        let share = share.unwrap_or_default();
-        format!("{word}{share}: {}", self.report.counts())
-    }
-}
-
 /// Installs what a suite needs and the checkout does not build.
 fn install(needs: Needs) -> Result<()> {
+    if !matches!(needs, Needs::Lab | Needs::UnitTools | Needs::Chaos) {
+        setup::for_test()?;
+    }
     match needs {
-        Needs::Nothing | Needs::NativeXdp | Needs::Containers | Needs::FormerReleases => Ok(()),
+        Needs::Lab => setup::for_lab(),
+        Needs::UnitTools => setup::for_unit_tests(),
+        Needs::Chaos => setup::for_chaos(),
+        Needs::Tools | Needs::NativeXdp | Needs::Containers | Needs::FormerReleases => Ok(()),
         Needs::Traefik => setup::traefik().map(drop),
         Needs::Monitoring => setup::for_monitoring(),
         Needs::Package => setup::for_package(),
@@ -236,7 +249,7 @@ fn prepare(needs: Needs) -> Result<Vec<Vec<(&'static str, OsString)>>> {
     install(needs)?;
     let native_xdp = ("SHOAL_XDP", OsString::from("native"));
     match needs {
-        Needs::Nothing | Needs::Monitoring => {}
+        Needs::Lab | Needs::UnitTools | Needs::Chaos | Needs::Tools | Needs::Monitoring => {}
         Needs::NativeXdp => return Ok(vec![vec![native_xdp]]),
         Needs::Containers => return Ok(vec![vec![("SHOAL_RUNTIME", "docker".into())]]),
         Needs::Traefik => return Ok(vec![vec![("SHOAL_TRAEFIK", setup::traefik()?.into())]]),
@@ -266,7 +279,7 @@ fn tests_that_fit_in_memory() -> usize {
 mod tests {
     use super::*;
 
-    /// The suites that run where there is no history, each with its share.
+    /// The suites that run where nothing has passed yet, each with its share.
     fn selected(args: &Args) -> Vec<String> {
         let nowhere = tempfile::tempdir().unwrap();
         let runs = |suite: &Suite| {
@@ -280,7 +293,7 @@ mod tests {
     #[test]
     fn the_check_takes_a_share_and_the_other_tiers_take_suites_whole() {
         let check = selected(&Args { share: Some(3), ..Args::default() });
-        let expected = "unit/3 packets package node/3 cluster/3 xdp/3 docker/3 kernels vm";
+        let expected = "unit/3 package node/3 cluster/3 xdp/3 docker/3 chaos oracles kernels vm";
         assert_eq!(check.join(" "), expected);
         assert_eq!(selected(&Args { all: true, ..Args::default() }), SUITES.map(|it| it.name));
         let suites = vec!["node".to_owned(), "upgrade".to_owned()];

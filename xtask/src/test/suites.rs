@@ -5,6 +5,8 @@
 /// A suite, and how nextest finds its tests.
 pub struct Suite {
     pub name: &'static str,
+    /// The integration test targets that it needs built; none stands for every target.
+    pub binaries: &'static [&'static str],
     /// A nextest filter. No test is in two suites, except those that `xdp` and `containers`
     /// repeat.
     pub tests: &'static str,
@@ -13,8 +15,6 @@ pub struct Suite {
     pub needs_root: bool,
     /// How many of its tests run at once for each CPU: more where they mostly wait.
     pub tests_per_cpu: usize,
-    /// Seconds that it should take in the check, on two cores.
-    pub budget: u64,
 }
 
 /// When a suite is part of the check. `--all` runs every suite whole.
@@ -24,16 +24,20 @@ pub enum When {
     Always,
     /// Always, but of the tests of this filter only a share, and those in [`CORE`].
     Rotating(&'static str),
-    /// If one of these paths has changed recently.
+    /// Unless it has passed with these files and directories as they are.
     Changed(&'static [&'static str]),
     /// Never.
     OnRequest,
 }
 
-/// What must be prepared for a suite, beside the tools of all tests.
+/// What must be prepared for a suite. From `Tools` on, each includes those.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Needs {
-    Nothing,
+    Lab,
+    UnitTools,
+    Chaos,
+    /// Docker, and the clients and servers of cluster tests.
+    Tools,
     /// Daemons attach native XDP, as with `xdp = "native"`. By default they use TC on a veth.
     NativeXdp,
     /// A Docker Engine on each host of a lab runs the tasks.
@@ -56,29 +60,30 @@ pub enum Needs {
 }
 
 /// In the order from fast to slow.
-pub const SUITES: [Suite; 19] = [
+pub const SUITES: [Suite; 22] = [
     Suite {
         name: "unit",
+        binaries: &[],
         tests: "not (binary(=datapath_kernel) | binary(=kernels) | binary(/^e2e/) \
-                | binary(=daemon) | binary(=package) | binary(=machines) \
+                | binary(=daemon) | binary(=package) | binary(=machines) | binary(=chaos) \
                 | package(shoal-agent) & kind(test) | package(shoal-dataplane) & kind(test))",
-        when: When::Rotating("binary(=simulation) & test(/under_chaos_/)"),
-        needs: Needs::Nothing,
+        when: When::Rotating("binary(=simulation) | test(/^tests::long_life::/)"),
+        needs: Needs::UnitTools,
         needs_root: false,
         tests_per_cpu: 1,
-        budget: 300,
     },
     Suite {
         name: "packets",
+        binaries: &["datapath_kernel"],
         tests: "binary(=datapath_kernel) - test(/^the_.*est_kernel/)",
         when: When::Always,
-        needs: Needs::Nothing,
+        needs: Needs::Lab,
         needs_root: true,
         tests_per_cpu: 1,
-        budget: 30,
     },
     Suite {
         name: "package",
+        binaries: &["package"],
         tests: "binary(=package)",
         when: When::Changed(&[
             "packaging",
@@ -98,49 +103,67 @@ pub const SUITES: [Suite; 19] = [
         needs: Needs::Package,
         needs_root: true,
         tests_per_cpu: 1,
-        budget: 120,
     },
     Suite {
         name: "node",
+        binaries: &["agent", "daemon", "dataplane"],
         tests: "binary(=daemon) | package(shoal-agent) & kind(test) - test(/^docker::/) \
                 | package(shoal-dataplane) & kind(test) - test(/est_kernel/)",
         when: When::Rotating("all()"),
-        needs: Needs::Nothing,
+        needs: Needs::Tools,
         needs_root: true,
         tests_per_cpu: 2,
-        budget: 100,
     },
     Suite {
         name: "cluster",
+        binaries: &["e2e", "e2e_demo"],
         tests: "binary(/^e2e/) - test(/^(docker|examples|monitoring)::/) - test(/former_release/)",
         when: When::Rotating("all()"),
-        needs: Needs::Nothing,
+        needs: Needs::Tools,
         needs_root: true,
         tests_per_cpu: 2,
-        budget: 330,
     },
     Suite {
         name: "xdp",
-        tests: "binary(=e2e) & test(/^(mesh|networks|egress|senders|sizes|trace|update)::/) \
+        binaries: &["e2e"],
+        tests: "binary(=e2e) & test(/^(mesh|networks|egress|refusals|senders|sizes|trace|update)::/) \
                 - test(/former_release/) | test(/::daemons_find_name_address_and_mode/) \
                 | binary(=e2e) & test(/^ingress::(access::filters|bound|screening::under)/)",
         when: When::Rotating("all()"),
         needs: Needs::NativeXdp,
         needs_root: true,
         tests_per_cpu: 2,
-        budget: 120,
     },
     Suite {
         name: "docker",
+        binaries: &["agent", "e2e"],
         tests: "(binary(=agent) | binary(=e2e)) & test(/^docker::/)",
         when: When::Rotating("all()"),
-        needs: Needs::Nothing,
+        needs: Needs::Tools,
         needs_root: true,
         tests_per_cpu: 2,
-        budget: 50,
+    },
+    Suite {
+        name: "chaos",
+        binaries: &["chaos"],
+        tests: "binary(=chaos) & test(/^fixed::/)",
+        when: When::Always,
+        needs: Needs::Chaos,
+        needs_root: true,
+        tests_per_cpu: 1,
+    },
+    Suite {
+        name: "oracles",
+        binaries: &["chaos"],
+        tests: "binary(=chaos) & test(/^planted::/)",
+        when: When::Changed(&["xtask/chaos", "tests/src/lab/tasks.rs"]),
+        needs: Needs::Chaos,
+        needs_root: true,
+        tests_per_cpu: 2,
     },
     Suite {
         name: "kernels",
+        binaries: &["datapath_kernel", "dataplane", "kernels"],
         tests: "binary(=kernels) - test(/^the_newest_kernel/) \
                 | binary(=datapath_kernel) & test(/^the_oldest_kernel_loads/) \
                 | binary(=dataplane) & test(/est_kernel/)",
@@ -149,14 +172,16 @@ pub const SUITES: [Suite; 19] = [
             "userspace/dataplane/src",
             "tests/src/qemu",
             "tests/tests/kernels.rs",
+            "userspace/dataplane/tests/dataplane/gro.rs",
+            "tests/tests/datapath_kernel.rs",
         ]),
         needs: Needs::Kernels,
         needs_root: false,
         tests_per_cpu: 1,
-        budget: 240,
     },
     Suite {
         name: "vm",
+        binaries: &["machines"],
         tests: "binary(=machines) - test(/^(the_tour|the_kernels_wireguard|an_igb|postgres)/)",
         when: When::Changed(&[
             "packaging",
@@ -172,97 +197,105 @@ pub const SUITES: [Suite; 19] = [
         needs: Needs::Machines { release: false },
         needs_root: true,
         tests_per_cpu: 1,
-        budget: 240,
     },
     Suite {
         name: "examples",
+        binaries: &["e2e"],
         tests: "binary(=e2e) & test(/^examples::/)",
         when: When::OnRequest,
         needs: Needs::Traefik,
         needs_root: true,
         tests_per_cpu: 1,
-        budget: 240,
     },
     Suite {
         name: "monitoring",
+        binaries: &["e2e"],
         tests: "binary(=e2e) & test(/^monitoring::/)",
         when: When::OnRequest,
         needs: Needs::Monitoring,
         needs_root: true,
         tests_per_cpu: 1,
-        budget: 360,
     },
     Suite {
         name: "upgrade",
+        binaries: &["e2e"],
         tests: "binary(=e2e) & test(/former_release/)",
         when: When::OnRequest,
         needs: Needs::FormerReleases,
         needs_root: true,
         tests_per_cpu: 1,
-        budget: 400,
     },
     Suite {
         name: "oldest-kernel",
+        binaries: &["datapath_kernel"],
         tests: "binary(=datapath_kernel) & test(/^the_oldest_kernel_passes/)",
         when: When::OnRequest,
         needs: Needs::Kernels,
         needs_root: false,
         tests_per_cpu: 1,
-        budget: 720,
     },
     Suite {
         name: "latest-kernel",
+        binaries: &["datapath_kernel", "kernels"],
         tests: "binary(/^(kernels|datapath_kernel)$/) & test(/^the_newest_kernel/)",
         when: When::OnRequest,
         needs: Needs::Kernels,
         needs_root: false,
         tests_per_cpu: 1,
-        budget: 120,
     },
     Suite {
         name: "containers",
+        binaries: &["e2e", "e2e_demo"],
         tests: "binary(/^e2e/) - test(/^(docker|examples|lab|monitoring)::/) - test(/former_release/)",
         when: When::OnRequest,
         needs: Needs::Containers,
         needs_root: true,
         tests_per_cpu: 2,
-        budget: 1_080,
     },
     Suite {
         name: "xdp-boot",
+        binaries: &["machines"],
         tests: "binary(=machines) & test(/^an_igb/)",
         when: When::OnRequest,
         needs: Needs::Machines { release: false },
         needs_root: true,
         tests_per_cpu: 1,
-        budget: 600,
     },
     Suite {
         name: "wireguard",
+        binaries: &["machines"],
         tests: "binary(=machines) & test(/^the_kernels_wireguard/)",
         when: When::OnRequest,
         needs: Needs::Machines { release: false },
         needs_root: true,
         tests_per_cpu: 1,
-        budget: 660,
     },
     Suite {
         name: "reboot",
+        binaries: &["machines"],
         tests: "binary(=machines) & test(/^postgres/)",
         when: When::OnRequest,
         needs: Needs::Machines { release: false },
         needs_root: true,
         tests_per_cpu: 1,
-        budget: 600,
+    },
+    Suite {
+        name: "chaos-fresh",
+        binaries: &["chaos"],
+        tests: "binary(=chaos) & test(/^fresh::/)",
+        when: When::OnRequest,
+        needs: Needs::Chaos,
+        needs_root: true,
+        tests_per_cpu: 1,
     },
     Suite {
         name: "tour",
+        binaries: &["machines"],
         tests: "binary(=machines) & test(/^the_tour/)",
         when: When::OnRequest,
         needs: Needs::Machines { release: true },
         needs_root: true,
         tests_per_cpu: 1,
-        budget: 1_500,
     },
 ];
 

@@ -1,0 +1,158 @@
+//! Performs a step: commands through the CLI, and faults through the lab.
+
+use std::ops::Range;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use shoal_tests::lab::faults::Traffic;
+use shoal_tests::lab::wait_for;
+
+use crate::cluster::{Cluster, Operator};
+use crate::plan::{Action, Feature, Host, Service, Step};
+use crate::plant;
+
+/// None of the clients.
+const BANNED: &str = "203.0.113.7/32";
+const DEADLINE: Duration = Duration::from_secs(60);
+
+struct Performer<'a> {
+    cluster: &'a Cluster,
+    operator: Operator<'a>,
+}
+
+/// When a step's faults happened.
+#[derive(Default)]
+pub struct Times {
+    /// How long it took to inflict each fault that loses packets or a task.
+    pub blows: Vec<Range<Instant>>,
+    /// When the last action had ended.
+    pub ended: Option<Instant>,
+}
+
+pub fn perform(cluster: &Cluster, step: &Step, times: &mut Times) -> Result<()> {
+    let performer = Performer { cluster, operator: cluster.operator(Some(step)) };
+    for action in &step.actions {
+        let start = Instant::now();
+        performer.begin(*action).with_context(|| format!("cannot begin `{action}`"))?;
+        if Step::from(*action).loses_packets() || matches!(action, Action::KillTask(_)) {
+            times.blows.push(start..Instant::now());
+        }
+    }
+    std::thread::sleep(Duration::from_secs(step.seconds));
+    for action in step.actions.iter().rev() {
+        performer.end(*action).with_context(|| format!("cannot end `{action}`"))?;
+    }
+    times.ended = Some(Instant::now());
+    Ok(())
+}
+
+impl Performer<'_> {
+    fn begin(&self, action: Action) -> Result<()> {
+        let (cluster, lab) = (self.cluster, &self.cluster.lab);
+        match action {
+            Action::Scale(least) if cluster.has(Feature::Autoscaling) => self.update(
+                Service::Web,
+                &format!("--replicas-min {least} --replicas-max {}", least + 2),
+            ),
+            Action::Scale(replicas) => self.run(&format!("service scale -d web={replicas}")),
+            Action::Update => self.release("--update-order stop-first"),
+            Action::StartFirst => self.release("--update-order start-first"),
+            Action::Canary => {
+                self.release("--canary 20%")?;
+                // Clients use it for a while.
+                std::thread::sleep(Duration::from_secs(3));
+                Ok(())
+            }
+            Action::Ban => self.ban("add"),
+            Action::Rotate if cluster.has(Feature::Encryption) => {
+                self.run("update --rotate-node-keys")
+            }
+            Action::Rotate => self.run("ca --rotate"),
+            Action::Drain(host) => self.run(&format!("node update --availability drain {host}")),
+            Action::StopDb => self.run("service scale -d db=0"),
+            Action::RemoveDb => self.run("service rm db"),
+            Action::MoveDb(host) => {
+                // Releases before 0.3.0 lack the command.
+                let can_move = self.operator.ask("volume move --help").is_ok();
+                if can_move && cluster.process(Service::Db)?.host != host.name() {
+                    self.run(&format!("volume move data {host}"))?;
+                }
+                Ok(())
+            }
+            Action::BadImage(service) => self.fail_update(service, "--image rootfs:/mistyped"),
+            Action::CrashLoop(service) => self.fail_update(service, "--env-add CRASH=1"),
+            Action::KillTask(service) => lab.kill_task(&cluster.process(service)?),
+            Action::Restart(host) => lab.stop(host.name(), Signal::SIGTERM),
+            Action::Kill(host) => lab.kill(host.name()),
+            Action::Freeze(host) => self.signal(host, Signal::SIGSTOP),
+            Action::Cut(host) => lab.cut(host.name()),
+            Action::Reboot(host) => lab.kill_host(host.name()),
+            Action::Block(from, to) => lab.block(from.name(), to.name(), Traffic::All),
+            Action::Blackout => Host::ALL.iter().try_for_each(|it| lab.kill_host(it.name())),
+            Action::Plant(oracle) => plant::plant(cluster, oracle),
+        }
+    }
+
+    fn end(&self, action: Action) -> Result<()> {
+        let lab = &self.cluster.lab;
+        match action {
+            Action::Canary => self.update(Service::Web, "--canary none"),
+            Action::Ban => self.ban("rm"),
+            Action::Drain(host) => self.run(&format!("node update --availability active {host}")),
+            Action::StopDb => self.run("service scale -d db=1"),
+            Action::RemoveDb => self.operator.create(Service::Db),
+            Action::BadImage(service) | Action::CrashLoop(service) => {
+                self.run(&format!("service rollback -d {service}"))
+            }
+            Action::Restart(host) | Action::Kill(host) => lab.start(host.name()),
+            Action::Freeze(host) => self.signal(host, Signal::SIGCONT),
+            Action::Cut(host) => lab.heal(host.name()),
+            Action::Reboot(host) => lab.boot(host.name()),
+            Action::Block(from, to) => lab.unblock(from.name(), to.name()),
+            Action::Blackout => Host::ALL.iter().try_for_each(|it| lab.boot(it.name())),
+            Action::Scale(_)
+            | Action::Update
+            | Action::StartFirst
+            | Action::Rotate
+            | Action::MoveDb(_)
+            | Action::KillTask(_)
+            | Action::Plant(_) => Ok(()),
+        }
+    }
+
+    fn run(&self, line: &str) -> Result<()> {
+        self.operator.run(line).map(drop)
+    }
+
+    fn update(&self, service: Service, flags: &str) -> Result<()> {
+        self.run(&format!("service update -d {flags} {service}"))
+    }
+
+    /// Updates `web` to its next version.
+    fn release(&self, flags: &str) -> Result<()> {
+        let version = self.cluster.version.fetch_add(1, Ordering::Relaxed) + 1;
+        self.update(Service::Web, &format!("{flags} --env-add VERSION={version}"))
+    }
+
+    fn fail_update(&self, service: Service, flags: &str) -> Result<()> {
+        self.update(service, flags)?;
+        wait_for("the update to pause", DEADLINE, || {
+            let state = self.operator.update_state(service)?;
+            ensure!(state == "paused", "it is {state}");
+            Ok(())
+        })
+    }
+
+    fn ban(&self, verb: &str) -> Result<()> {
+        let flags = format!("--deny-from-{verb} {BANNED}");
+        [Service::Web, Service::Db].into_iter().try_for_each(|it| self.update(it, &flags))
+    }
+
+    fn signal(&self, host: Host, signal: Signal) -> Result<()> {
+        let pid = self.cluster.lab.daemon_pid(host.name()).context("its daemon has exited")?;
+        Ok(kill(Pid::from_raw(pid), signal)?)
+    }
+}

@@ -1,0 +1,198 @@
+//! The clients, which run during every step and record what goes wrong. They judge nothing.
+
+mod connections;
+mod database;
+mod requests;
+mod sessions;
+pub mod wire;
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{ScopedJoinHandle, sleep};
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+
+use crate::cluster::{Cluster, Entry, Task};
+use crate::plan::{Feature, Service};
+
+/// Between two rounds of a client, and two looks at the tasks.
+const PACE: Duration = Duration::from_millis(100);
+
+/// Something that went wrong for a client.
+#[derive(Clone, Debug)]
+pub struct Incident {
+    pub entry: Entry,
+    pub at: Instant,
+    pub kind: Kind,
+    pub detail: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// A request on a new connection failed.
+    Failed { began: Instant, how: How },
+    /// A task could not resolve a service's name.
+    Unresolved,
+    /// A long connection ended, or never responded again.
+    Broken(Flow),
+    /// A long connection did not respond for seconds.
+    Stalled(Flow),
+    /// A UDP session or a sticky client reached another task.
+    Moved(Flow),
+    /// A UDP session got no response although the step was over.
+    Silent,
+    /// The forbidden client reached a task.
+    Admitted,
+    /// The database lacks acknowledged rows.
+    Lost,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum How {
+    /// Its SYNs were neither accepted nor refused.
+    Ignored,
+    /// It was accepted, and got no response in time.
+    Late,
+    /// It was refused or reset, or got an error.
+    Error,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Flow {
+    /// The ID of its task.
+    pub task: String,
+    /// The steps that it has lived through before this one.
+    pub age: usize,
+}
+
+/// What the clients did during a step.
+#[derive(Debug, Default)]
+pub struct Log {
+    /// Responses that they got.
+    pub responses: usize,
+    pub incidents: Vec<Incident>,
+}
+
+/// Every task that ran during a step, and when it was last seen.
+pub type Census = BTreeMap<String, (Task, Instant)>;
+
+trait Client: Send {
+    /// Before a step, in a settled cluster.
+    fn prepare(&mut self, _log: &mut Log) {}
+    fn round(&mut self, log: &mut Log);
+    /// After a step, in a settled cluster.
+    fn verify(&mut self, _cluster: &Cluster, _log: &mut Log) {}
+}
+
+pub struct Clients(Vec<Box<dyn Client>>);
+
+impl Log {
+    fn add(&mut self, entry: Entry, kind: Kind, detail: impl std::fmt::Display) {
+        self.incidents.push(Incident {
+            entry,
+            at: Instant::now(),
+            kind,
+            detail: format!("{detail:#}"),
+        });
+    }
+
+    /// Runs a request on a new connection.
+    fn request<T>(&mut self, entry: Entry, request: impl FnOnce() -> Result<T>) -> Option<T> {
+        let began = Instant::now();
+        let response = request().map_err(|error| {
+            let how = match error.downcast_ref().map(std::io::Error::kind) {
+                Some(ErrorKind::TimedOut) => How::Ignored,
+                Some(ErrorKind::WouldBlock) => How::Late,
+                _ => How::Error,
+            };
+            self.add(entry, Kind::Failed { began, how }, error);
+        });
+        self.responses += usize::from(response.is_ok());
+        response.ok()
+    }
+}
+
+impl Clients {
+    /// Like all methods, it must be called in the client's network namespace.
+    pub fn new(cluster: &Cluster) -> Result<Self> {
+        let [web, edge, db] =
+            [Service::Web, Service::Edge, Service::Db].map(|it| cluster.entries(it));
+        let filtered =
+            if cluster.has(Feature::Filters) { [&*web, &edge, &db].concat() } else { db.clone() };
+        let mut all: Vec<Box<dyn Client>> = vec![
+            Box::new(connections::Connections::new(&web, 40)),
+            Box::new(connections::Connections::new(&edge, 20)),
+            Box::new(sessions::Datagrams::new(&web)?),
+            Box::new(database::Writer::new(db)),
+        ];
+        if cluster.has(Feature::Affinity) {
+            all.push(Box::new(sessions::Sticky::new(&web)));
+        }
+        // One each, so that a dead address delays no other.
+        for entry in web.into_iter().chain(edge) {
+            all.push(Box::new(requests::Requests(entry)));
+        }
+        for entry in filtered {
+            all.push(Box::new(requests::Forbidden(entry)));
+        }
+        Ok(Self(all))
+    }
+
+    /// Runs all clients during `step`, which must leave the cluster settled or fail.
+    pub fn during<T>(
+        &mut self,
+        cluster: &Cluster,
+        step: impl FnOnce() -> Result<T>,
+    ) -> (Result<T>, Log, Census) {
+        let mut log = Log::default();
+        self.0.iter_mut().for_each(|client| client.prepare(&mut log));
+        let [is_over, is_settled, is_verified] = &[(); 3].map(|()| AtomicBool::new(false));
+        std::thread::scope(|scope| {
+            let census = scope.spawn(|| census(cluster, is_verified));
+            let threads = self.0.iter_mut().map(|client| {
+                scope.spawn(move || {
+                    let mut log = Log::default();
+                    while !is_over.load(Ordering::SeqCst) {
+                        client.round(&mut log);
+                        sleep(PACE);
+                    }
+                    if is_settled.load(Ordering::SeqCst) {
+                        client.verify(cluster, &mut log);
+                    }
+                    log
+                })
+            });
+            let threads: Vec<_> = threads.collect();
+            let outcome = step();
+            is_settled.store(outcome.is_ok(), Ordering::SeqCst);
+            is_over.store(true, Ordering::SeqCst);
+            for Log { responses, incidents } in threads.into_iter().map(join) {
+                log.responses += responses;
+                log.incidents.extend(incidents);
+            }
+            // A task that is exiting must be seen to have gone.
+            sleep(3 * PACE);
+            is_verified.store(true, Ordering::SeqCst);
+            log.incidents.sort_by_key(|it| it.at);
+            (outcome, log, join(census))
+        })
+    }
+}
+
+fn census(cluster: &Cluster, is_over: &AtomicBool) -> Census {
+    let mut census = Census::new();
+    loop {
+        let (is_last, now) = (is_over.load(Ordering::SeqCst), Instant::now());
+        census.extend(cluster.tasks().into_iter().map(|(id, task)| (id, (task, now))));
+        if is_last {
+            return census;
+        }
+        sleep(PACE);
+    }
+}
+
+fn join<T>(thread: ScopedJoinHandle<'_, T>) -> T {
+    thread.join().expect("a panic ends the process")
+}

@@ -1,0 +1,218 @@
+//! The cluster under test: its services, the addresses that serve them, and its operator's CLI.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::atomic::AtomicU32;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use shoal_tests::lab::floating::FLOATING;
+use shoal_tests::lab::{CLIENT, Lab, roots, tasks, wait_for};
+
+use crate::plan::{Feature, Host, Service, Step, value};
+
+/// The clients' addresses, in both families. They exist only on the lab's client host.
+const ALLOWED: [&str; 2] = ["198.18.0.0/16", "fd18::/64"];
+const FORBIDDEN: [&str; 2] = ["198.19.0.0/16", "fd19::/64"];
+/// A command may meet an election, or a manager that has just booted.
+const COMMAND_DEADLINE: Duration = Duration::from_secs(40);
+/// Redis would overwrite the environment by which its task is found with its process title.
+const REDIS: &str = "[ -z \"$CRASH\" ] && exec redis-server --dir /var/opt --appendonly yes \
+    --appendfsync always --save '' --protected-mode no --set-proc-title no";
+
+pub struct Cluster {
+    pub lab: Lab,
+    pub features: BTreeSet<Feature>,
+    /// What the tasks of `web` must respond with once a step is over.
+    pub version: AtomicU32,
+}
+
+/// An address and port at which clients reach a service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Entry {
+    pub service: Service,
+    pub address: SocketAddr,
+    /// `None` for a floating IP.
+    pub host: Option<Host>,
+}
+
+/// A task's process, as the hosts' kernels show it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Task {
+    pub service: Service,
+    pub host: Host,
+}
+
+/// By ID.
+pub type Tasks = BTreeMap<String, Task>;
+
+impl Cluster {
+    pub fn new(mut lab: Lab, features: &BTreeSet<Feature>) -> Self {
+        // Not every kernel has the module.
+        lab.set("SHOAL_WIREGUARD", "userspace");
+        if features.contains(&Feature::Xdp) {
+            lab.set("SHOAL_XDP", "native");
+        }
+        Self { lab, features: features.clone(), version: AtomicU32::new(0) }
+    }
+
+    pub fn has(&self, feature: Feature) -> bool {
+        self.features.contains(&feature)
+    }
+
+    /// Forms the cluster, without services.
+    pub fn form(&self) -> Result<()> {
+        self.lab.add_firewalls()?;
+        let gateways = self.lab.addrs(CLIENT).into_iter().cycle();
+        for (network, gateway) in ALLOWED.into_iter().chain(FORBIDDEN).zip(gateways) {
+            self.lab.sh(CLIENT, &format!("ip route add local {network} dev lo"))?;
+            for host in Host::ALL {
+                self.lab.sh(host.name(), &format!("ip route add {network} via {gateway}"))?;
+            }
+        }
+        self.lab.set_sysctl(CLIENT, "net/ipv6/ip_nonlocal_bind", "1")?;
+        // Else its ARP requests would name client addresses that are not on the LAN.
+        self.lab.set_sysctl(CLIENT, "net/ipv4/conf/all/arp_announce", "2")?;
+        self.lab.form_with(Host::MANAGERS.len(), 1)?;
+        if self.has(Feature::Encryption) {
+            self.operator(None).run("update --encrypt all")?;
+        }
+        Ok(())
+    }
+
+    pub fn deploy(&self) -> Result<()> {
+        let operator = self.operator(None);
+        operator.run(&format!("network create {} back", self.flags(Feature::Ipv6, "--ipv6")))?;
+        if self.has(Feature::FloatingIp) {
+            operator.run(&format!("address create front {} {}", FLOATING[0], FLOATING[1]))?;
+        }
+        [Service::Web, Service::Db, Service::Edge]
+            .into_iter()
+            .try_for_each(|it| operator.create(it))
+    }
+
+    pub fn remove_all(&self) -> Result<()> {
+        let operator = self.operator(None);
+        operator.run("service rm web edge db")?;
+        if self.has(Feature::FloatingIp) {
+            operator.run("address rm front")?;
+        }
+        operator.run("network rm back").map(drop)
+    }
+
+    fn flags<'a>(&self, feature: Feature, flags: &'a str) -> &'a str {
+        if self.has(feature) { flags } else { "" }
+    }
+
+    fn options(&self, service: Service) -> String {
+        let allow = ALLOWED.map(|it| format!("--allow-from {it}")).join(" ");
+        let deny = FORBIDDEN.map(|it| format!("--deny-from {it}")).join(" ");
+        let mode = if self.has(Feature::HostPorts) { "host" } else { "ingress" };
+        match service {
+            Service::Web => [
+                "--network back --replicas 3 -p 8080:80 -p 8080:80/udp",
+                self.flags(Feature::Affinity, "--affinity client-ip"),
+                self.flags(Feature::Locality, "--prefer node"),
+                self.flags(Feature::Autoscaling, "--replicas-min 3 --replicas-max 5"),
+                self.flags(
+                    Feature::Autoscaling,
+                    "--scale-on connections=20 --scale-down-delay 30s",
+                ),
+                self.flags(Feature::Filters, &allow),
+                self.flags(Feature::Filters, "--limit-rate 100000/s"),
+                self.flags(Feature::Volumes, "--mount source=cache,target=/var/opt"),
+            ]
+            .join(" "),
+            Service::Edge => format!(
+                "--network back --mode global -p mode={mode},published=8081,target=80 {}",
+                self.flags(Feature::Filters, &deny)
+            ),
+            Service::Db => format!("--mount source=data,target=/var/opt -p 6379:6379 {allow}"),
+        }
+    }
+
+    pub fn entries(&self, service: Service) -> Vec<Entry> {
+        let port = match service {
+            Service::Web => 8080,
+            Service::Edge => 8081,
+            Service::Db => 6379,
+        };
+        let mut hosts: Vec<_> = Host::ALL.map(|it| (Some(it), self.lab.addrs(it.name()))).into();
+        let is_in_mesh = service != Service::Edge || !self.has(Feature::HostPorts);
+        hosts.extend((is_in_mesh && self.has(Feature::FloatingIp)).then_some((None, FLOATING)));
+        let entries = hosts.into_iter().flat_map(|(host, ips)| {
+            ips.map(|ip| Entry { service, address: SocketAddr::new(ip, port), host })
+        });
+        entries.filter(|it| it.address.is_ipv4() || self.has(Feature::Ipv6)).collect()
+    }
+
+    pub fn tasks(&self) -> Tasks {
+        let typed = |task: tasks::Task| {
+            let service = value(task.name.split('.').next()?).ok()?;
+            Some((task.id, Task { service, host: value(&task.host).ok()? }))
+        };
+        self.lab.tasks().into_iter().filter_map(typed).collect()
+    }
+
+    /// The process of a service's first task.
+    pub fn process(&self, service: Service) -> Result<tasks::Task> {
+        let prefix = format!("{service}.");
+        let found = self.lab.tasks().into_iter().find(|it| it.name.starts_with(&prefix));
+        found.with_context(|| format!("no task of {service} runs"))
+    }
+
+    /// The CLI on a manager that a step leaves alone, if there is one.
+    pub fn operator(&self, step: Option<&Step>) -> Operator<'_> {
+        let is_hit = |host| step.is_some_and(|it| it.disconnects(host) || it.stops_daemon(host));
+        let manager = Host::MANAGERS.into_iter().find(|it| !is_hit(*it)).unwrap_or(Host::N1);
+        Operator { cluster: self, manager }
+    }
+}
+
+pub struct Operator<'a> {
+    cluster: &'a Cluster,
+    manager: Host,
+}
+
+impl Operator<'_> {
+    /// Runs `shoal` once.
+    pub fn ask(&self, line: &str) -> Result<String> {
+        self.cluster.lab.shoal(self.manager.name(), &Vec::from_iter(line.split_whitespace()))
+    }
+
+    /// Repeats a command until it succeeds.
+    pub fn run(&self, line: &str) -> Result<String> {
+        wait_for("a command to succeed", COMMAND_DEADLINE, || self.ask(line))
+    }
+
+    pub fn create(&self, service: Service) -> Result<()> {
+        let lab = &self.cluster.lab;
+        let line = format!(
+            "service create -d --name {service} -e VERSION=0 {}",
+            self.cluster.options(service)
+        );
+        let (image, binary);
+        let program = match service {
+            Service::Db => vec!["rootfs:/", "sh", "-c", REDIS],
+            Service::Web | Service::Edge => {
+                // A copy, because a build may replace this program during the run.
+                let copy = lab.dir().join(format!("{service}-server"));
+                std::fs::copy("/proc/self/exe", &copy)?;
+                (image, binary) = roots::image(&copy, &copy.with_extension("root"))?;
+                vec![&image, &binary, "--serve"]
+            }
+        };
+        let args: Vec<_> = line.split_whitespace().chain(program).collect();
+        wait_for("a service to be created", COMMAND_DEADLINE, || {
+            lab.shoal(self.manager.name(), &args)
+        })
+        .map(drop)
+    }
+
+    /// The state of a service's last update, as `paused`; empty without one.
+    pub fn update_state(&self, service: Service) -> Result<String> {
+        let shown: serde_json::Value =
+            serde_json::from_str(&self.ask(&format!("service inspect {service}"))?)?;
+        Ok(shown[0]["UpdateStatus"]["State"].as_str().unwrap_or_default().to_owned())
+    }
+}

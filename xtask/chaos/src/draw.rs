@@ -1,0 +1,103 @@
+//! Draws a plan from a seed.
+
+use clap::ValueEnum as _;
+use rand::rngs::Xoshiro256PlusPlus;
+use rand::seq::IndexedRandom as _;
+use rand::{RngExt as _, SeedableRng as _};
+
+use crate::plan::{Action, Feature, Host, Plan, REPLICAS, Service, Step};
+
+struct Dice(Xoshiro256PlusPlus);
+
+/// A longer plan of the same seed begins with the shorter one.
+pub fn plan(seed: u64, length: usize) -> Plan {
+    let mut dice = Dice(Xoshiro256PlusPlus::seed_from_u64(seed));
+    let features = Feature::value_variants().iter().copied().filter(|_| dice.0.random());
+    let mut plan = Plan { features: features.collect(), steps: Vec::new() };
+    for pair in Feature::CONFLICTS {
+        if pair.iter().all(|it| plan.features.contains(it)) {
+            plan.features.remove(&dice.pick(&pair));
+        }
+    }
+    plan.steps = (0..length).map(|_| dice.step(&plan)).collect();
+    plan
+}
+
+impl Dice {
+    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        *choices.choose(&mut self.0).expect("there is a choice")
+    }
+
+    fn step(&mut self, plan: &Plan) -> Step {
+        let host = self.pick(&Host::ALL);
+        let (change, fault) = (self.change(plan), self.fault(host));
+        // Below and above the 3 s after which a host is down.
+        let outage = self.pick(&[1, 2, 5, 8]);
+        let (actions, seconds) = match self.0.random_range(0..20) {
+            0..4 => (vec![change], 0),
+            4..8 => (vec![fault], outage),
+            8 => (vec![change, fault], outage),
+            9 => (vec![fault, change], outage),
+            10 | 11 => (vec![Action::Drain(host)], 3),
+            12 => (vec![Action::Drain(host), self.pick(&[Action::Reboot(host), change])], 3),
+            13 | 14 => {
+                let service = self.pick(&[Service::Web, Service::Db]);
+                let mistake = self.pick(&[Action::BadImage(service), Action::CrashLoop(service)]);
+                let edits = [None, Some(Action::Ban), Some(self.scale())];
+                // The longer one outlasts the task history.
+                ([mistake].into_iter().chain(self.pick(&edits)).collect(), self.pick(&[3, 8, 35]))
+            }
+            15 if plan.features.contains(&Feature::Volumes) => (vec![Action::MoveDb(host)], 0),
+            15 | 16 => (vec![self.pick(&[Action::StopDb, Action::RemoveDb])], 3),
+            17 => (vec![Action::KillTask(self.pick(Service::value_variants()))], 0),
+            18 => (vec![self.pick(&[Action::Ban, Action::Rotate, Action::Blackout])], 2),
+            _ => (vec![self.scale()], 0),
+        };
+        Step { actions, seconds }
+    }
+
+    fn scale(&mut self) -> Action {
+        Action::Scale(self.0.random_range(REPLICAS))
+    }
+
+    fn change(&mut self, plan: &Plan) -> Action {
+        let scale = self.scale();
+        let third = if plan.features.contains(&Feature::Canary) { Action::Canary } else { scale };
+        self.pick(&[scale, scale, Action::Update, Action::StartFirst, third, third])
+    }
+
+    fn fault(&mut self, host: Host) -> Action {
+        let others: Vec<_> = Host::ALL.into_iter().filter(|it| *it != host).collect();
+        let daemon = self.pick(&[Action::Restart(host), Action::Kill(host), Action::Freeze(host)]);
+        let block = Action::Block(host, self.pick(&others));
+        self.pick(&[daemon, block, Action::Cut(host), Action::Reboot(host)])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn drawn_plans_are_valid_replay_from_their_text_and_have_all_documented_actions() {
+        let mut verbs = BTreeSet::from(["plant".to_owned()]);
+        for seed in 0..200 {
+            let drawn = plan(seed, 10);
+            drawn.validate().unwrap();
+            assert_eq!(drawn.steps[..4], plan(seed, 4).steps);
+            for step in drawn.steps {
+                assert_eq!(step.to_string().parse::<Step>().unwrap(), step);
+                let verb = |it: &Action| it.to_string().split(' ').next().unwrap().to_owned();
+                verbs.extend(step.actions.iter().map(verb));
+            }
+        }
+        let page =
+            std::fs::read_to_string(shoal_tests::root().join("docs/design/chaos.md")).unwrap();
+        let section = page.split("\n## ").find(|it| it.starts_with("Steps")).unwrap();
+        let rows =
+            section.lines().filter_map(|it| it.strip_prefix("| `")?.split([' ', '`']).next());
+        assert_eq!(verbs, rows.map(str::to_owned).collect());
+    }
+}

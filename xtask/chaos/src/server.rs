@@ -1,0 +1,71 @@
+//! The program of the tasks of `web` and `edge`.
+//!
+//! It responds to each line and datagram with its task's ID and version. For the line `call`, it
+//! asks `web` by name instead, with the C library's resolver. It never closes a connection while it
+//! runs, so one that ends sooner was broken by the cluster.
+
+use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::net::{TcpListener, TcpStream, ToSocketAddrs as _, UdpSocket};
+use std::thread::{sleep, spawn};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use nix::sys::signal::{SigSet, Signal};
+use socket2::SockRef;
+
+/// Begins the response to a call that failed.
+pub const FAILED: &str = "failed: ";
+/// Follows it if the name was not resolved.
+pub const NO_NAME: &str = "cannot resolve web";
+/// For how long it serves its open connections after the stop signal.
+const GRACE: Duration = Duration::from_secs(1);
+/// Below the clients' timeout, so that they learn the cause.
+const CALL_TIMEOUT: Duration = Duration::from_secs(4);
+
+pub fn serve() -> Result<()> {
+    ensure!(std::env::var_os("CRASH").is_none(), "CRASH is set");
+    let terminate = SigSet::from(Signal::SIGTERM);
+    terminate.thread_block()?;
+    let [task, version] = ["SHOAL_TASK_ID", "VERSION"].map(std::env::var);
+    let identity: &str = format!("{} {}\n", task?, version?).leak();
+
+    let datagrams = UdpSocket::bind("[::]:80")?;
+    spawn(move || {
+        while let Ok((_, client)) = datagrams.recv_from(&mut [0; 16]) {
+            let _ = datagrams.send_to(identity.as_bytes(), client);
+        }
+    });
+    let listener = TcpListener::bind("[::]:80")?;
+    let accepting = listener.try_clone()?;
+    spawn(move || {
+        while let Ok((stream, _)) = accepting.accept() {
+            spawn(move || respond(&stream, identity));
+        }
+    });
+    terminate.wait()?;
+    // As nginx does: a connection that the cluster still sends here is refused.
+    SockRef::from(&listener).shutdown(std::net::Shutdown::Both)?;
+    sleep(GRACE);
+    Ok(())
+}
+
+fn respond(mut stream: &TcpStream, identity: &str) -> io::Result<()> {
+    for line in BufReader::new(stream).lines() {
+        let response = match line?.as_str() {
+            "call" => call().unwrap_or_else(|error| format!("{FAILED}{error:#}\n")),
+            _ => identity.to_owned(),
+        };
+        stream.write_all(response.as_bytes())?;
+    }
+    Ok(())
+}
+
+fn call() -> Result<String> {
+    let address = "web:80".to_socket_addrs().context(NO_NAME)?.next().context(NO_NAME)?;
+    let mut stream = TcpStream::connect_timeout(&address, CALL_TIMEOUT).context("calling web")?;
+    stream.set_read_timeout(Some(CALL_TIMEOUT))?;
+    stream.write_all(b"\n")?;
+    let mut line = String::new();
+    ensure!(BufReader::new(stream).read_line(&mut line)? > 0, "web closed the connection");
+    Ok(line)
+}
