@@ -130,7 +130,7 @@ impl Runner<'_> {
         {
             Ok(None) => {}
             Ok(Some(detail)) => {
-                violations.push(Violation { oracle: Oracle::Balance, detail, known })
+                violations.push(Violation { oracle: Oracle::Balance, detail, known });
             }
             Err(error) => violations.push(Violation::new(Oracle::Status, error)),
         }

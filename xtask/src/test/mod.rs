@@ -84,7 +84,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
         match select(suite, args, reached.as_ref(), &root()) {
             Err(why) => summary.omit(suite.name, &why),
             Ok(_) if summary.has_failed && !goes_on => {
-                summary.omit(suite.name, "a suite before it failed")
+                summary.omit(suite.name, "a suite before it failed");
             }
             Ok(selection) => {
                 // Before the run: a file that is edited meanwhile has not been tested.
