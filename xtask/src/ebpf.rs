@@ -33,6 +33,9 @@ const STACK: &str = "ebpf/objects/stack";
 const SECTIONS: [&str; 8] =
     [".text", "classifier", "xdp.frags", "license", ".maps", ".rodata", ".BTF", ".BTF.ext"];
 
+/// The symbol that the panic handler of the programs calls.
+const PANIC: &[u8] = b"a_panic_is_reachable";
+
 const TARGET: &str = "bpfel-unknown-none";
 /// Debian's cargo.
 const DEBIAN_CARGO: &str = "/usr/share/cargo/bin/cargo";
@@ -237,6 +240,12 @@ fn compile(root: &Path, compiler: &Compiler) -> Result<Vec<(&'static str, PathBu
         let object = intermediate.join(name).with_extension("o");
         let mut objcopy = compiler.objcopy()?;
         run(objcopy.arg("--strip-debug").arg(release.join(built)).arg(&object))?;
+        ensure!(
+            !std::fs::read(&object)?.windows(PANIC.len()).any(|it| it == PANIC),
+            "a panic is reachable in {name}.o: use `get` where the compiler cannot prove a bound. \
+             `llvm-objdump -dlr {}` shows the call",
+            release.join(built).display()
+        );
         if let Some(mangled) = mangled_name(&dumped(compiler, &object, ".BTF")?) {
             bail!(
                 "the BTF of {name}.o holds {mangled}, which differs from checkout to checkout: \

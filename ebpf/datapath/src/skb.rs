@@ -2,9 +2,9 @@
 
 use crate::{
     abi::{Address, Config},
-    ip::Family,
-    packet::{Packet, Tunnel},
-    protocol::Protocol,
+    wire::ip::{Family, Ip},
+    wire::packet::{Packet, Tunnel},
+    wire::protocol::Protocol,
 };
 
 /// No interface's index.
@@ -121,4 +121,19 @@ pub trait Skb: Packet {
     /// Adds a [difference](Family::difference) to the sum over the whole packet that the kernel
     /// may hold (`CHECKSUM_COMPLETE`).
     fn add_to_packet_sum(&mut self, difference: u32);
+}
+
+/// Bytes of the IP packet, or of the longest that it stands for.
+#[inline(always)]
+pub(crate) fn longest<F: Family, P: Skb>(packet: &P, ip: &Ip<F>) -> u32 {
+    match packet.segment_size() {
+        0 => ip.length,
+        size => {
+            let header = match ip.protocol {
+                Protocol::Tcp => F::tcp_header(packet),
+                Protocol::Udp => 8,
+            };
+            size + header + F::HEADER
+        }
+    }
 }

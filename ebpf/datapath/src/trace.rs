@@ -8,10 +8,11 @@
 use crate::{
     Action, Reason, Verdict,
     abi::{Address, programs},
-    bytes::take,
     hash,
-    ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, mapped},
-    protocol::{TCP, UDP},
+    wire::bytes::take,
+    wire::ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family as _, V4, V6, mapped},
+    wire::layout::{IP, eth, ipv4, ipv6, ports},
+    wire::protocol::{TCP, UDP},
 };
 
 /// Names of the maps that only traced programs use.
@@ -182,10 +183,16 @@ impl Event {
 pub fn draw(head: &[u8; BEFORE], at_ns: u64) -> u32 {
     /// Without the checksum.
     const DATAGRAM: u64 = 0xffff_0000_ffff_ffff;
-    let (word, is_tcp) = match u16::from_be_bytes(take(head, 12)) {
-        ETHERTYPE_IPV4 => (u64::from_be_bytes(take(head, 38)), head[23] == TCP),
-        ETHERTYPE_IPV6 => (u64::from_be_bytes(take(head, 58)), head[20] == TCP),
-        _ => (u64::from_be_bytes(take(head, 14)), false),
+    let (word, is_tcp) = match u16::from_be_bytes(take(head, eth::TYPE)) {
+        ETHERTYPE_IPV4 => (
+            u64::from_be_bytes(take(head, V4::TRANSPORT + ports::LEN)),
+            head[IP + ipv4::PROTOCOL] == TCP,
+        ),
+        ETHERTYPE_IPV6 => (
+            u64::from_be_bytes(take(head, V6::TRANSPORT + ports::LEN)),
+            head[IP + ipv6::NEXT_HEADER] == TCP,
+        ),
+        _ => (u64::from_be_bytes(take(head, IP)), false),
     };
     let (word, second) =
         if is_tcp { (word, 0) } else { (word & DATAGRAM, (at_ns >> 30 & 0xffff) as u16) };
@@ -309,21 +316,29 @@ struct Ends {
 #[inline(always)]
 fn ends<const N: usize>(head: &[u8; N], length: u32) -> Ends {
     let port = |at| u16::from_be_bytes(take(head, at));
-    match port(12) {
-        ETHERTYPE_IPV4 if length >= 34 => {
+    match port(eth::TYPE) {
+        ETHERTYPE_IPV4 if length as usize >= V4::TRANSPORT => {
             // Later parts have no ports.
-            let has_ports = matches!(head[23], TCP | UDP) && port(20) & 0x1fff == 0 && length >= 38;
+            let has_ports = matches!(head[IP + ipv4::PROTOCOL], TCP | UDP)
+                && port(IP + ipv4::FRAGMENT) & ipv4::OFFSET_BITS == 0
+                && length as usize >= V4::TRANSPORT + ports::LEN;
             Ends {
-                source: halves(mapped(take(head, 26))),
-                destination: halves(mapped(take(head, 30))),
-                ports: if has_ports { [port(34), port(36)] } else { [0; 2] },
+                source: halves(mapped(take(head, IP + ipv4::SOURCE))),
+                destination: halves(mapped(take(head, IP + ipv4::DESTINATION))),
+                ports: if has_ports {
+                    [port(V4::TRANSPORT + ports::SOURCE), port(V4::TRANSPORT + ports::DESTINATION)]
+                } else {
+                    [0; 2]
+                },
             }
         }
-        ETHERTYPE_IPV6 if length >= 54 => Ends {
-            source: halves(take(head, 22)),
-            destination: halves(take(head, 38)),
-            ports: if matches!(head[20], TCP | UDP) && length >= 58 {
-                [port(54), port(56)]
+        ETHERTYPE_IPV6 if length as usize >= V6::TRANSPORT => Ends {
+            source: halves(take(head, IP + ipv6::SOURCE)),
+            destination: halves(take(head, IP + ipv6::DESTINATION)),
+            ports: if matches!(head[IP + ipv6::NEXT_HEADER], TCP | UDP)
+                && length as usize >= V6::TRANSPORT + ports::LEN
+            {
+                [port(V6::TRANSPORT + ports::SOURCE), port(V6::TRANSPORT + ports::DESTINATION)]
             } else {
                 [0; 2]
             },

@@ -4,7 +4,7 @@ use std::thread;
 
 use shoal_datapath::Side;
 use shoal_datapath::abi::{CLOSED, FINISHED, Flow, FlowKey, FlowShape, UNCONFIRMED, WAYS};
-use shoal_datapath::flow_table::{Access, Location, Place, Set as _, SharedSet, Tick};
+use shoal_datapath::conntrack::table::{Access, Location, Place, Set as _, SharedSet, Tick};
 
 const TCP: u32 = 6;
 const UDP: u32 = 17;

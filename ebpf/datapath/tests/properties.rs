@@ -4,8 +4,8 @@ use std::collections::HashMap;
 
 use proptest::prelude::*;
 use shoal_datapath::abi::{BACKENDS_MAX, BIG_RING_SIZE, PARTS, RING_SIZE, Slot};
-use shoal_datapath::ip::{Family, V4, V6, mapped};
-use shoal_datapath::{PreviousOwners, checksum, hash};
+use shoal_datapath::wire::ip::{Family, V4, V6, mapped};
+use shoal_datapath::{PreviousOwners, hash, wire::checksum};
 
 /// The Internet checksum, the plain way.
 fn full(bytes: &[u8]) -> u16 {

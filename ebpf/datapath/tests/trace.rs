@@ -2,8 +2,8 @@
 
 use proptest::prelude::*;
 use shoal_datapath::Action;
-use shoal_datapath::ip::mapped;
 use shoal_datapath::trace::{Event, Filter, draw};
+use shoal_datapath::wire::ip::mapped;
 
 /// A TCP segment as it came and as it left: source and destination, each an address's last byte and
 /// a port.

@@ -3,6 +3,8 @@
 #![no_std]
 #![no_main]
 
+mod panic;
+
 use aya_ebpf::{
     bindings::{TC_ACT_SHOT, TC_ACT_UNSPEC, xdp_action},
     btf_maps::{Array, PerCpuArray},
@@ -81,10 +83,4 @@ fn count(start: usize, end: usize) -> bool {
 fn head<const N: usize>(start: usize, end: usize) -> Option<&'static mut [u8; N]> {
     // SAFETY: the bytes lie before the packet's end.
     if start + N > end { None } else { Some(unsafe { &mut *(start as *mut [u8; N]) }) }
-}
-
-#[panic_handler]
-fn panic(_info: &core::panic::PanicInfo<'_>) -> ! {
-    // SAFETY: no panic path is compiled in: a program that had one would not verify.
-    unsafe { core::hint::unreachable_unchecked() }
 }

@@ -11,6 +11,7 @@ mod next_hops;
 #[cfg_attr(not(feature = "traced"), path = "untraced/notes.rs")]
 mod notes;
 mod opaque;
+mod panic;
 mod routes;
 mod skb;
 mod stages;
@@ -234,10 +235,4 @@ pub fn decrypted_tc(ctx: TcContext) -> i32 {
         stages::go_on(&skb, Stage::Mesh);
     }
     answer
-}
-
-#[panic_handler]
-fn panic(_info: &core::panic::PanicInfo<'_>) -> ! {
-    // SAFETY: no panic path is compiled in: a program that had one would not verify.
-    unsafe { core::hint::unreachable_unchecked() }
 }

@@ -21,7 +21,7 @@ use aya_ebpf::{
     macros::btf_map,
 };
 use shoal_datapath::{
-    Candidates, ClientPort, MacWords, Reason, Side, SnatEvent, Tables,
+    Candidates, ClientPort, MacWords, Reason, Side, SnatEvent,
     abi::{
         ADDRESSES_MAX, Address, BACKENDS_MAX, BIG_RING_SIZE, Backend, COUNTERS_MAX, Config,
         Counter, ELSEWHERE, ENDPOINTS_MAX, Endpoint, EndpointKey, FRAGMENTS_MAX, FRONTENDS_MAX,
@@ -30,9 +30,16 @@ use shoal_datapath::{
         SLOW_PATHS_MAX, SNAT_MAX, SNAT_PORTS_MAX, SNAT_UNANSWERED_MAX, Slot, SnatEntry, SnatFlow,
         SnatKey, UPLINKS_MAX, Uplink, node_hint,
     },
-    connection::Transition,
+    conntrack::ConntrackTables,
+    conntrack::events::Transition,
+    handover::StageTables,
     hash::{big_slot, slot},
-    screening::{Arrival, Miss},
+    lb::LbTables,
+    lb::screening::{Arrival, Miss},
+    nat::NatTables,
+    node::{Clock, NodeTables, TaskTables},
+    respond::RespondTables,
+    tunnel::TunnelTables,
 };
 
 use crate::{notes, skb::TEST};
@@ -143,15 +150,10 @@ impl Aligned {
 /// All maps as the datapath's tables.
 pub struct Maps;
 
-impl Tables for Maps {
+impl NodeTables for Maps {
     #[inline(always)]
     fn config(&self) -> Option<&Config> {
         CONFIG.get(0)
-    }
-
-    #[inline(always)]
-    fn frontend(&self, index: u32) -> Option<&Frontend> {
-        FRONTENDS.get(index)
     }
 
     #[inline(always)]
@@ -175,79 +177,16 @@ impl Tables for Maps {
     }
 
     #[inline(always)]
-    fn screen(&self, arrival: &Arrival) -> Result<Frontend, Miss> {
-        screening::screen(arrival)
+    fn node(&self, number: u16) -> Option<&Node> {
+        NODES.get(u32::from(number))
     }
+}
 
-    #[inline(always)]
-    fn frontend_on(&self, _: Frontend, index: u32, address: &Address) -> Frontend {
-        screening::on_address(index, address)
-    }
-
+impl TaskTables for Maps {
     #[inline(always)]
     fn uplink(&self, interface: u32) -> Option<&Uplink> {
         // SAFETY: the memory stays; see the header for what it may say.
         unsafe { UPLINKS.get(&interface) }
-    }
-
-    #[inline(always)]
-    fn slot(&self, key: u32, hash: u32) -> Option<Slot> {
-        if let Some(ring) = RINGS.get(key).and_then(RingMap::ring::<RING_SIZE>) {
-            return ring.slots.get(slot(hash, RING_SIZE)).copied();
-        }
-        let ring = BIG_RINGS.get(key)?.ring::<BIG_RING_SIZE>()?;
-        ring.slots.get(big_slot(hash)).copied()
-    }
-
-    #[inline(always)]
-    fn backend(&self, number: u32) -> Option<&Backend> {
-        BACKENDS.get(number)
-    }
-
-    #[inline(always)]
-    fn node(&self, number: u16) -> Option<&Node> {
-        NODES.get(u32::from(number))
-    }
-
-    #[inline(always)]
-    fn node_number(&self, address: &Address) -> Option<u32> {
-        if let Some(&hint) = NODE_HINTS.get(node_hint(address))
-            && NODES.get(hint).is_some_and(|node| node.address == *address)
-        {
-            return Some(hint);
-        }
-        // SAFETY: copied out before anything else runs.
-        unsafe { NODE_NUMBERS.get(Aligned::new(address).bytes()) }.copied()
-    }
-
-    #[inline(always)]
-    fn note_probe(&self, node: u16, round: u64) {
-        if let Some(entry) = PROBES.get_ptr_mut(u32::from(node)) {
-            // SAFETY: an array's memory stays, and a word is written whole.
-            unsafe { *entry = round };
-        }
-    }
-
-    #[inline(always)]
-    fn slow_path(&self, index: u32) -> u32 {
-        SLOW_PATHS.get(index).copied().unwrap_or(0)
-    }
-
-    #[inline(always)]
-    fn note_slow_path(&self, index: u32, until: u32) {
-        if let Some(entry) = SLOW_PATHS.get_ptr_mut(index) {
-            // SAFETY: an array's memory stays, and a word is written whole.
-            unsafe { *entry = until };
-        }
-    }
-
-    #[inline(always)]
-    fn milliseconds(&self) -> u32 {
-        if TEST.load() == 1 {
-            return NOW.load().wrapping_mul(1_000);
-        }
-        // SAFETY: the helper takes nothing.
-        (unsafe { bpf_ktime_get_coarse_ns() } / 1_000_000) as u32
     }
 
     #[inline(always)]
@@ -264,7 +203,60 @@ impl Tables for Maps {
         // SAFETY: copied out before anything else runs.
         unsafe { PEERS.get(key) }.copied()
     }
+}
 
+impl Clock for Maps {
+    #[inline(always)]
+    fn milliseconds(&self) -> u32 {
+        if TEST.load() == 1 {
+            return NOW.load().wrapping_mul(1_000);
+        }
+        // SAFETY: the helper takes nothing.
+        (unsafe { bpf_ktime_get_coarse_ns() } / 1_000_000) as u32
+    }
+
+    #[inline(always)]
+    fn now(&self) -> u32 {
+        if TEST.load() == 1 {
+            return NOW.load();
+        }
+        // SAFETY: the helper takes nothing.
+        (unsafe { bpf_ktime_get_coarse_ns() } / 1_000_000_000) as u32
+    }
+}
+
+impl LbTables for Maps {
+    #[inline(always)]
+    fn frontend(&self, index: u32) -> Option<&Frontend> {
+        FRONTENDS.get(index)
+    }
+
+    #[inline(always)]
+    fn screen(&self, arrival: &Arrival) -> Result<Frontend, Miss> {
+        screening::screen(arrival)
+    }
+
+    #[inline(always)]
+    fn frontend_on(&self, _: Frontend, index: u32, address: &Address) -> Frontend {
+        screening::on_address(index, address)
+    }
+
+    #[inline(always)]
+    fn slot(&self, key: u32, hash: u32) -> Option<Slot> {
+        if let Some(ring) = RINGS.get(key).and_then(RingMap::ring::<RING_SIZE>) {
+            return ring.slots.get(slot(hash, RING_SIZE)).copied();
+        }
+        let ring = BIG_RINGS.get(key)?.ring::<BIG_RING_SIZE>()?;
+        ring.slots.get(big_slot(hash)).copied()
+    }
+
+    #[inline(always)]
+    fn backend(&self, number: u32) -> Option<&Backend> {
+        BACKENDS.get(number)
+    }
+}
+
+impl ConntrackTables for Maps {
     #[inline(always)]
     fn flow(&self, key: &FlowKey) -> Option<&Flow> {
         flows::get(key)
@@ -325,7 +317,9 @@ impl Tables for Maps {
         // SAFETY: it is a reference.
         unsafe { clients::visit_client(key, minutes, admits) }
     }
+}
 
+impl NatTables for Maps {
     #[inline(always)]
     fn ports(&self, key: &FragmentKey) -> Option<u32> {
         // SAFETY: copied out before anything else runs.
@@ -335,15 +329,6 @@ impl Tables for Maps {
     #[inline(always)]
     fn remember_ports(&self, key: &FragmentKey, ports: u32) -> bool {
         FRAGMENTS.insert(key, &ports, 0).is_ok()
-    }
-
-    #[inline(always)]
-    fn now(&self) -> u32 {
-        if TEST.load() == 1 {
-            return NOW.load();
-        }
-        // SAFETY: the helper takes nothing.
-        (unsafe { bpf_ktime_get_coarse_ns() } / 1_000_000_000) as u32
     }
 
     #[inline(always)]
@@ -438,7 +423,45 @@ impl Tables for Maps {
             }
         }
     }
+}
 
+impl TunnelTables for Maps {
+    #[inline(always)]
+    fn node_number(&self, address: &Address) -> Option<u32> {
+        if let Some(&hint) = NODE_HINTS.get(node_hint(address))
+            && NODES.get(hint).is_some_and(|node| node.address == *address)
+        {
+            return Some(hint);
+        }
+        // SAFETY: copied out before anything else runs.
+        unsafe { NODE_NUMBERS.get(Aligned::new(address).bytes()) }.copied()
+    }
+
+    #[inline(always)]
+    fn slow_path(&self, index: u32) -> u32 {
+        SLOW_PATHS.get(index).copied().unwrap_or(0)
+    }
+
+    #[inline(always)]
+    fn note_slow_path(&self, index: u32, until: u32) {
+        if let Some(entry) = SLOW_PATHS.get_ptr_mut(index) {
+            // SAFETY: an array's memory stays, and a word is written whole.
+            unsafe { *entry = until };
+        }
+    }
+}
+
+impl RespondTables for Maps {
+    #[inline(always)]
+    fn note_probe(&self, node: u16, round: u64) {
+        if let Some(entry) = PROBES.get_ptr_mut(u32::from(node)) {
+            // SAFETY: an array's memory stays, and a word is written whole.
+            unsafe { *entry = round };
+        }
+    }
+}
+
+impl StageTables for Maps {
     #[inline(always)]
     fn hand_over(&self, request: &Request) {
         if let Some(entry) = HANDOVER.get_ptr_mut(0) {

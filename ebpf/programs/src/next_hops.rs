@@ -1,11 +1,12 @@
-//! The map of the [next hop cache](shoal_datapath::next_hop).
+//! The map of the [next hop cache](shoal_datapath::tunnel::next_hop).
 
 use aya_ebpf::{bindings::__sk_buff, btf_maps::PerCpuArray, macros::btf_map, programs::TcContext};
 use shoal_datapath::{
-    Action, Packet as _, Tables as _, Verdict,
+    Action, Packet as _, Verdict,
     abi::{NEXT_HOPS_MAX, NextHop},
-    ip::{ETHERTYPE_IPV6, Family as _, V4, V6},
-    next_hop,
+    node::{Clock as _, NodeTables as _},
+    tunnel::next_hop,
+    wire::ip::{ETHERTYPE_IPV6, Family as _, V4, V6},
 };
 
 use crate::{

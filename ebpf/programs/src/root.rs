@@ -5,6 +5,8 @@
 #![no_std]
 #![no_main]
 
+mod panic;
+
 use aya_ebpf::{
     bindings::xdp_action::XDP_PASS,
     btf_maps::ProgramArray,
@@ -25,10 +27,4 @@ pub fn xdp_root(ctx: XdpContext) -> u32 {
     // SAFETY: nothing here needs to be dropped.
     unsafe { XDP_PROGRAM.tail_call(&ctx, 0) };
     XDP_PASS
-}
-
-#[panic_handler]
-fn panic(_info: &core::panic::PanicInfo<'_>) -> ! {
-    // SAFETY: no panic path is compiled in: a program that had one would not verify.
-    unsafe { core::hint::unreachable_unchecked() }
 }

@@ -6,7 +6,7 @@ use aya_ebpf::{btf_maps::Array, helpers::bpf_fib_lookup, macros::btf_map};
 use shoal_datapath::{
     RouteQuery,
     abi::{Address, Config, OTHER_ROUTES_ENTRIES},
-    ip::{ETHERTYPE_IPV6, Family as _, V4, V6, is_mapped},
+    wire::ip::{ETHERTYPE_IPV6, Family as _, V4, V6, is_mapped},
 };
 
 use crate::opaque::opaque;

@@ -31,8 +31,8 @@ use aya_ebpf::{
 use shoal_datapath::{
     Action, NO_ROUTE, Packet, Skb as _, Tunnel, Verdict,
     abi::{Address, Config, OVERHEAD, other_routes_bit},
-    ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, V4, is_mapped, mapped, unmapped},
-    protocol::Protocol,
+    wire::ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, V4, is_mapped, mapped, unmapped},
+    wire::protocol::Protocol,
 };
 
 use crate::{
@@ -229,8 +229,8 @@ pub fn draw() -> u16 {
 
 impl Packet for Skb {
     #[inline(always)]
-    fn head<const N: usize>(&self) -> Option<&[u8; N]> {
-        let start = self.ctx.data();
+    fn bytes<const N: usize>(&self, at: usize) -> Option<&[u8; N]> {
+        let start = self.ctx.data() + at;
         if start + N > self.ctx.data_end() {
             return None;
         }
@@ -239,8 +239,8 @@ impl Packet for Skb {
     }
 
     #[inline(always)]
-    fn head_mut<const N: usize>(&mut self) -> Option<&mut [u8; N]> {
-        let start = self.ctx.data();
+    fn bytes_mut<const N: usize>(&mut self, at: usize) -> Option<&mut [u8; N]> {
+        let start = self.ctx.data() + at;
         if start + N > self.ctx.data_end() {
             return None;
         }

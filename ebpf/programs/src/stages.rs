@@ -2,8 +2,9 @@
 
 use aya_ebpf::{btf_maps::ProgramArray, macros::btf_map};
 use shoal_datapath::{
-    Packet as _, Reason, Tables as _, Verdict,
+    Packet as _, Reason, Verdict,
     abi::{Counter, Stage},
+    handover::StageTables as _,
 };
 
 use crate::{maps::Maps, skb::Skb};

@@ -19,8 +19,8 @@ use aya_ebpf::{
 };
 use shoal_datapath::{
     Action, Packet, Skb as _, Tunnel,
-    ip::unmapped,
     trace::{AFTER, BEFORE, Event, Filter, Hook, Leg, draw},
+    wire::ip::unmapped,
 };
 
 use crate::{notes::TRACE_RUN, skb::Skb, xdp::Frame};

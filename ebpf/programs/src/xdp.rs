@@ -28,8 +28,8 @@ impl Frame {
 
 impl Packet for Frame {
     #[inline(always)]
-    fn head<const N: usize>(&self) -> Option<&[u8; N]> {
-        let start = self.ctx.data();
+    fn bytes<const N: usize>(&self, at: usize) -> Option<&[u8; N]> {
+        let start = self.ctx.data() + at;
         if start + N > self.ctx.data_end() {
             return None;
         }
@@ -38,8 +38,8 @@ impl Packet for Frame {
     }
 
     #[inline(always)]
-    fn head_mut<const N: usize>(&mut self) -> Option<&mut [u8; N]> {
-        let start = self.ctx.data();
+    fn bytes_mut<const N: usize>(&mut self, at: usize) -> Option<&mut [u8; N]> {
+        let start = self.ctx.data() + at;
         if start + N > self.ctx.data_end() {
             return None;
         }

@@ -1,8 +1,8 @@
-//! The datagrams between daemons: probes, notices and queries. See [`shoal_datapath::probe`].
+//! The datagrams between daemons: probes, notices and queries. See [`shoal_datapath::respond::probe`].
 
 use std::net::{IpAddr, SocketAddr};
 
-use shoal_datapath::probe::{MAGIC, REQUEST_PORT, RESPONSE_PORT};
+use shoal_datapath::respond::probe::{MAGIC, REQUEST_PORT, RESPONSE_PORT};
 
 /// Bytes of an IPv4 header without options.
 pub const IPV4_HEADER: usize = 20;

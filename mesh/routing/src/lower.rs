@@ -10,7 +10,7 @@ use std::sync::Arc;
 pub use shoal_api::FloatingReport;
 use shoal_datapath::abi::Mac;
 pub use shoal_datapath::abi::{NAME_SERVER, NAME_SERVER_PORT};
-pub use shoal_datapath::probe;
+pub use shoal_datapath::respond::probe;
 pub use shoal_datapath::trace::{Event, Filter};
 
 use crate::encryption::Wireguard;

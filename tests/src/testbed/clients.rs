@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result};
 use aya::Ebpf;
 use aya::maps::Array;
 use shoal_datapath::abi::{CLIENT_WAYS, FlowKey, maps};
-use shoal_datapath::affinity::{ClientTables, client_entry};
+use shoal_datapath::lb::affinity::{ClientTables, client_entry};
 
 use super::world::{CLIENT, NOW, SECOND, TASK, World, beside, bytes};
 

@@ -12,7 +12,7 @@ use aya::util::nr_cpus;
 use shoal_datapath::abi::{
     ConnectionEvent, Connections, Flow, FlowKey, FlowLogState, FlowRecord, TaskKey, maps,
 };
-use shoal_datapath::connection::{ConnectionTables, handshake_entry};
+use shoal_datapath::conntrack::events::{ConnectionTables, handshake_entry};
 
 use super::world::NOW;
 

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use aya::Ebpf;
 use aya::maps::{Array, HashMap, MapData};
 use shoal_datapath::abi::{Flow, FlowKey, FlowSet, FlowShape, WAYS, maps};
-use shoal_datapath::flow_table::{
+use shoal_datapath::conntrack::table::{
     Access, Location, Place, SharedSet, Tick, is_weak, keep_overflow,
 };
 

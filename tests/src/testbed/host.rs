@@ -9,16 +9,25 @@ use shoal_datapath::abi::{
     Mark, Node, OVERHEAD, Peer, PeerKey, Rejection, Request, Slot, SnatEntry, SnatFlow, SnatKey,
     Stage, Uplink,
 };
-use shoal_datapath::affinity::visit;
-use shoal_datapath::connection::{Transition, observe};
-use shoal_datapath::ip::{Family, mapped, unmapped};
-use shoal_datapath::protocol::Protocol;
-use shoal_datapath::rate_limit::{Admission, meter};
-use shoal_datapath::screening::ScreeningTables;
+use shoal_datapath::conntrack::events::{Transition, observe};
+use shoal_datapath::lb::affinity::visit;
+use shoal_datapath::lb::rate_limit::{Admission, meter};
+use shoal_datapath::lb::screening::ScreeningTables;
+use shoal_datapath::wire::ip::{Family, mapped, unmapped};
+use shoal_datapath::wire::protocol::Protocol;
 use shoal_datapath::{
     Action, Candidates, ClientPort, Frame, MacWords, Packet, Reason, RouteQuery, Side, Skb,
-    SnatEvent, Tables, Tunnel, Verdict, allocate_port, find_client_port, find_owner, find_port,
-    hash, rank_port,
+    SnatEvent, Tunnel, Verdict, allocate_port,
+    conntrack::ConntrackTables,
+    find_client_port, find_owner, find_port,
+    handover::StageTables,
+    hash,
+    lb::LbTables,
+    nat::NatTables,
+    node::{Clock, NodeTables, TaskTables},
+    rank_port,
+    respond::RespondTables,
+    tunnel::TunnelTables,
 };
 
 use super::world::{INTERFACE, NOW, World};
@@ -150,12 +159,12 @@ impl Buffer {
 }
 
 impl Packet for Buffer {
-    fn head<const N: usize>(&self) -> Option<&[u8; N]> {
-        self.bytes.first_chunk()
+    fn bytes<const N: usize>(&self, at: usize) -> Option<&[u8; N]> {
+        self.bytes.get(at..)?.first_chunk()
     }
 
-    fn head_mut<const N: usize>(&mut self) -> Option<&mut [u8; N]> {
-        self.bytes.first_chunk_mut()
+    fn bytes_mut<const N: usize>(&mut self, at: usize) -> Option<&mut [u8; N]> {
+        self.bytes.get_mut(at..)?.first_chunk_mut()
     }
 
     fn holds(&self, bytes: u32) -> bool {
@@ -423,55 +432,23 @@ impl ScreeningTables for Memory<'_> {
     }
 }
 
-impl Tables for Memory<'_> {
+impl NodeTables for Memory<'_> {
     fn config(&self) -> Option<&Config> {
         Some(&self.world.config)
-    }
-
-    fn frontend(&self, index: u32) -> Option<&Frontend> {
-        let protocol = if index >> 16 == 0 { Protocol::Tcp } else { Protocol::Udp };
-        let port = u16::try_from(index & 0xffff).expect("masked");
-        Some(self.world.frontends.get(&(protocol, port)).unwrap_or(&NO_FRONTEND))
     }
 
     fn own_address(&self, address: &Address) -> Option<u32> {
         self.world.own_address(Ipv6Addr::from(*address).to_canonical())
     }
 
-    fn uplink(&self, interface: u32) -> Option<&Uplink> {
-        self.world.uplinks.get(&interface)
-    }
-
-    fn slot(&self, key: u32, hash: u32) -> Option<Slot> {
-        self.world.all_rings().get(&key).map(|ring| ring[hash::slot(hash, ring.len())])
-    }
-
-    fn backend(&self, number: u32) -> Option<&Backend> {
-        Some(self.world.backends.get(&number).unwrap_or(&NO_BACKEND))
-    }
-
     fn node(&self, number: u16) -> Option<&Node> {
         Some(self.world.nodes.get(&number).unwrap_or(&NO_NODE))
     }
+}
 
-    fn node_number(&self, address: &Address) -> Option<u32> {
-        self.world.node_numbers.get(address).copied()
-    }
-
-    fn note_probe(&self, node: u16, round: u64) {
-        self.probes.borrow_mut().insert(node, round);
-    }
-
-    fn slow_path(&self, index: u32) -> u32 {
-        self.slow_paths.borrow().get(&index).copied().unwrap_or(0)
-    }
-
-    fn note_slow_path(&self, index: u32, until: u32) {
-        self.slow_paths.borrow_mut().insert(index, until);
-    }
-
-    fn milliseconds(&self) -> u32 {
-        NOW * 1_000
+impl TaskTables for Memory<'_> {
+    fn uplink(&self, interface: u32) -> Option<&Uplink> {
+        self.world.uplinks.get(&interface)
     }
 
     fn endpoint(&self, (start, end): MacWords) -> Option<&Endpoint> {
@@ -482,7 +459,35 @@ impl Tables for Memory<'_> {
     fn peer(&self, key: &PeerKey) -> Option<Peer> {
         self.world.peers.get(key).copied()
     }
+}
 
+impl Clock for Memory<'_> {
+    fn milliseconds(&self) -> u32 {
+        NOW * 1_000
+    }
+
+    fn now(&self) -> u32 {
+        NOW
+    }
+}
+
+impl LbTables for Memory<'_> {
+    fn frontend(&self, index: u32) -> Option<&Frontend> {
+        let protocol = if index >> 16 == 0 { Protocol::Tcp } else { Protocol::Udp };
+        let port = u16::try_from(index & 0xffff).expect("masked");
+        Some(self.world.frontends.get(&(protocol, port)).unwrap_or(&NO_FRONTEND))
+    }
+
+    fn slot(&self, key: u32, hash: u32) -> Option<Slot> {
+        self.world.all_rings().get(&key).map(|ring| ring[hash::slot(hash, ring.len())])
+    }
+
+    fn backend(&self, number: u32) -> Option<&Backend> {
+        Some(self.world.backends.get(&number).unwrap_or(&NO_BACKEND))
+    }
+}
+
+impl ConntrackTables for Memory<'_> {
     fn flow(&self, key: &FlowKey) -> Option<&Flow> {
         self.flows.borrow().get(key).copied()
     }
@@ -517,8 +522,23 @@ impl Tables for Memory<'_> {
         }
     }
 
-    fn now(&self) -> u32 {
-        NOW
+    fn observe(&self, key: &FlowKey, flow: &Flow, transition: Transition) -> bool {
+        observe(&self.connections, key, flow, transition)
+    }
+
+    fn visit(&self, key: &FlowKey, minutes: u16, admits: bool) -> bool {
+        visit(&self.clients, key, (NOW, minutes), admits)
+    }
+}
+
+impl NatTables for Memory<'_> {
+    fn ports(&self, key: &FragmentKey) -> Option<u32> {
+        self.fragments.borrow().get(key).copied()
+    }
+
+    fn remember_ports(&self, key: &FragmentKey, ports: u32) -> bool {
+        self.fragments.borrow_mut().insert(*key, ports);
+        true
     }
 
     fn snat_entry(&self, key: &SnatKey) -> Option<&SnatEntry> {
@@ -558,14 +578,6 @@ impl Tables for Memory<'_> {
         self.marks.borrow_mut().insert((mark, port));
     }
 
-    fn note_rejection(&self, rejection: Rejection) {
-        self.rejection.set(rejection).expect("a packet is rejected once");
-    }
-
-    fn rejection(&self) -> Option<Rejection> {
-        self.rejection.get().copied()
-    }
-
     fn remember_snat(&self, key: &SnatKey, flow: &SnatEntry) -> bool {
         self.snat.borrow_mut().insert(*key, leak(*flow));
         true
@@ -583,20 +595,29 @@ impl Tables for Memory<'_> {
             });
         }
     }
+}
 
-    fn visit(&self, key: &FlowKey, minutes: u16, admits: bool) -> bool {
-        visit(&self.clients, key, (NOW, minutes), admits)
+impl TunnelTables for Memory<'_> {
+    fn node_number(&self, address: &Address) -> Option<u32> {
+        self.world.node_numbers.get(address).copied()
     }
 
-    fn ports(&self, key: &FragmentKey) -> Option<u32> {
-        self.fragments.borrow().get(key).copied()
+    fn slow_path(&self, index: u32) -> u32 {
+        self.slow_paths.borrow().get(&index).copied().unwrap_or(0)
     }
 
-    fn remember_ports(&self, key: &FragmentKey, ports: u32) -> bool {
-        self.fragments.borrow_mut().insert(*key, ports);
-        true
+    fn note_slow_path(&self, index: u32, until: u32) {
+        self.slow_paths.borrow_mut().insert(index, until);
     }
+}
 
+impl RespondTables for Memory<'_> {
+    fn note_probe(&self, node: u16, round: u64) {
+        self.probes.borrow_mut().insert(node, round);
+    }
+}
+
+impl StageTables for Memory<'_> {
     fn hand_over(&self, request: &Request) {
         self.handover.set(Some(leak(*request)));
     }
@@ -605,8 +626,12 @@ impl Tables for Memory<'_> {
         self.handover.get()
     }
 
-    fn observe(&self, key: &FlowKey, flow: &Flow, transition: Transition) -> bool {
-        observe(&self.connections, key, flow, transition)
+    fn note_rejection(&self, rejection: Rejection) {
+        self.rejection.set(rejection).expect("a packet is rejected once");
+    }
+
+    fn rejection(&self) -> Option<Rejection> {
+        self.rejection.get().copied()
     }
 
     fn count(&self, reason: Reason, add: Counter) {

@@ -33,8 +33,8 @@ use shoal_datapath::abi::{
     Counter, Flow, FlowKey, FragmentKey, HANDSHAKE, Mac, Mark, SEVERAL_UPLINKS, SnatEntry,
     SnatFlow, SnatKey, UNCONFIRMED,
 };
-use shoal_datapath::protocol::{SYN, TCP};
 pub use shoal_datapath::trace::Hook;
+use shoal_datapath::wire::protocol::{SYN, TCP};
 use shoal_datapath::{Reason, Verdict};
 
 use packet::Packet;

@@ -12,8 +12,8 @@ use anyhow::{Context as _, Result, ensure};
 use aya::Ebpf;
 use aya::programs::{TestRun, TestRunOptions, TestRunResult};
 use shoal_datapath::abi::{Flow, Mac, NO_PREVIOUS_OWNERS, Stage, VNI_INGRESS, VNI_RETURN};
-use shoal_datapath::ip::mapped;
-use shoal_datapath::protocol::{ACK, Protocol, SYN};
+use shoal_datapath::wire::ip::mapped;
+use shoal_datapath::wire::protocol::{ACK, Protocol, SYN};
 use shoal_datapath::{PreviousOwners, Reason};
 
 use super::Hook;

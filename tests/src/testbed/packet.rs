@@ -6,7 +6,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use shoal_datapath::abi::Mac;
-use shoal_datapath::protocol::{ACK, PSH};
+use shoal_datapath::wire::protocol::{ACK, PSH};
 
 /// A frame under construction.
 #[derive(Clone, Debug)]

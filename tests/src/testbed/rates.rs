@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result};
 use aya::Ebpf;
 use aya::maps::{Array, HashMap};
 use shoal_datapath::abi::{Client, Limit, maps};
-use shoal_datapath::rate_limit::{RateTables, cells};
+use shoal_datapath::lb::rate_limit::{RateTables, cells};
 
 use super::world::{CLIENT, NOW, World, beside, bytes};
 

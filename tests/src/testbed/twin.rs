@@ -9,7 +9,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use shoal_datapath::abi::{
     Address, Flow, FlowKey, FragmentKey, Slot, SnatEntry, SnatFlow, SnatKey,
 };
-use shoal_datapath::ip::mapped;
+use shoal_datapath::wire::ip::mapped;
 use shoal_datapath::{PortProbe, hash};
 
 use super::packet::checksum;

@@ -18,8 +18,8 @@ use shoal_datapath::abi::{
     EGRESS, Endpoint, Flow, FlowKey, FragmentKey, Frontend, Limit, Mac, Mark, Node, Peer, PeerKey,
     RESTRICTED, RING_SIZE, SERVES, Slot, SnatEntry, SnatFlow, SnatKey, Uplink, ring_key,
 };
-use shoal_datapath::ip::mapped;
-use shoal_datapath::protocol::Protocol;
+use shoal_datapath::wire::ip::mapped;
+use shoal_datapath::wire::protocol::Protocol;
 
 /// The client.
 pub const CLIENT: Ipv4Addr = Ipv4Addr::new(10, 88, 0, 100);

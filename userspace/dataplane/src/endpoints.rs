@@ -10,7 +10,7 @@ use std::os::fd::BorrowedFd;
 
 use ipnetwork::IpNetwork;
 use shoal_datapath::abi::{Address, EGRESS, Endpoint, Mac};
-use shoal_datapath::ip::WITHIN;
+use shoal_datapath::wire::ip::WITHIN;
 use shoal_routing::keys::address_bytes;
 use shoal_routing::{TaskLink, TaskPort};
 use tracing::{debug, info, warn};

@@ -1,4 +1,4 @@
-//! The [flow table](shoal_datapath::flow_table) from user space: its size, its first use, and the
+//! The [flow table](shoal_datapath::conntrack::table) from user space: its size, its first use, and the
 //! removal of flows while programs use it.
 
 use std::os::fd::AsFd as _;
@@ -6,7 +6,7 @@ use std::path::Path;
 
 use aya::maps::{Array, HashMap, IterableMap as _, MapData};
 use shoal_datapath::abi::{FLOWS_PER_SET, Flow, FlowKey, FlowSet, FlowShape, OVERFLOW_MIN, maps};
-use shoal_datapath::flow_table::{Access, Place, Set as _, SharedSet, Tick, is_weak};
+use shoal_datapath::conntrack::table::{Access, Place, Set as _, SharedSet, Tick, is_weak};
 
 use crate::error::Error;
 use crate::maps::{failed, fd, io_failed, open, remove};

@@ -10,20 +10,18 @@ use std::net::{IpAddr, SocketAddr};
 use aya::maps::lpm_trie::{Key, LpmTrie};
 use aya::maps::{Array, ArrayOfMaps, HashMap, MapData, MapError, PerCpuArray};
 use shoal_datapath::abi::{
-    Address, BACKENDS_MAX, BIG_RING_SIZE, Backend, BoundKey, Client, Config, Counter, Endpoint,
-    FRONTENDS_MAX, Flow, FlowKey, FragmentKey, Frontend, LEFT_TO_HOST, Mark, NODES_MAX, Node, Peer,
-    PeerKey, RING_SIZE, Rejection, Request, Ring, SENDS_ENCRYPTED, SERVES, Slot, SnatEntry,
-    SnatFlow, SnatKey, Uplink, maps,
+    Address, BACKENDS_MAX, BIG_RING_SIZE, Backend, BoundKey, Client, Config, Counter,
+    FRONTENDS_MAX, FlowKey, Frontend, LEFT_TO_HOST, NODES_MAX, Node, RING_SIZE, Ring,
+    SENDS_ENCRYPTED, SERVES, Slot, maps,
 };
-use shoal_datapath::connection::Transition;
 use shoal_datapath::hash::{ALTERNATE_PORTS, alternate_port, slot};
-use shoal_datapath::ingress::{Choice, Miss, Origin, choose};
-use shoal_datapath::ip::{Coverage, Family, Ip, V4, V6};
-pub use shoal_datapath::protocol::Protocol;
-use shoal_datapath::protocol::frontend_index;
-use shoal_datapath::rate_limit::Admission;
-use shoal_datapath::screening::ScreeningTables;
-use shoal_datapath::{Candidates, ClientPort, MacWords, Reason, Side, SnatEvent, Tables};
+use shoal_datapath::lb::rate_limit::Admission;
+use shoal_datapath::lb::screening::{Miss, Origin, ScreeningTables};
+use shoal_datapath::lb::select::{Choice, choose};
+use shoal_datapath::wire::ip::{Coverage, Family, Ip, V4, V6};
+pub use shoal_datapath::wire::protocol::Protocol;
+use shoal_datapath::wire::protocol::frontend_index;
+use shoal_datapath::{Reason, lb::LbTables, node::NodeTables};
 use shoal_routing::keys::address_bytes;
 
 use crate::error::Error;
@@ -213,7 +211,7 @@ impl MapReader {
         }
         let is_here = F::is_host_local(ip.source) || live.is_own(&F::wide(ip.source));
         let origin = if is_here { Origin::Host } else { Origin::Network };
-        let choice = choose(&ip, origin, || true, &live);
+        let choice = choose(&ip, origin, || true, || false, &live);
         if let Some(error) = live.failed.take() {
             return Err(error);
         }
@@ -398,21 +396,23 @@ impl ScreeningTables for Live {
     }
 }
 
-impl Tables for Live {
+impl NodeTables for Live {
     fn config(&self) -> Option<&Config> {
         Some(&self.config)
-    }
-
-    fn frontend(&self, index: u32) -> Option<&Frontend> {
-        self.frontends.get(index as usize)
     }
 
     fn own_address(&self, address: &Address) -> Option<u32> {
         self.addresses.get(address, 0).ok()
     }
 
-    fn uplink(&self, _: u32) -> Option<&Uplink> {
-        None
+    fn node(&self, number: u16) -> Option<&Node> {
+        self.nodes.get(usize::from(number))
+    }
+}
+
+impl LbTables for Live {
+    fn frontend(&self, index: u32) -> Option<&Frontend> {
+        self.frontends.get(index as usize)
     }
 
     fn slot(&self, key: u32, hash: u32) -> Option<Slot> {
@@ -423,126 +423,4 @@ impl Tables for Live {
     fn backend(&self, number: u32) -> Option<&Backend> {
         self.backends.get(number as usize)
     }
-
-    fn node(&self, number: u16) -> Option<&Node> {
-        self.nodes.get(usize::from(number))
-    }
-
-    fn node_number(&self, _: &Address) -> Option<u32> {
-        None
-    }
-
-    fn note_probe(&self, _: u16, _: u64) {}
-
-    fn slow_path(&self, _: u32) -> u32 {
-        0
-    }
-
-    fn note_slow_path(&self, _: u32, _: u32) {}
-
-    fn milliseconds(&self) -> u32 {
-        0
-    }
-
-    fn endpoint(&self, _: MacWords) -> Option<&Endpoint> {
-        None
-    }
-
-    fn peer(&self, _: &PeerKey) -> Option<Peer> {
-        None
-    }
-
-    fn flow(&self, _: &FlowKey) -> Option<&Flow> {
-        None
-    }
-
-    fn find_client_port(&self, key: &FlowKey, flow: &Flow, begins: bool) -> ClientPort {
-        shoal_datapath::find_client_port(self, &mut { *key }, flow, begins)
-    }
-
-    fn find_owner(&self, _: &mut FlowKey, _: &Flow, _: Candidates, _: bool, _: bool) -> Candidates {
-        Candidates::EMPTY
-    }
-
-    fn remember(&self, _: &FlowKey, _: &Flow) -> bool {
-        false
-    }
-
-    fn end(&self, _: &FlowKey, _: Side, _: u8) {}
-
-    fn observe(&self, _: &FlowKey, _: &Flow, _: Transition) -> bool {
-        false
-    }
-
-    fn visit(&self, _: &FlowKey, _: u16, _: bool) -> bool {
-        false
-    }
-
-    fn ports(&self, _: &FragmentKey) -> Option<u32> {
-        None
-    }
-
-    fn remember_ports(&self, _: &FragmentKey, _: u32) -> bool {
-        false
-    }
-
-    fn now(&self) -> u32 {
-        0
-    }
-
-    fn snat_entry(&self, _: &SnatKey) -> Option<&SnatEntry> {
-        None
-    }
-
-    fn find_port(&self, _: &SnatKey, _: &SnatEntry, _: bool) -> u16 {
-        0
-    }
-
-    fn allocate_port(&self, _: &SnatKey, _: &SnatEntry) -> u16 {
-        0
-    }
-
-    fn rank_port(&self, _: &SnatKey, _: u32) -> u32 {
-        0
-    }
-
-    fn snat_port(&self, _: &SnatFlow) -> Option<u16> {
-        None
-    }
-
-    fn remember_snat_port(&self, _: &SnatFlow, _: u16) -> bool {
-        false
-    }
-
-    fn published_port(&self, _: u64) -> Option<u16> {
-        None
-    }
-
-    fn is_marked(&self, _: Mark, _: u16) -> bool {
-        false
-    }
-
-    fn mark(&self, _: Mark, _: u16) {}
-
-    fn note_rejection(&self, _: Rejection) {}
-
-    fn rejection(&self) -> Option<Rejection> {
-        None
-    }
-
-    fn remember_snat(&self, _: &SnatKey, _: &SnatEntry) -> bool {
-        false
-    }
-
-    fn note_snat(&self, _: &SnatKey, _: SnatEvent) {}
-
-    fn hand_over(&self, _: &Request) {}
-
-    fn handover(&self) -> Option<&Request> {
-        None
-    }
-
-    fn count(&self, _: Reason, _: Counter) {}
-
-    fn count_service(&self, _: u16, _: Counter) {}
 }

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use shoal_datapath::Reason;
 use shoal_datapath::abi::{Backend, Frontend, Slot};
-use shoal_datapath::protocol::Protocol;
+use shoal_datapath::wire::protocol::Protocol;
 use shoal_routing::diff::{Step, diff};
 use shoal_routing::encryption::Wireguard;
 use shoal_routing::lower::{Filter, FloatingReport, ProbeResponses};

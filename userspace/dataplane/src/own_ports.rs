@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use aya::maps::{Array, MapData};
 use shoal_datapath::abi::{Mark, SNAT_PORT_MIN, maps};
-use shoal_datapath::protocol::Protocol;
+use shoal_datapath::wire::protocol::Protocol;
 
 use crate::error::Error;
 use crate::maps::failed;

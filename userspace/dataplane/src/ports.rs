@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use nix::sys::resource::{Resource, getrlimit};
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrStorage, bind, socket};
 use shoal_datapath::abi::{ANY_IPV4, ANY_IPV6, BoundKey, Frontend, LEFT_TO_HOST};
-use shoal_datapath::protocol::Protocol;
+use shoal_datapath::wire::protocol::Protocol;
 use shoal_routing::Plan;
 use shoal_routing::keys::address_bytes;
 use tracing::{info, warn};

@@ -16,7 +16,7 @@ use aya::Pod;
 use nix::sched::{CloneFlags, setns};
 use nix::sys::socket::{LinkAddr, SockaddrLike as _};
 use shoal_datapath::abi::{Mac, Slot};
-use shoal_datapath::flow_table::SharedSet;
+use shoal_datapath::conntrack::table::SharedSet;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 

@@ -21,7 +21,7 @@ use shoal_datapath::abi::{
     EndpointKey, FLOATING, FRONTENDS_MAX, Frontend, HAS_LOCAL_RING, LEFT_TO_HOST, Mac, Peer,
     PeerKey, RING_SIZE, SERVES, Slot, SnatEntry, SnatKey, TaskKey, maps, ring_key,
 };
-use shoal_datapath::ip::{mapped, unmapped};
+use shoal_datapath::wire::ip::{mapped, unmapped};
 use shoal_routing::Plan;
 use shoal_routing::encryption::Encryption;
 use shoal_routing::lower::ProbeResponses;

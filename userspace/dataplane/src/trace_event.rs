@@ -7,10 +7,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use shoal_datapath::abi::{Address, Mac, OVERHEAD};
-use shoal_datapath::ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, V4, V6};
-use shoal_datapath::packet::{ETHERTYPE_ARP, Packet};
-use shoal_datapath::protocol::{ACK, FIN, RST, SYN, TCP};
 pub use shoal_datapath::trace::{Event, Filter, Hook};
+use shoal_datapath::wire::ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, V4, V6};
+use shoal_datapath::wire::packet::{ETHERTYPE_ARP, Packet};
+use shoal_datapath::wire::protocol::{ACK, FIN, RST, SYN, TCP};
 pub use shoal_datapath::{Reason, Verdict};
 
 use crate::sys;
@@ -55,12 +55,12 @@ struct Head<'a> {
 }
 
 impl Packet for Head<'_> {
-    fn head<const N: usize>(&self) -> Option<&[u8; N]> {
-        let is_there = u32::try_from(N).is_ok_and(|bytes| self.holds(bytes));
-        self.bytes.get(..N)?.try_into().ok().filter(|_| is_there)
+    fn bytes<const N: usize>(&self, at: usize) -> Option<&[u8; N]> {
+        let is_there = u32::try_from(at + N).is_ok_and(|bytes| self.holds(bytes));
+        self.bytes.get(at..at + N)?.try_into().ok().filter(|_| is_there)
     }
 
-    fn head_mut<const N: usize>(&mut self) -> Option<&mut [u8; N]> {
+    fn bytes_mut<const N: usize>(&mut self, _: usize) -> Option<&mut [u8; N]> {
         None
     }
 
@@ -157,7 +157,7 @@ fn of_family<F: Family>(packet: &Head<'_>) -> Headers {
     let end = |address: F::Bits, port| Some(SocketAddr::new(address_of(F::wide(address)), port));
     let name = |number: u8| match number {
         TCP => "tcp".to_owned(),
-        shoal_datapath::protocol::UDP => "udp".to_owned(),
+        shoal_datapath::wire::protocol::UDP => "udp".to_owned(),
         number if number == F::ICMP => "icmp".to_owned(),
         number => format!("ip {number}"),
     };

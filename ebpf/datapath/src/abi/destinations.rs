@@ -147,7 +147,7 @@ pub struct EndpointKey {
     pub pad: [u8; 2],
 }
 
-/// Value of `NEXT_HOPS`: see [`next_hop`](crate::next_hop).
+/// Value of `NEXT_HOPS`: see [`next_hop`](crate::tunnel::next_hop).
 #[repr(C, align(8))]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NextHop {

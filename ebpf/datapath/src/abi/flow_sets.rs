@@ -1,4 +1,4 @@
-//! Memory layout of the [flow table](crate::flow_table).
+//! Memory layout of the [flow table](crate::conntrack::table).
 
 use super::flows::{Flow, FlowKey};
 

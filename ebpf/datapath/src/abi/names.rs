@@ -43,7 +43,7 @@ pub mod maps {
     pub const ENDPOINTS: &str = "ENDPOINTS";
     /// What the addresses of overlay networks stand for.
     pub const PEERS: &str = "PEERS";
-    /// The sets of the [flow table](crate::flow_table).
+    /// The sets of the [flow table](crate::conntrack::table).
     pub const FLOW_SETS: &str = "FLOW_SETS";
     /// How keys map to them.
     pub const FLOW_SHAPE: &str = "FLOW_SHAPE";
@@ -72,7 +72,7 @@ pub mod maps {
     pub const COUNTERS: &str = "COUNTERS";
     /// Counters by service, at the ingress node.
     pub const SERVICES: &str = "SERVICES";
-    /// By node number, the round of the latest response to a [probe](crate::probe), or 0.
+    /// By node number, the round of the latest response to a [probe](crate::respond::probe), or 0.
     pub const PROBES: &str = "PROBES";
     /// Programs by [`Stage`](crate::abi::Stage).
     pub const STAGES: &str = "STAGES";
@@ -92,7 +92,7 @@ pub mod maps {
     pub const FLOW_LOG: &str = "FLOW_LOG";
     /// Whether it is in use.
     pub const FLOW_LOG_STATE: &str = "FLOW_LOG_STATE";
-    /// The clients of local tasks with session affinity; see [`affinity`](crate::affinity).
+    /// The clients of local tasks with session affinity; see [`affinity`](crate::lb::affinity).
     pub const CLIENTS: &str = "CLIENTS";
     /// All of them.
     pub const ALL: [&str; 43] = [

@@ -1,10 +1,10 @@
-//! The map of [session affinity](shoal_datapath::affinity).
+//! The map of [session affinity](shoal_datapath::lb::affinity).
 
 use aya_ebpf::{btf_maps::Array, macros::btf_map};
 use shoal_datapath::{
-    Tables as _,
     abi::{CLIENTS_MAX, FlowKey},
-    affinity::{self, ClientTables},
+    lb::affinity::{self, ClientTables},
+    node::Clock as _,
 };
 
 use super::Maps;

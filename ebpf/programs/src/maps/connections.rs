@@ -1,4 +1,4 @@
-//! The maps of [connection events](shoal_datapath::connection).
+//! The maps of [connection events](shoal_datapath::conntrack::events).
 
 use aya_ebpf::{
     bindings::{BPF_F_NO_PREALLOC, BPF_RB_NO_WAKEUP},
@@ -7,12 +7,12 @@ use aya_ebpf::{
     macros::btf_map,
 };
 use shoal_datapath::{
-    Tables as _,
     abi::{
         ConnectionEvent, Connections, ENDPOINTS_MAX, FLOW_LOG_BYTES, Flow, FlowKey, FlowLogState,
         FlowRecord, HANDSHAKES_MAX, TaskKey,
     },
-    connection::ConnectionTables,
+    conntrack::events::ConnectionTables,
+    node::Clock as _,
 };
 
 use super::{

@@ -1,4 +1,4 @@
-//! The maps of the [flow table](shoal_datapath::flow_table).
+//! The maps of the [flow table](shoal_datapath::conntrack::table).
 //!
 //! All of it is in global functions, which the verifier checks once and which return numbers. So a
 //! flow that was found is copied to per-CPU memory, where the caller reads it. So are the keys for
@@ -15,7 +15,7 @@ use aya_ebpf::{
 use shoal_datapath::{
     Side,
     abi::{Flow, FlowEntry, FlowKey, FlowSet, FlowShape, OVERFLOW_MIN, WAYS},
-    flow_table::{Access, Header, Location, Place, Set, Tick, Way, is_weak, keep_overflow},
+    conntrack::table::{Access, Header, Location, Place, Set, Tick, Way, is_weak, keep_overflow},
 };
 
 use super::NOW;

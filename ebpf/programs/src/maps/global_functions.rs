@@ -8,7 +8,7 @@
 use shoal_datapath::{
     Candidates,
     abi::{Flow, FlowKey, SnatEntry, SnatKey},
-    connection::{self, Transition},
+    conntrack::events::{self, Transition},
 };
 
 use super::{Maps, flows::Scratch};

@@ -11,13 +11,13 @@ use aya_ebpf::{
     macros::btf_map,
 };
 use shoal_datapath::{
-    Tables as _,
     abi::{
         ALLOWED_MAX, Address, BACKEND_BITS, BOUND_MAX, BoundKey, Client, DENIED_MAX, Frontend,
         Limit, RATE_SEED, SERVICES_MAX,
     },
-    rate_limit::{self, Admission, RateTables},
-    screening::{self, Arrival, Miss, Origin, ScreeningTables},
+    lb::LbTables as _,
+    lb::rate_limit::{self, Admission, RateTables},
+    lb::screening::{self, Arrival, Miss, Origin, ScreeningTables},
 };
 
 use super::{Maps, NOW};

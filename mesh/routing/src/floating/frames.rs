@@ -4,8 +4,8 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use shoal_datapath::abi::Mac;
-pub use shoal_datapath::ip::ETHERTYPE_IPV6;
-pub use shoal_datapath::packet::ETHERTYPE_ARP;
+pub use shoal_datapath::wire::ip::ETHERTYPE_IPV6;
+pub use shoal_datapath::wire::packet::ETHERTYPE_ARP;
 
 /// IP's number of ICMPv6.
 pub const ICMPV6: u8 = 58;

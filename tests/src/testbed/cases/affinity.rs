@@ -5,7 +5,7 @@
 use std::net::Ipv4Addr;
 
 use shoal_datapath::abi::{Backend, Flow, FlowKey, Mac, VNI_DAISY_CHAIN, VNI_INGRESS};
-use shoal_datapath::protocol::{Protocol, SYN};
+use shoal_datapath::wire::protocol::{Protocol, SYN};
 use shoal_datapath::{PreviousOwners, Reason, Verdict};
 
 use super::super::{Case, Hook, packet::Packet, packet::frame, world::*};

@@ -4,7 +4,7 @@
 use std::net::Ipv4Addr;
 
 use shoal_datapath::abi::{Client, NO_PREVIOUS_OWNERS, VNI_INGRESS};
-use shoal_datapath::protocol::Protocol;
+use shoal_datapath::wire::protocol::Protocol;
 use shoal_datapath::{Reason, Verdict};
 
 use super::super::{Case, Hook, packet::Packet, packet::frame, world::*};

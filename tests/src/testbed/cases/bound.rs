@@ -6,7 +6,7 @@ use shoal_datapath::abi::{
     ELSEWHERE, FLOATING, Frontend, HAS_BOUND, HAS_FLOATING, NO_PREVIOUS_OWNERS, RESTRICTED, SERVES,
     VNI_INGRESS, VNI_RETURN,
 };
-use shoal_datapath::protocol::{ACK, Protocol, RST, SYN, frontend_index};
+use shoal_datapath::wire::protocol::{ACK, Protocol, RST, SYN, frontend_index};
 use shoal_datapath::{Reason, Verdict};
 
 use super::super::{Case, Hook, packet::Packet, packet::frame, world::*};

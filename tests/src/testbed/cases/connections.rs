@@ -6,8 +6,8 @@ use shoal_datapath::abi::ConnectionEvent::{
 use shoal_datapath::abi::{
     CLOSED, FINISHED, Flow, FlowKey, HANDSHAKE, OPEN, UNCONFIRMED, VIA_INGRESS,
 };
-use shoal_datapath::connection::handshake_entry;
-use shoal_datapath::protocol::{ACK, FIN, RST, SYN};
+use shoal_datapath::conntrack::events::handshake_entry;
+use shoal_datapath::wire::protocol::{ACK, FIN, RST, SYN};
 use shoal_datapath::{Reason, Verdict, expecting};
 
 use super::super::connections::{MICROS, Observed, Watched};

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use shoal_datapath::abi::{Flow, FlowKey, NO_PREVIOUS_OWNERS, VNI_INGRESS, VNI_RETURN};
-use shoal_datapath::protocol::Protocol;
+use shoal_datapath::wire::protocol::Protocol;
 use shoal_datapath::{Reason, Verdict, hash};
 
 use super::super::{Case, Hook, packet::Packet, packet::frame, world::*};

@@ -9,7 +9,7 @@ use shoal_datapath::abi::{
     VIA_INGRESS, VNI_INGRESS,
 };
 use shoal_datapath::hash::{ALTERNATE_PORTS, alternate_port};
-use shoal_datapath::protocol::{ACK, FIN, Protocol, RST, SYN};
+use shoal_datapath::wire::protocol::{ACK, FIN, Protocol, RST, SYN};
 use shoal_datapath::{PreviousOwners, Reason, Verdict, expecting};
 
 use super::super::{Case, Hook, packet::Packet, packet::frame, world::*};

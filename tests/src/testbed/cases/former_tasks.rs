@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 
 use shoal_datapath::abi::{Flow, FlowKey, NO_PREVIOUS_OWNERS, Peer, UNCONFIRMED};
-use shoal_datapath::protocol::{ACK, RST, SYN};
+use shoal_datapath::wire::protocol::{ACK, RST, SYN};
 use shoal_datapath::{Reason, Verdict};
 
 use super::super::{Case, Hook, packet::Packet, packet::frame, world::*};

@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 
 use shoal_datapath::abi::{FragmentKey, NO_PREVIOUS_OWNERS, VNI_INGRESS, VNI_RETURN};
-use shoal_datapath::protocol::{Protocol, UDP};
+use shoal_datapath::wire::protocol::{Protocol, UDP};
 use shoal_datapath::{Reason, Verdict};
 
 use super::super::{Case, Hook, packet::Packet, packet::frame, world::*};

@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 
 use shoal_datapath::abi::{ANY_IPV4, ANY_IPV6, Frontend, NO_PREVIOUS_OWNERS, VNI_INGRESS};
-use shoal_datapath::protocol::{ACK, FIN, PSH, Protocol, RST, SYN};
+use shoal_datapath::wire::protocol::{ACK, FIN, PSH, Protocol, RST, SYN};
 use shoal_datapath::{Reason, Verdict};
 
 use super::super::{Case, Hook, packet::Packet, packet::frame, world::*};

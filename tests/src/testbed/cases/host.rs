@@ -6,8 +6,8 @@ use std::net::Ipv4Addr;
 use shoal_datapath::abi::{
     DIRECT_RETURN, Flow, FlowKey, Mac, SnatEntry, SnatKey, VNI_INGRESS, VNI_RETURN,
 };
-use shoal_datapath::ip::mapped;
-use shoal_datapath::protocol::{Protocol, SYN};
+use shoal_datapath::wire::ip::mapped;
+use shoal_datapath::wire::protocol::{Protocol, SYN};
 use shoal_datapath::{PortProbe, Reason, Verdict};
 
 use super::super::{Case, Hook, packet::Packet, packet::frame, world::*};

@@ -3,7 +3,7 @@
 use std::net::Ipv6Addr;
 
 use shoal_datapath::abi::Frontend;
-use shoal_datapath::protocol::{Protocol, TCP};
+use shoal_datapath::wire::protocol::{Protocol, TCP};
 use shoal_datapath::{Reason, Verdict};
 
 use super::super::{Case, Hook, packet::Packet, world::*};

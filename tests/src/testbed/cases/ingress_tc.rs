@@ -4,7 +4,7 @@ use shoal_datapath::abi::{
     ANY_IPV4, ANY_IPV6, BY_CLIENT_ADDRESS, DIRECT_RETURN, Flow, Frontend, INGRESS_MARKS,
     LEFT_TO_HOST, NO_PREVIOUS_OWNERS, RING_SIZE, Slot, VNI_INGRESS,
 };
-use shoal_datapath::protocol::Protocol;
+use shoal_datapath::wire::protocol::Protocol;
 use shoal_datapath::{PreviousOwners, Reason, Verdict, hash};
 
 use super::super::{Case, Hook, packet::Packet, packet::frame, world::*};

@@ -3,8 +3,8 @@
 use shoal_datapath::abi::{
     BIG_RING_SIZE, Frontend, NO_PREVIOUS_OWNERS, RING_SIZE, Slot, VNI_INGRESS,
 };
-use shoal_datapath::ip::mapped;
-use shoal_datapath::protocol::Protocol;
+use shoal_datapath::wire::ip::mapped;
+use shoal_datapath::wire::protocol::Protocol;
 use shoal_datapath::{Reason, Verdict, hash};
 
 use super::super::{Case, Hook, host::FIRST_PART, packet::Packet, packet::frame, world::*};

@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 
 use shoal_datapath::abi::{NO_PREVIOUS_OWNERS, TUNNEL_IN_VPN, VNI_INGRESS};
-use shoal_datapath::probe::{REQUEST_PORT, RESPONSE_PORT};
+use shoal_datapath::respond::probe::{REQUEST_PORT, RESPONSE_PORT};
 use shoal_datapath::{Reason, Verdict};
 
 use super::super::{Case, Hook, packet::Packet, packet::frame, world::*};

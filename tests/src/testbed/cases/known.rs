@@ -1,7 +1,7 @@
 //! Segments of known flows to tasks of this node, which each hook delivers without a stage.
 
 use shoal_datapath::abi::{Flow, FlowKey};
-use shoal_datapath::protocol::Protocol;
+use shoal_datapath::wire::protocol::Protocol;
 use shoal_datapath::{Reason, Verdict};
 
 use super::super::{Case, Hook, packet::frame, world::*};

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use shoal_datapath::abi::{FlowKey, HAS_FLOATING, L3_MAC, Mark};
-use shoal_datapath::protocol::Protocol;
+use shoal_datapath::wire::protocol::Protocol;
 use shoal_datapath::{Reason, Verdict};
 
 use super::super::{Case, Hook, packet::Packet, packet::frame, world::*};

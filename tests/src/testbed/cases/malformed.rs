@@ -4,7 +4,7 @@
 //! TC, so those are left out.
 
 use shoal_datapath::abi::VNI_INGRESS;
-use shoal_datapath::protocol::Protocol;
+use shoal_datapath::wire::protocol::Protocol;
 use shoal_datapath::{Reason, Verdict};
 
 use super::super::{Case, Hook, packet::Packet, packet::frame, world::*};

@@ -35,7 +35,7 @@ mod unreachable;
 
 use std::net::IpAddr;
 
-use shoal_datapath::protocol::Protocol;
+use shoal_datapath::wire::protocol::Protocol;
 
 use super::{Case, packet::Packet, packet::frame, twin, world::*};
 

@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use shoal_datapath::abi::{NAME_SERVER, NAME_SERVER_PORT as PORT};
-use shoal_datapath::protocol::SYN;
+use shoal_datapath::wire::protocol::SYN;
 
 use super::super::{Case, Hook, packet::Packet, packet::frame};
 

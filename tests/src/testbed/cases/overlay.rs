@@ -6,8 +6,8 @@ use shoal_datapath::abi::{
     CLOSED, DAISY_CHAINED, FINISHED, Flow, FlowKey, HANDSHAKE, Mac, Mark, NO_PREVIOUS_OWNERS, Peer,
     VNI_INGRESS,
 };
-use shoal_datapath::ip::mapped;
-use shoal_datapath::protocol::{ACK, Protocol, SYN};
+use shoal_datapath::wire::ip::mapped;
+use shoal_datapath::wire::protocol::{ACK, Protocol, SYN};
 use shoal_datapath::{PreviousOwners, Reason, Verdict, hash};
 
 use super::super::packet::{Packet, checksum, frame};

@@ -9,8 +9,8 @@ use shoal_datapath::abi::{
     CLOSED, FINISHED, Flow, FlowKey, Mac, NO_PREVIOUS_OWNERS, OPEN, VNI_DAISY_CHAIN, VNI_INGRESS,
 };
 use shoal_datapath::hash::{ALTERNATE_PORTS, alternate_port};
-use shoal_datapath::ip::mapped;
-use shoal_datapath::protocol::{ACK, FIN, Protocol, RST, SYN};
+use shoal_datapath::wire::ip::mapped;
+use shoal_datapath::wire::protocol::{ACK, FIN, Protocol, RST, SYN};
 use shoal_datapath::{PreviousOwners, Reason, Verdict};
 
 use super::super::{Case, Hook, packet::Packet, packet::frame, world::*};

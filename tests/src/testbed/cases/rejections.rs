@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use shoal_datapath::abi::{FragmentKey, Peer};
-use shoal_datapath::protocol::{ACK, RST, SYN};
+use shoal_datapath::wire::protocol::{ACK, RST, SYN};
 use shoal_datapath::{NO_ROUTE, Reason, Verdict};
 
 use super::super::{Case, Hook, packet::Packet, packet::frame, world::*};

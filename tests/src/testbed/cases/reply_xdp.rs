@@ -1,7 +1,7 @@
 //! XDP at the uplink: replies from other nodes' tasks.
 
 use shoal_datapath::abi::{Mac, NO_PREVIOUS_OWNERS, RETURN_BY_XDP, VNI_INGRESS, VNI_RETURN};
-use shoal_datapath::protocol::{RST, SYN};
+use shoal_datapath::wire::protocol::{RST, SYN};
 use shoal_datapath::{Reason, Verdict};
 
 use super::super::{Case, Hook, packet::Packet, packet::frame, world::*};
@@ -44,7 +44,7 @@ pub fn cases() -> Vec<Case> {
     no_way.context.next_hop = None;
     vec![
         returned("a reply leaves its tunnel and goes to the client", &reply()),
-        returned("an empty segment does too", &of(shoal_datapath::protocol::ACK)),
+        returned("an empty segment does too", &of(shoal_datapath::wire::protocol::ACK)),
         no_way,
         left_inside("in the stack, where packets may be merged, a reply is left to TC", &reply())
             .when(|world| world.config.flags = 0),

@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 
 use shoal_datapath::abi::{Client, DENIES, LIMITED, Limit, NO_PREVIOUS_OWNERS, VNI_INGRESS};
-use shoal_datapath::protocol::SYN;
+use shoal_datapath::wire::protocol::SYN;
 use shoal_datapath::{Reason, Verdict};
 
 use super::super::rates::{NOW_NS, cells_of_client};

@@ -3,8 +3,8 @@
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use shoal_datapath::abi::{CLOSED, EGRESS, FINISHED, FragmentKey, Mac, SnatEntry, SnatKey};
-use shoal_datapath::ip::mapped;
-use shoal_datapath::protocol::{ACK, FIN, Protocol, RST, SYN};
+use shoal_datapath::wire::ip::mapped;
+use shoal_datapath::wire::protocol::{ACK, FIN, Protocol, RST, SYN};
 use shoal_datapath::{PortProbe, Reason, Verdict};
 
 use super::super::{Case, Hook, packet::Packet, packet::frame, world::*};

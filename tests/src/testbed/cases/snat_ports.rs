@@ -3,7 +3,7 @@
 use shoal_datapath::abi::{
     ANY_IPV4, ANY_IPV6, Mark, NO_PREVIOUS_OWNERS, SnatEntry, SnatFlow, SnatKey, VNI_INGRESS,
 };
-use shoal_datapath::protocol::{Protocol, SYN};
+use shoal_datapath::wire::protocol::{Protocol, SYN};
 use shoal_datapath::{Reason, Verdict};
 
 use super::super::{Case, Hook, world::*};

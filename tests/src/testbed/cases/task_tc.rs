@@ -3,7 +3,7 @@
 use std::net::Ipv6Addr;
 
 use shoal_datapath::abi::{DIRECT_BY_UPLINK, DIRECT_RETURN, Flow, VIA_INGRESS, VNI_RETURN};
-use shoal_datapath::protocol::Protocol;
+use shoal_datapath::wire::protocol::Protocol;
 use shoal_datapath::{Reason, Verdict};
 
 use super::super::{Case, Hook, packet::Packet, packet::frame, world::*};

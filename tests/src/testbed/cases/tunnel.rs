@@ -7,8 +7,8 @@ use shoal_datapath::abi::{
     DECAP_GSO, Mac, NO_PREVIOUS_OWNERS, SLOW_PATH_MS, SLOW_PATHS_MAX, VNI_INGRESS, VNI_RETURN,
     node_hint,
 };
-use shoal_datapath::ip::mapped;
-use shoal_datapath::protocol::{Protocol, RST};
+use shoal_datapath::wire::ip::mapped;
+use shoal_datapath::wire::protocol::{Protocol, RST};
 use shoal_datapath::{Reason, Verdict, hash};
 
 use super::super::{Case, Hook, packet::Packet, packet::frame, world::*};

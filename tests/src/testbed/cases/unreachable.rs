@@ -3,7 +3,7 @@
 use shoal_datapath::abi::{
     Frontend, HEALTH_ENDPOINT, NO_PREVIOUS_OWNERS, REFUSES_NEW, VNI_INGRESS,
 };
-use shoal_datapath::protocol::{ACK, Protocol, RST, SYN};
+use shoal_datapath::wire::protocol::{ACK, Protocol, RST, SYN};
 use shoal_datapath::{Reason, Verdict, hash};
 
 use super::super::{Case, Hook, packet::Packet, packet::frame, world::*};

@@ -12,7 +12,7 @@ use shoal_datapath::abi::{
     BIG_RING_SIZE, BoundKey, Client, Config, Counter, EndpointKey, Frontend, Mac, RING_SIZE, Ring,
     Slot, maps, node_hint,
 };
-use shoal_datapath::protocol::frontend_index;
+use shoal_datapath::wire::protocol::frontend_index;
 
 use super::{Loaded, services};
 use crate::testbed::world::{World, bytes};

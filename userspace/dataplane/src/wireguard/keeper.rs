@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use shoal_datapath::probe::KIND_ECHO;
+use shoal_datapath::respond::probe::KIND_ECHO;
 use shoal_loops::End;
 use shoal_routing::datagram::{Datagram, IPV4_HEADER, SHORT};
 use shoal_routing::encryption::{

@@ -7,8 +7,8 @@ use std::os::fd::AsRawFd as _;
 
 use nix::sys::socket::{MsgFlags, bind, recv, sendto, setsockopt, sockopt};
 use shoal_datapath::abi::{INNER_PORT, wireguard_address, wireguard_node};
-use shoal_datapath::ip::ETHERTYPE_IPV4;
-use shoal_datapath::probe::KIND_REACHABILITY;
+use shoal_datapath::respond::probe::KIND_REACHABILITY;
+use shoal_datapath::wire::ip::ETHERTYPE_IPV4;
 use shoal_routing::classic_bpf::{JUMP_IF_EQUAL, LOAD_BYTE, LOAD_HALF_WORD, RETURN};
 use shoal_routing::datagram::Datagram;
 use socket2::{Domain, SockFilter, Socket, Type};

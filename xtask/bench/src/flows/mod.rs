@@ -12,7 +12,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::json;
-use shoal_datapath::protocol::{ACK, SYN};
+use shoal_datapath::wire::protocol::{ACK, SYN};
 use xtask::build;
 use xtask::table::Table;
 

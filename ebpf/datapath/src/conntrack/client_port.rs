@@ -1,0 +1,62 @@
+//! The result of the [search for a client's port](crate::conntrack::alternate_port).
+
+use crate::{
+    abi::{Flow, FlowKey},
+    conntrack::flow::{has_ended, is_idle, is_same, is_udp},
+};
+
+/// A port, and what is remembered under it. In one word: the kernel's verifier takes numbers out of
+/// a function.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClientPort(pub u32);
+
+impl ClientPort {
+    /// Nothing is remembered under it.
+    const UNUSED: u32 = 1 << 16;
+    /// The flow that was looked for is.
+    const KNOWN: u32 = 1 << 17;
+    /// Whatever flow is, it has neither ended nor gone idle.
+    const OPEN: u32 = 1 << 18;
+
+    /// * `there` - what is remembered under `key`.
+    #[inline(always)]
+    pub(crate) fn of(key: &FlowKey, there: Option<&Flow>, flow: &Flow) -> Self {
+        let marks = match there {
+            None => Self::UNUSED,
+            Some(there) => {
+                let known = if is_same(there, flow) { Self::KNOWN } else { 0 };
+                let is_over = has_ended(there) || is_udp(key) && is_idle(there, flow);
+                known | if is_over { 0 } else { Self::OPEN }
+            }
+        };
+        Self(marks | u32::from(key.client_port))
+    }
+
+    /// A port that another open flow has.
+    #[inline(always)]
+    pub(crate) const fn taken(port: u16) -> Self {
+        Self(Self::OPEN | port as u32)
+    }
+
+    /// Network order.
+    #[inline(always)]
+    pub(crate) const fn port(self) -> u16 {
+        (self.0 & 0xffff) as u16
+    }
+
+    #[inline(always)]
+    pub(crate) const fn is_unused(self) -> bool {
+        self.0 & Self::UNUSED != 0
+    }
+
+    /// * `open_only` - a flow that has ended does not count.
+    #[inline(always)]
+    pub(crate) const fn is_known(self, open_only: bool) -> bool {
+        self.0 & Self::KNOWN != 0 && !(open_only && self.is_free())
+    }
+
+    #[inline(always)]
+    pub(crate) const fn is_free(self) -> bool {
+        self.0 & Self::OPEN == 0
+    }
+}

@@ -1,0 +1,71 @@
+//! Tail calls from a hook to a [`Stage`].
+
+use crate::{
+    Action, Reason, Verdict,
+    abi::{Counter, Rejection, Request, Stage},
+};
+
+/// What a program leaves behind: counters, and input for the next stage.
+pub trait StageTables {
+    /// Leaves this for the stage that is called next.
+    fn hand_over(&self, request: &Request);
+
+    /// What the hook has left.
+    fn handover(&self) -> Option<&Request>;
+
+    /// Leaves this for [`reject_tc`](crate::stages::reject).
+    fn note_rejection(&self, rejection: Rejection);
+
+    /// What was left for it.
+    fn rejection(&self) -> Option<Rejection>;
+
+    /// Adds to a reason's counter.
+    fn count(&self, reason: Reason, add: Counter);
+
+    /// Adds to a service's counter.
+    fn count_service(&self, service: u16, add: Counter);
+}
+
+/// Where code runs that hooks and stages share. A constant in each program, so that a hook has
+/// neither the code nor the stack frames of what it leaves to a stage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Within {
+    /// It searches nothing.
+    Hook,
+    /// It decides on every packet.
+    Stage,
+}
+
+/// What a hook decides for a stage's packet. The reason holds if that stage is missing.
+#[inline(always)]
+pub(crate) const fn leave_to(stage: Stage) -> (Verdict, Reason) {
+    (Verdict::stage(stage), Reason::NoStage)
+}
+
+/// Leaves a packet to the stage that tells its sender.
+///
+/// * `mtu` - see [`Rejection::mtu`].
+#[inline(always)]
+pub(crate) fn reject<T: StageTables>(reason: Reason, mtu: u32, tables: &T) -> (Verdict, Reason) {
+    tables.note_rejection(Rejection { reason, mtu });
+    leave_to(Stage::Reject)
+}
+
+/// Drops a packet, or rejects it, as its reason says.
+#[inline(always)]
+pub(crate) fn discard<T: StageTables>(reason: Reason, tables: &T) -> (Verdict, Reason) {
+    if reason.is_rejection() { reject(reason, 0, tables) } else { (Verdict::DROP, reason) }
+}
+
+/// Counts a hook's reason, unless a stage will count its own.
+#[inline(always)]
+pub(crate) fn conclude<T: StageTables>(
+    (verdict, reason): (Verdict, Reason),
+    tables: &T,
+    add: Counter,
+) -> Verdict {
+    if verdict.action != Action::Stage {
+        tables.count(reason, add);
+    }
+    verdict
+}

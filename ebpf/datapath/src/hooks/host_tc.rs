@@ -1,0 +1,141 @@
+//! TC at the host's loopback: the host's own clients reach published ports, and tasks their host.
+//!
+//! What a host sends to itself comes by here before its stack sees it. For a published port it goes
+//! the way of every client's request. A task's answer comes by here last, marked by its source MAC,
+//! and is given to the stack like any answer over the loopback.
+//!
+//! A client at `127.0.0.1` or `::1` could not be answered from another namespace, so it gets the
+//! node's own address on the way. That its flow's frontend is the loopback's says on the way back
+//! whose it was.
+//!
+//! A task that asks its host comes here, too, with a port that was allocated for it, and is a
+//! client like the others.
+
+use crate::{
+    Reason, Skb, Tables, Verdict,
+    abi::{Caller, Config, Counter, SNAT_PORT_MIN, Stage},
+    handover::{conclude, leave_to},
+    hooks::ingress_tc::serve,
+    lb::screening::{Miss, Origin},
+    lb::select::{choose, opens},
+    nat::headers::{UPLINK, read},
+    nat::rewrite::rewrite,
+    nat::{icmp_echo, snat},
+    stages::delivery::leave_host,
+    wire::bytes::mac_words,
+    wire::ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, Ip, ParseError, Side, V4, V6, tcp_flags},
+    wire::packet::{ANSWER, Packet, ethertype, macs},
+    wire::protocol::{begins, frontend_index},
+};
+
+/// What is the host's own affair.
+const PASSED: (Verdict, Reason) = (Verdict::PASS, Reason::HostForeign);
+
+/// Decides on a packet from the loopback.
+#[inline(always)] // the program's body: a call would cost and gain nothing
+pub fn host_tc<P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
+    let add = Counter { packets: packet.segments().into(), bytes: packet.length().into() };
+    let (verdict, reason) = match ethertype(packet) {
+        ETHERTYPE_IPV4 => decide::<V4, _, _>(packet, tables, add),
+        ETHERTYPE_IPV6 => decide::<V6, _, _>(packet, tables, add),
+        _ => PASSED,
+    };
+    conclude((verdict, reason), tables, add)
+}
+
+#[inline(always)]
+fn decide<F: Family, P: Skb, T: Tables>(
+    packet: &mut P,
+    tables: &T,
+    add: Counter,
+) -> (Verdict, Reason) {
+    let answers = macs(packet).is_some_and(|[_, source]| mac_words(&source) == ANSWER);
+    if !answers && !may_be_ours::<F, _, _>(packet, tables) {
+        return PASSED;
+    }
+    let Some(config) = tables.config().filter(|config| config.node != 0) else {
+        return PASSED;
+    };
+    // An answer's fragments are ours whatever their port.
+    let (mut ip, error) = read::<F, _, _>(packet, if answers { 0 } else { UPLINK }, tables);
+    let task = match error {
+        None => snat::answer_to_task(packet, &ip, tables),
+        Some(ParseError::Foreign) => icmp_echo::answer_to_task::<F, _, _>(packet, tables),
+        Some(_) => return PASSED,
+    };
+    if let Some(verdict) = task {
+        return leave_host(packet, (verdict, Reason::TcAnswered), config);
+    }
+    if error.is_some() {
+        return PASSED;
+    }
+    if answers && !is_answer(packet, &ip, tables) {
+        return (Verdict::DROP, Reason::HostUnasked);
+    }
+    if answers {
+        // Whoever asked an address of the loopback did so from its first.
+        let is_home = !F::is_host_local(ip.source)
+            || rewrite(packet, &ip, Side::Client, F::LOCALHOST, ip.ports());
+        return (if is_home { Verdict::PASS } else { Verdict::DROP }, Reason::HostAnswered);
+    }
+    let choice = match choose(&ip, Origin::Host, || opens(packet, &ip), || false, tables) {
+        Ok(choice) => choice,
+        Err(Miss::NoBackend) => return (Verdict::PASS, Reason::TcNoBackend),
+        Err(Miss::Unreachable) => return (Verdict::PASS, Reason::TcUnreachable),
+        Err(Miss::Health) => return leave_to(Stage::Answer),
+        // No list or limit applies to the host.
+        Err(_) => return PASSED,
+    };
+    if !name_client(packet, &mut ip, config, tables) {
+        return PASSED;
+    }
+    let served = serve(packet, &ip, &choice, Caller::Host, tables, add);
+    leave_host(packet, served, config)
+}
+
+/// Whether it can be an answer: from a published port, and no new connection. Other nodes say what
+/// comes here, and what listens on the host's loopback is nobody's but the host's.
+#[inline(always)]
+fn is_answer<F: Family, P: Skb, T: Tables>(packet: &P, ip: &Ip<F>, tables: &T) -> bool {
+    let index = frontend_index(ip.protocol, ip.source_port);
+    !begins(tcp_flags(packet, ip))
+        && tables.frontend(index).is_some_and(|frontend| frontend.service != 0)
+}
+
+/// Whether a packet may be for a published port or a task: the one look that all others of the
+/// host's packets cost. Those without ports are few.
+#[inline(always)]
+fn may_be_ours<F: Family, P: Packet, T: Tables>(packet: &P, tables: &T) -> bool {
+    F::destination_port(packet).is_none_or(|(protocol, port, _)| {
+        port >= SNAT_PORT_MIN
+            || tables.frontend(frontend_index(protocol, port)).is_some_and(|it| it.service != 0)
+    })
+}
+
+/// Gives a client an address by which its answer finds back; false, with the packet untouched,
+/// where it has one of the host's others.
+#[inline(always)]
+fn name_client<F: Family, P: Skb, T: Tables>(
+    packet: &mut P,
+    ip: &mut Ip<F>,
+    config: &Config,
+    tables: &T,
+) -> bool {
+    let mut own = F::node_address(config);
+    if !F::is_host_local(ip.source) {
+        return ip.source == ip.destination || ip.source == own;
+    }
+    // Its answer would go to the loopback's first address.
+    if ip.source != F::LOCALHOST {
+        return false;
+    }
+    if let Some(uplink) = tables.uplink(config.uplink)
+        && *F::snat_address(uplink) != [0; 16]
+    {
+        own = F::narrow(F::snat_address(uplink));
+    }
+    // Half-changed it would find no listener, and its client comes again.
+    let is_named = rewrite(packet, ip, Side::Task, own, ip.ports());
+    ip.source = own;
+    is_named
+}

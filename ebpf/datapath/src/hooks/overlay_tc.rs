@@ -1,0 +1,240 @@
+//! TC at the host's side of a task's veth on an overlay network: to the network's other tasks.
+//!
+//! There is no ARP, no flooding and no learning: `PEERS` says what an address of a network stands
+//! for, on every node. A packet for a task's own address goes there as it is, whatever it carries.
+//! One for a service's address goes to the task that the ring names and is translated at that
+//! task's node, exactly as a client's request from outside (`dnat`); the answer gets the service's
+//! address back before it leaves. So no state is kept at the node that asks. The address of a
+//! [task that stops](crate::conntrack::former_task) works like its service's, and unknown ones are rejected.
+//!
+//! A task may be the one that its own service's address leads to. A packet from an address to
+//! itself would never leave its host, so such a task sees the service's address as its client:
+//! source and destination change places, both ways, which leaves every checksum right.
+
+use crate::{
+    Reason, Skb, Tables, Verdict,
+    abi::{
+        Caller, Config, Counter, Endpoint, Flow, NO_PREVIOUS_OWNERS, NamedBy, Request, Stage,
+        UNCONFIRMED,
+    },
+    conntrack::former_task,
+    handover::{Within, conclude, discard, leave_to},
+    hash,
+    hooks::task_tc::{not_ip, sender},
+    nat::headers::read,
+    nat::reverse::{key_of, restore_frontend},
+    stages::delivery::deliver,
+    stages::direct,
+    tunnel::encap::encapsulate,
+    wire::bytes::{MacWords, mac_words},
+    wire::ip::{Coverage, ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, Ip, V4, V6, tcp_flags},
+    wire::packet::{ethertype, macs, put_macs},
+    wire::previous_owners::PreviousOwners,
+    wire::protocol::{Protocol, begins},
+};
+
+/// Decides on a packet from a task on its way to another.
+#[inline(always)] // the program's body: a call would cost and gain nothing
+pub fn overlay_tc<P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
+    let add = Counter { packets: packet.segments().into(), bytes: packet.length().into() };
+    let decided = match ethertype(packet) {
+        ETHERTYPE_IPV4 => decide::<V4, _, _>(packet, tables, add),
+        ETHERTYPE_IPV6 => decide::<V6, _, _>(packet, tables, add),
+        other => Err(not_ip(other)),
+    };
+    conclude(decided.unwrap_or_else(|reason| discard(reason, tables)), tables, add)
+}
+
+#[inline(always)]
+fn decide<F: Family, P: Skb, T: Tables>(
+    packet: &mut P,
+    tables: &T,
+    add: Counter,
+) -> Result<(Verdict, Reason), Reason> {
+    let (endpoint, [source, destination]) = sender::<F, _, _>(packet, tables)?;
+    let config = tables.config().filter(|config| config.node != 0).ok_or(Reason::NotReady)?;
+    let vni = endpoint.vni;
+    if !F::are_neighbours(source, destination) {
+        return Err(Reason::TaskNoPeer);
+    }
+    let peer = tables.peer(&F::peer(destination, vni)).ok_or(Reason::TaskNoPeer)?;
+    let own_ring = tables.backend(endpoint.backend()).map_or(0, |backend| backend.service);
+    let is_member = peer.ring == own_ring;
+    let asks_service = match peer.state {
+        0 => peer.backend == 0,
+        // Its fellows mean that very task, as the members of a database do.
+        _ if is_member || peer.ring == 0 => false,
+        state => former_task::leads_to_service::<F, _, _>(packet, vni, state, tables),
+    };
+    if asks_service {
+        let task = Asking { endpoint, is_member };
+        return ask::<F, _, _>(packet, task, peer.ring, tables, config, add);
+    }
+    if peer.backend == 0 {
+        return Err(Reason::TaskPeerEnded);
+    }
+    // What was asked by the service's address must be answered from there.
+    let (ip, error) = read::<F, _, _>(packet, vni, tables);
+    if error.is_none() {
+        // Nor is an error about another's flow an answer. One that is not read here, because of
+        // options, is between the tasks, as all that is not TCP or UDP.
+        if ip.source != source {
+            return Err(Reason::TaskSpoofed);
+        }
+        let key = key_of(&ip, vni);
+        if let Some(flow) = tables.flow(&key)
+            && !restore_frontend(packet, &ip, &key, flow, tables)
+        {
+            return Err(Reason::TaskRefused);
+        }
+    }
+    let backend = tables.backend(peer.backend).ok_or(Reason::TaskNoPeer)?;
+    let task = mac_words(&backend.mac);
+    if backend.node == config.node {
+        // Tables change while they are read: the number may mean a task of another network by now.
+        let here = tables
+            .endpoint(task)
+            .filter(|here| here.vni == vni && F::address_of(here) == Some(destination));
+        let here = here.ok_or(Reason::TaskNoEndpoint)?;
+        let (interface, gateway) = (here.ifindex, mac_words(&here.gateway));
+        if !put_macs(packet, [task, gateway]) {
+            return Err(Reason::TaskRefused);
+        }
+        if direct::is_needed::<F, _, _>(packet, vni, tables) {
+            return Ok(leave_to(Stage::Direct));
+        }
+        return Ok((Verdict::peer(interface), Reason::TaskDelivered));
+    }
+    let macs = [task, mac_words(&NO_PREVIOUS_OWNERS)];
+    tunnel(packet, &ip, macs, backend.node, vni, tables, config)
+}
+
+/// Puts a packet into the tunnel to a node.
+///
+/// * `macs` - the task that it is for, and the previous owners.
+#[inline(always)]
+fn tunnel<F: Family, P: Skb, T: Tables>(
+    packet: &mut P,
+    ip: &Ip<F>,
+    macs: [MacWords; 2],
+    node: u16,
+    vni: u32,
+    tables: &T,
+    config: &Config,
+) -> Result<(Verdict, Reason), Reason> {
+    let node = tables.node(node).filter(|node| node.address != [0; 16]);
+    let node = node.ok_or(Reason::TaskNoNode)?;
+    if !put_macs(packet, macs) {
+        return Err(Reason::TaskRefused);
+    }
+    let way = encapsulate(packet, ip, (vni, ip.spread()), node, config);
+    Ok((way.ok_or(Reason::TaskRefused)?, Reason::TaskForwarded))
+}
+
+/// A task that asks a service.
+struct Asking<'e> {
+    endpoint: &'e Endpoint,
+    /// Whether it is one of the service's own tasks.
+    is_member: bool,
+}
+
+/// A packet for a service's address.
+#[inline(always)]
+fn ask<F: Family, P: Skb, T: Tables>(
+    packet: &mut P,
+    task: Asking<'_>,
+    ring: u16,
+    tables: &T,
+    config: &Config,
+    add: Counter,
+) -> Result<(Verdict, Reason), Reason> {
+    if F::protocol(packet) == Some(F::ICMP) && F::echo(packet) {
+        return if turn_back::<F, _>(packet) {
+            Ok((Verdict::peer(task.endpoint.ifindex), Reason::TaskEchoed))
+        } else {
+            Err(Reason::TaskRefused)
+        };
+    }
+    let (ip, error) = read::<F, _, _>(packet, task.endpoint.vni, tables);
+    if error.is_some() {
+        return Err(Reason::TaskMalformed);
+    }
+    if F::address_of(task.endpoint) != Some(ip.source) {
+        // An error about another's flow.
+        return Err(Reason::TaskSpoofed);
+    }
+    let vni = task.endpoint.vni;
+    let hash = hash::hash(&F::wide(ip.source), ip.source_port, ring);
+    let slot = tables.slot(ring.into(), hash).ok_or(Reason::TaskNoBackend)?;
+    // The slot may be the task's own only since a moment ago: what goes on may be another's, and is
+    // looked for there.
+    let goes_on = || ip.protocol == Protocol::Tcp && !begins(tcp_flags(packet, &ip));
+    let chosen =
+        slot.backend() == task.endpoint.backend() && (slot.previous_owners()[0] == 0 || !goes_on());
+    if task.is_member && is_own(&ip, vni, chosen, tables) {
+        // What an error quotes would have to be turned, too: a task need not tell itself.
+        return if ip.coverage != Coverage::Quoted && turn_back::<F, _>(packet) {
+            Ok((Verdict::peer(task.endpoint.ifindex), Reason::TaskReturned))
+        } else {
+            Err(Reason::TaskRefused)
+        };
+    }
+    let backend = tables.backend(slot.backend()).ok_or(Reason::TaskNoBackend)?;
+    if backend.node == 0 {
+        return Err(Reason::TaskNoBackend);
+    }
+    tables.count_service(ring, add);
+    let previous_owners = PreviousOwners::of(slot.previous_owners());
+    if backend.node != config.node {
+        let macs = [mac_words(&backend.mac), previous_owners.words()];
+        return tunnel(packet, &ip, macs, backend.node, vni, tables, config);
+    }
+    let (mac_start, mac_end) = mac_words(&backend.mac);
+    let request = Request {
+        mac_start,
+        mac_end,
+        service: ring,
+        previous_owners: previous_owners.backends,
+        vni,
+        target_port: ip.destination_port,
+        ingress: 0,
+        caller: Caller::Overlay,
+        named_by: NamedBy::Ring,
+        open_only: false,
+        marks: 0,
+    };
+    Ok(deliver(packet, &ip, (&request, Within::Hook), config, tables, add))
+}
+
+/// Whether a packet from one of a service's tasks to the service's address is that task's own: it
+/// was chosen, now or for the flow's beginning, or answers what it asked itself.
+#[inline(always)]
+fn is_own<F: Family, T: Tables>(ip: &Ip<F>, vni: u32, chosen: bool, tables: &T) -> bool {
+    let service = F::wide(ip.destination);
+    let mut key = key_of(ip, vni);
+    if tables.flow(&key).is_some() {
+        return true;
+    }
+    (key.client_port, key.task_port) = (key.task_port, key.client_port);
+    if tables.flow(&key).is_some() {
+        return true;
+    }
+    // Never confirmed, so that a task's connections to itself evict nobody else's.
+    let flow = Flow {
+        frontend: service,
+        frontend_port: key.task_port,
+        client_port: key.client_port,
+        client_end: UNCONFIRMED,
+        ..Flow::default()
+    };
+    chosen && tables.remember(&key, &flow)
+}
+
+/// Sends a packet back: both pairs of addresses change places, and no checksum changes by it.
+#[inline(always)]
+fn turn_back<F: Family, P: Skb>(packet: &mut P) -> bool {
+    let Some([destination, source]) = macs(packet) else {
+        return false;
+    };
+    put_macs(packet, [mac_words(&source), mac_words(&destination)]) && F::swap_addresses(packet)
+}

@@ -1,0 +1,140 @@
+//! What only some frontends have: ports on one address, allow and deny lists, rate limits, and
+//! refusals.
+
+use crate::{
+    abi::{
+        Address, Client, DENIES, Frontend, HAS_BOUND, HEALTH_ENDPOINT, LIMITED, REFUSES_NEW,
+        RESTRICTED,
+    },
+    lb::rate_limit::Admission,
+};
+
+/// The flags of a frontend whose packets are screened.
+pub const SCREENED: u32 = HAS_BOUND | RESTRICTED | REFUSES_NEW | HEALTH_ENDPOINT | DENIES | LIMITED;
+
+/// The tables that screening asks.
+pub trait ScreeningTables {
+    /// The frontend of that index that is published on this address only.
+    fn bound_frontend(&self, index: u32, address: &Address) -> Option<Frontend>;
+
+    /// Whether a restricted service allows this client.
+    fn allows(&self, client: &Client) -> bool;
+
+    /// Whether the client's service, or the cluster, denies it.
+    fn denies(&self, client: &Client) -> bool;
+
+    /// [`meter`](crate::lb::rate_limit::meter) in these tables.
+    fn meter(&self, client: &Client, charges: bool) -> Admission;
+
+    /// What a port's frontend stands for on one address: a service of 0 where it is not published.
+    #[inline(always)]
+    fn on_address(&self, port: Frontend, index: u32, address: &Address) -> Frontend {
+        if port.flags & HAS_BOUND == 0 {
+            return port;
+        }
+        match self.bound_frontend(index, address) {
+            Some(bound) => bound,
+            None if port.is_only_bound() => Frontend { service: 0, ..port },
+            None => port,
+        }
+    }
+}
+
+/// What screening needs of a packet.
+#[derive(Clone, Copy, Debug)]
+pub struct Arrival {
+    /// Of its port in `FRONTENDS`.
+    pub index: u32,
+    /// 4 or 6.
+    pub family: u16,
+    /// Where its client is.
+    pub origin: Origin,
+    /// Whether it may open a flow.
+    pub opens: bool,
+    /// Whether it is a fragment after the first.
+    pub is_later_fragment: bool,
+    /// The client.
+    pub source: Address,
+    /// What the client asked.
+    pub destination: Address,
+}
+
+/// Where a client is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    /// Somewhere on the network: the service may not allow it.
+    Network,
+    /// The same, seen by XDP. TC may see the packet again, so only TC charges it to rate limits.
+    NetworkAtXdp,
+    /// On this host, whose clients may ask every service.
+    Host,
+}
+
+/// Why there is no choice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Miss {
+    /// The port is not published here, the address is not one that serves frontends, or the packet
+    /// responds to a task's own. Also a packet that is admitted to a port on the host network.
+    Foreign,
+    /// The service does not allow the client: it must hear nothing.
+    NotAllowed,
+    /// A deny list has the client, which must hear nothing.
+    Denied,
+    /// The packet would open a flow, above the service's rate limit.
+    OverRate,
+    /// The same above its client's.
+    OverClientRate,
+    /// The packet is within the rate limits, and still to be charged.
+    Uncharged,
+    /// The service has no backend, or the chosen one has no address of the client's family.
+    NoBackend,
+    /// The packet would open a flow, and this node reaches none of the service's backends.
+    Unreachable,
+    /// The port is the health endpoint's.
+    Health,
+}
+
+/// The frontend that takes a packet.
+///
+/// * `port` - the frontend at the packet's index.
+///
+/// # Errors
+/// None does.
+#[inline(always)] // the body of a global function
+pub fn screen<T: ScreeningTables + ?Sized>(
+    tables: &T,
+    port: Frontend,
+    arrival: &Arrival,
+) -> Result<Frontend, Miss> {
+    let frontend = tables.on_address(port, arrival.index, &arrival.destination);
+    let Frontend { service, flags, .. } = frontend;
+    if service == 0 {
+        return Err(Miss::Foreign);
+    }
+    let client = Client { service, family: arrival.family, address: arrival.source };
+    let has = |flag: u32| arrival.origin != Origin::Host && flags & flag != 0;
+    if has(DENIES) && tables.denies(&client) {
+        return Err(Miss::Denied);
+    }
+    if has(RESTRICTED) && !tables.allows(&client) {
+        return Err(Miss::NotAllowed);
+    }
+    if arrival.opens && flags & REFUSES_NEW != 0 {
+        return Err(Miss::Unreachable);
+    }
+    if frontend.is_health() {
+        return Err(Miss::Health);
+    }
+    let admitted = if frontend.is_host_network() { Err(Miss::Foreign) } else { Ok(frontend) };
+    // A datagram counts once, however many fragments it has.
+    if !has(LIMITED) || !arrival.opens || arrival.is_later_fragment {
+        return admitted;
+    }
+    let charges = arrival.origin == Origin::Network;
+    match tables.meter(&client, charges) {
+        Admission::OverRate => Err(Miss::OverRate),
+        Admission::OverClientRate => Err(Miss::OverClientRate),
+        Admission::Admitted if charges => admitted,
+        Admission::Admitted => Err(Miss::Uncharged),
+    }
+}

@@ -1,0 +1,32 @@
+//! The tables that select a backend.
+
+use crate::{
+    abi::{Address, Backend, Frontend, Slot},
+    lb::screening::{Arrival, Miss, ScreeningTables, screen},
+    node::NodeTables,
+};
+
+/// Frontends, rings and backends.
+pub trait LbTables: NodeTables + ScreeningTables {
+    /// The frontend under `protocol index << 16 | port`.
+    fn frontend(&self, index: u32) -> Option<&Frontend>;
+
+    /// [`screen`] in these tables: the kernel has it as a function of its own.
+    ///
+    /// # Errors
+    /// No frontend takes the packet.
+    fn screen(&self, arrival: &Arrival) -> Result<Frontend, Miss> {
+        screen(self, *self.frontend(arrival.index).ok_or(Miss::Foreign)?, arrival)
+    }
+
+    /// The same for [`on_address`](ScreeningTables::on_address).
+    fn frontend_on(&self, port: Frontend, index: u32, address: &Address) -> Frontend {
+        self.on_address(port, index, address)
+    }
+
+    /// The slot that a hash stands for in the ring of this [key](crate::abi::ring_key), if any.
+    fn slot(&self, ring: u32, hash: u32) -> Option<Slot>;
+
+    /// The backend of this number.
+    fn backend(&self, number: u32) -> Option<&Backend>;
+}

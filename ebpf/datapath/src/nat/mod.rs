@@ -1,0 +1,11 @@
+//! Address translation: DNAT for clients' flows, and SNAT for tasks' egress.
+
+pub(crate) mod headers;
+pub(crate) mod icmp_echo;
+pub(crate) mod reverse;
+pub(crate) mod rewrite;
+pub(crate) mod snat;
+pub(crate) mod snat_port;
+mod tables;
+
+pub use tables::{NatTables, SnatEvent};

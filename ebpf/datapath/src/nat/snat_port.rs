@@ -1,0 +1,361 @@
+//! SNAT port allocation for tasks' egress flows.
+//!
+//! Nobody hands these ports out. A flow's two ends name five *candidates* above the host's own
+//! ephemeral ports, and each of its packets looks there for the flow; the first one takes a port
+//! that is free. So a flow that was forgotten comes back with the task's next packet, mostly where
+//! it was. One port serves many flows at a time, if each is to another remote address or port.
+//!
+//! A flow that finds all five taken searches the node's *spare* ports, and a datagram from a
+//! published port keeps that one. `SNAT_PORTS` remembers what these flows got.
+//!
+//! Source: RFC 5382 and RFC 4787, for how long a silent flow keeps its port.
+
+use crate::{
+    abi::{Endpoint, FINISHED, LEFT_TO_HOST, Mark, SNAT_PORT_MIN, SnatEntry, SnatFlow, SnatKey},
+    hash::{halves, last, round},
+    nat::NatTables,
+    wire::bytes::mac_words,
+    wire::ip::{Family, Ip},
+    wire::protocol::{Protocol, TCP, UDP, frontend_index},
+};
+
+/// Candidates of a flow.
+const TRIES: usize = 5;
+/// Spare ports that are tried. With nine in ten taken, one flow in 700,000 finds none.
+const SPARE_TRIES: u32 = 128;
+/// After so many, the best port that is not free is good enough.
+const SPARE_CHOICE: u32 = 16;
+/// How long a silent TCP connection keeps its port, in seconds (RFC 5382, REQ-5).
+const CONNECTION_IDLE: u32 = 2 * 3600 + 4 * 60;
+/// The same for everything else, and for a connection that nobody has answered: whoever dials a
+/// dead server again and again would have all ports for it in an hour.
+const OTHER_IDLE: u32 = 180;
+/// The same for a question for a name that was answered: each has a port of its own, and no more to
+/// come (RFC 4787, REQ-5).
+const ANSWER_IDLE: u32 = 10;
+/// The port of name servers.
+const NAMES: u16 = 53;
+/// For how long the remote host may still wait for stray segments of an ended connection, in
+/// seconds. A new one from the same port could be taken for that one; where no other port is free
+/// it is tried.
+const ENDED_IDLE: u32 = 60;
+/// Where no port is free, one may be taken from a flow that has been silent for so many seconds,
+/// unless it is an open connection.
+const SHORTAGE_IDLE: u32 = 10;
+/// The same for datagrams that nobody has answered, as statsd's, and for answered DNS queries.
+const SHORTAGE_UNANSWERED_IDLE: u32 = 2;
+/// How many ports the candidates are taken from.
+const PORTS: u16 = u16::MAX - SNAT_PORT_MIN + 1;
+
+/// Rank of a port that may not be taken.
+const TAKEN: u32 = 0;
+/// Rank of one that is free. Between them are those for a shortage, the longest unused highest.
+const FREE: u32 = u32::MAX;
+
+/// The ports that a flow may get, in the order in which they are tried.
+///
+/// They depend on the flow's two ends alone, so each packet of it finds the same ones.
+#[derive(Clone, Copy, Debug)]
+pub struct PortProbe {
+    at: u32,
+    step: u32,
+}
+
+impl PortProbe {
+    /// * `key` - the flow as the remote host sees it; its `port` does not matter.
+    /// * `entry` - whose it is.
+    #[inline(always)]
+    #[must_use]
+    pub fn of(key: &SnatKey, entry: &SnatEntry) -> Self {
+        let hash = hash_of(key, entry);
+        Self { at: ((hash >> 16) * u32::from(PORTS)) >> 16, step: (hash & 0x1ff) + 1 }
+    }
+
+    /// The next port, host order. The first nine are all different: nine steps of the longest go
+    /// once around.
+    #[inline(always)]
+    #[must_use]
+    pub const fn next(&mut self) -> u16 {
+        let port = SNAT_PORT_MIN + (self.at & 0xffff) as u16;
+        self.at += self.step;
+        // The remainder, by a multiplication: with a branch, Linux 6.1 would verify all that
+        // follows once for either way, again for each port, and give up.
+        let rounds = (self.at as u64 * ((1 << 32) / PORTS as u64 + 1)) >> 32;
+        self.at -= rounds as u32 * PORTS as u32;
+        port
+    }
+}
+
+/// The spare ports that a flow tries, in that order.
+#[derive(Clone, Copy, Debug)]
+pub struct SpareProbe {
+    state: u32,
+    first: u16,
+    count: u16,
+}
+
+impl SpareProbe {
+    /// As [`PortProbe::of`], among so many ports from the first on.
+    #[inline(always)]
+    #[must_use]
+    pub fn of(key: &SnatKey, entry: &SnatEntry, [first, count]: [u16; 2]) -> Self {
+        Self { state: hash_of(key, entry), first, count }
+    }
+
+    /// The next port, host order.
+    #[inline(always)]
+    #[must_use]
+    pub const fn next(&mut self) -> u16 {
+        // A linear congruential generator of full period, whose upper bits are used.
+        self.state = self.state.wrapping_mul(0x2c92_77b5).wrapping_add(0xac56_4b05);
+        self.first.wrapping_add((((self.state >> 16) * self.count as u32) >> 16) as u16)
+    }
+}
+
+/// What a task sends from one port to many, as programs do that look for a way to each other,
+/// leaves from one port (RFC 4787, REQ-1). Connections spread: they are opened from ports of their
+/// own.
+#[inline(always)]
+fn hash_of(key: &SnatKey, entry: &SnatEntry) -> u32 {
+    let [high, low] = halves(&key.remote);
+    // All bits for TCP, none for the rest, without a branch: see `PortProbe::next`.
+    let connects = (u64::from(key.protocol ^ u32::from(TCP)).wrapping_sub(1) >> 63).wrapping_neg();
+    let mut mixed = round(high & connects, 0);
+    mixed = round(mixed ^ low & connects, 1);
+    mixed = round(mixed ^ entry.owner, 0);
+    let remote_port = u64::from(key.remote_port) & connects;
+    mixed = round(mixed ^ (remote_port << 16 | u64::from(key.protocol)), 1);
+    last(mixed, 0)
+}
+
+/// The port that a flow has, network order; 0 where it has none.
+///
+/// Most flows have their first candidate, and never come here.
+///
+/// * `key` - the flow as the remote host sees it; its `port` does not matter.
+/// * `entry` - whose it is.
+/// * `is_open` - whether it is a connection that has begun before: then the spare ports are
+///   searched too, because new flows may have evicted it from `SNAT_PORTS`.
+#[inline(always)] // one caller per program
+pub fn find_port<T: NatTables>(tables: &T, key: &SnatKey, entry: &SnatEntry, is_open: bool) -> u16 {
+    let given = tables.snat_port(&SnatFlow::of(key, entry));
+    // A copy: Linux before 6.2 looks nothing up by what a caller's pointer leads to.
+    let mut asked = SnatKey { port: given.unwrap_or(0), ..*key };
+    if given.is_some() && entry_of(&asked, entry, tables).is_some() {
+        return asked.port;
+    }
+    let mut probe = PortProbe::of(key, entry);
+    for _ in 0..TRIES {
+        asked.port = probe.next().to_be();
+        if entry_of(&asked, entry, tables).is_some() {
+            return asked.port;
+        }
+    }
+    if !is_open {
+        return 0;
+    }
+    let spare = spare_ports(tables.is_own(&asked.remote), tables);
+    let mut probe = SpareProbe::of(key, entry, spare);
+    for _ in 0..SPARE_TRIES {
+        asked.port = probe.next().to_be();
+        if entry_of(&asked, entry, tables).is_some() {
+            return keep(&SnatFlow::of(key, entry), asked.port, tables);
+        }
+    }
+    0
+}
+
+/// The first and the number of a flow's spare ports.
+#[inline(always)]
+fn spare_ports<T: NatTables>(is_for_host: bool, tables: &T) -> [u16; 2] {
+    match tables.config() {
+        Some(config) if !is_for_host => config.spare_ports,
+        _ => [SNAT_PORT_MIN, PORTS],
+    }
+}
+
+/// A port for a flow that has none, network order; 0 where there is none. Key and entry as above.
+#[inline(always)] // one caller per program
+pub fn allocate_port<T: NatTables>(tables: &T, key: &SnatKey, entry: &SnatEntry) -> u16 {
+    // Firewall rules know a host's own tasks by the candidates' range.
+    let is_for_host = tables.is_own(&key.remote);
+    let flow = SnatFlow::of(key, entry);
+    let mut asked = SnatKey { port: 0, ..*key };
+    if key.protocol == u32::from(UDP) && !is_for_host {
+        asked.port = published_port(entry, tables);
+    }
+    let is_published = asked.port != 0;
+    // A flow whose entry was evicted comes back where it was.
+    if !is_published {
+        asked.port = tables.snat_port(&flow).unwrap_or(0);
+    }
+    if asked.port != 0 {
+        let rank = tables.rank_port(&asked, entry.seen);
+        if rank == FREE || is_published && rank != TAKEN {
+            return keep(&flow, asked.port, tables);
+        }
+    }
+
+    let (mut best, mut best_rank) = (0, TAKEN);
+    let mut probe = PortProbe::of(key, entry);
+    for _ in 0..TRIES {
+        asked.port = probe.next().to_be();
+        let rank = rank_candidate(&asked, entry.seen, tables);
+        if rank == FREE {
+            return asked.port;
+        }
+        if rank > best_rank {
+            (best, best_rank) = (asked.port, rank);
+        }
+    }
+    let candidate = best;
+    let spare = spare_ports(is_for_host, tables);
+    let mut probe = SpareProbe::of(key, entry, spare);
+    for turn in 0..SPARE_TRIES {
+        if spare[1] == 0 || best_rank == FREE || turn >= SPARE_CHOICE && best_rank != TAKEN {
+            break;
+        }
+        asked.port = probe.next().to_be();
+        let rank = rank_candidate(&asked, entry.seen, tables);
+        if rank > best_rank {
+            (best, best_rank) = (asked.port, rank);
+        }
+    }
+    if best == candidate { best } else { keep(&flow, best, tables) }
+}
+
+/// The port at which a task's port is published, unless a process of the host has that; else 0.
+#[inline(always)]
+fn published_port<T: NatTables>(entry: &SnatEntry, tables: &T) -> u16 {
+    let port = tables.published_port(entry.owner).unwrap_or(0);
+    let frontend = tables.frontend(frontend_index(Protocol::Udp, u16::from_be(port)));
+    let is_left = frontend.is_some_and(|frontend| frontend.flags & LEFT_TO_HOST != 0);
+    if is_left || is_hosts(Mark::HostUdp, u16::from_be(port), tables) { 0 } else { port }
+}
+
+/// Whether a server of the host or the tunnel has this port, in host order.
+#[inline(always)]
+fn is_hosts<T: NatTables>(mark: Mark, port: u16, tables: &T) -> bool {
+    tables.is_marked(mark, port) || tables.config().is_some_and(|config| config.vxlan_port == port)
+}
+
+/// Notes a port that may be none of its flow's candidates, and gives it; 0 where there is no room.
+#[inline(always)]
+fn keep<T: NatTables>(flow: &SnatFlow, port: u16, tables: &T) -> u16 {
+    tables.mark(Mark::Snat, u16::from_be(port));
+    if tables.remember_snat_port(flow, port) { port } else { 0 }
+}
+
+/// [`rank_port`], but for ports at which responses would be taken for requests to a service or
+/// to the host, or for packets of the tunnel.
+#[inline(always)]
+fn rank_candidate<T: NatTables>(key: &SnatKey, now: u32, tables: &T) -> u32 {
+    let port = u16::from_be(key.port);
+    let (protocol, mark) = match key.protocol == u32::from(TCP) {
+        true => (Protocol::Tcp, Mark::HostTcp),
+        false => (Protocol::Udp, Mark::HostUdp),
+    };
+    let frontend = tables.frontend(frontend_index(protocol, port));
+    if frontend.is_some_and(|frontend| frontend.service != 0) || is_hosts(mark, port, tables) {
+        return TAKEN;
+    }
+    tables.rank_port(key, now)
+}
+
+/// How well the port in this key suits a new flow: the higher the better, and 0 for not at all.
+#[inline(always)] // one caller per program
+pub fn rank_port<T: NatTables>(tables: &T, key: &SnatKey, now: u32) -> u32 {
+    // A copy, as above.
+    let key = *key;
+    let Some(entry) = tables.snat_entry(&key) else {
+        return FREE;
+    };
+    let (free_after, shortage_after) = idle_timeouts(&key, entry);
+    // Another CPU's packet may be of the next second.
+    match now.saturating_sub(entry.seen) {
+        idle if idle >= free_after => FREE,
+        idle if idle >= shortage_after => TAKEN + 1 + idle,
+        _ => TAKEN,
+    }
+}
+
+/// Whether a flow keeps its port at this second, even where no other port is free.
+#[must_use]
+pub fn holds_port(key: &SnatKey, entry: &SnatEntry, now: u32) -> bool {
+    now.saturating_sub(entry.seen) < idle_timeouts(key, entry).1
+}
+
+/// Seconds of silence after which a flow's port is free, and after which it may be taken in a
+/// shortage.
+#[inline(always)]
+fn idle_timeouts(key: &SnatKey, entry: &SnatEntry) -> (u32, u32) {
+    let (is_tcp, is_answered) = (key.protocol == u32::from(TCP), entry.answered != 0);
+    if has_ended(entry) {
+        (ENDED_IDLE, 0)
+    } else if is_tcp && is_answered {
+        (CONNECTION_IDLE, CONNECTION_IDLE)
+    } else if is_answered && key.remote_port == NAMES.to_be() {
+        (ANSWER_IDLE, SHORTAGE_UNANSWERED_IDLE)
+    } else if is_tcp || is_answered {
+        (OTHER_IDLE, SHORTAGE_IDLE)
+    } else {
+        (OTHER_IDLE, SHORTAGE_UNANSWERED_IDLE)
+    }
+}
+
+/// What is remembered of a flow, if it has the port in its key.
+#[inline(always)]
+pub(crate) fn entry_of<'t, T: NatTables>(
+    key: &SnatKey,
+    entry: &SnatEntry,
+    tables: &'t T,
+) -> Option<&'t SnatEntry> {
+    tables.snat_entry(key).filter(|known| known.owner == entry.owner)
+}
+
+/// Whether both ends have finished, or one has reset the connection.
+#[inline(always)]
+pub(crate) fn has_ended(entry: &SnatEntry) -> bool {
+    entry.task_end + entry.remote_end >= FINISHED + FINISHED
+}
+
+/// Whether an egress flow may have this port, in host order.
+#[inline(always)]
+pub(crate) fn may_be_snat<T: NatTables>(port: u16, tables: &T) -> bool {
+    port >= SNAT_PORT_MIN || tables.is_marked(Mark::Snat, port)
+}
+
+/// Key of the flow that an inbound packet would respond to.
+#[inline(always)]
+pub(crate) fn response_key<F: Family>(ip: &Ip<F>) -> SnatKey {
+    SnatKey {
+        remote: F::wide(ip.source),
+        remote_port: ip.source_port.to_be(),
+        port: ip.destination_port.to_be(),
+        protocol: ip.protocol.number().into(),
+    }
+}
+
+/// Whether a packet for a published port responds to what a task has sent from there.
+#[inline(always)]
+pub(crate) fn is_response<F: Family, T: NatTables>(ip: &Ip<F>, tables: &T) -> bool {
+    tables.is_marked(Mark::Snat, ip.destination_port)
+        && answered_task::<F, _>(&response_key(ip), ip.destination, tables).is_some()
+}
+
+/// The flow that has a port of this node, and its task.
+///
+/// * `destination` - the address that the answer is for.
+#[inline(always)]
+pub(crate) fn answered_task<'t, F: Family, T: NatTables>(
+    key: &SnatKey,
+    destination: F::Bits,
+    tables: &'t T,
+) -> Option<(&'t SnatEntry, &'t Endpoint)> {
+    if !may_be_snat(u16::from_be(key.port), tables) {
+        return None;
+    }
+    let entry = tables.snat_entry(key).filter(|entry| entry.address == F::wide(destination))?;
+    let (mac, _) = entry.task();
+    Some((entry, tables.endpoint(mac_words(&mac))?))
+}

@@ -1,0 +1,10 @@
+//! Packets that the node writes itself: resets, ICMP errors, health checks and probes.
+
+pub(crate) mod health;
+pub(crate) mod icmp_error;
+pub mod probe;
+pub(crate) mod segment;
+mod tables;
+pub(crate) mod tcp_reset;
+
+pub use tables::RespondTables;

@@ -1,0 +1,135 @@
+//! TCP segments that the programs write themselves, over the segment that they answer.
+
+use crate::{
+    Skb,
+    wire::bytes::{put, take},
+    wire::checksum,
+    wire::ip::{Family, Ip, V4, V6},
+    wire::layout::{IP, eth, ipv4, ipv6, tcp},
+    wire::packet::Packet,
+    wire::protocol::{Protocol, TCP, both_ports},
+};
+
+/// Bytes of a TCP header without options.
+pub(crate) const HEADER: u32 = 20;
+/// Hops that a segment may go.
+const HOPS: u32 = 64;
+/// The receive window. Nothing is kept, so it never shrinks.
+const WINDOW: u32 = 0xffff;
+/// Where data begins in a frame with IPv4, and with IPv6.
+const DATA: [usize; 2] = [V4::TRANSPORT + tcp::LEN, V6::TRANSPORT + tcp::LEN];
+
+/// What a TCP header says besides its ports.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Header {
+    pub sequence: u32,
+    pub acknowledged: u32,
+    pub flags: u8,
+}
+
+/// Constant data of a segment.
+pub(crate) struct Data<const BYTES: usize> {
+    bytes: [u8; BYTES],
+    /// Of its 16-bit words.
+    sum: u64,
+}
+
+/// A segment has none.
+pub(crate) const NO_DATA: Data<0> = Data::of([]);
+
+impl<const BYTES: usize> Data<BYTES> {
+    /// For constants: a program could not run the loop.
+    pub(crate) const fn of(bytes: [u8; BYTES]) -> Self {
+        let (mut sum, mut at) = (0, 0);
+        while at < BYTES {
+            sum += (bytes[at] as u64) << if at % 2 == 0 { 8 } else { 0 };
+            at += 1;
+        }
+        Self { bytes, sum }
+    }
+}
+
+/// A segment's header and its length in bytes; 0 where the packet is too short.
+#[inline(always)]
+pub(crate) fn read<F: Family, P: Packet>(packet: &P) -> (Header, u32) {
+    let header = packet.bytes(F::TRANSPORT).map_or_else(Header::default, header_of);
+    (header, F::tcp_header(packet))
+}
+
+#[inline(always)]
+fn header_of(bytes: &[u8; tcp::LEN]) -> Header {
+    let word = |at| u32::from_be_bytes(take(bytes, at));
+    Header {
+        sequence: word(tcp::SEQUENCE),
+        acknowledged: word(tcp::ACKNOWLEDGED),
+        flags: bytes[tcp::FLAGS],
+    }
+}
+
+/// Replaces a segment by one to its sender, but for the MACs; false when the kernel refuses.
+#[inline(always)]
+#[expect(clippy::cast_possible_truncation, reason = "the data is a short constant")]
+pub(crate) fn reply<F: Family, P: Skb, const BYTES: usize>(
+    packet: &mut P,
+    ip: &Ip<F>,
+    header: Header,
+    data: &Data<BYTES>,
+) -> bool {
+    let length = HEADER + BYTES as u32;
+    let words = [
+        both_ports(ip.destination_port, ip.source_port),
+        header.sequence,
+        header.acknowledged,
+        (HEADER / 4) << 28 | u32::from(header.flags) << 16 | WINDOW,
+    ];
+    let sum = words.iter().fold(data.sum, |sum, word| sum + u64::from(*word));
+    let of = |address| u64::from(F::difference(F::Bits::default(), address));
+    let pseudo = of(ip.source) + of(ip.destination) + u64::from((u32::from(TCP) + length).to_be());
+    packet.resize(eth::BYTES + F::HEADER + length)
+        && write_headers(packet, ip, length, words)
+        && (BYTES == 0 || packet.store(eth::BYTES + F::HEADER + HEADER, &data.bytes))
+        // From zero, and in two steps: where the NIC is to finish the checksum, the kernel takes
+        // only the pseudo header's sum. A program cannot ask whether that is so.
+        && packet.replace_address_sum::<F>(Protocol::Tcp, checksum::wrap(pseudo))
+        && packet.replace_port_sum::<F>(Protocol::Tcp, 0, checksum::wrap(sum))
+}
+
+/// Writes IP's and TCP's header, the latter with a checksum of zero.
+///
+/// * `length` - bytes of the segment.
+#[inline(always)]
+fn write_headers<F: Family, P: Packet>(
+    packet: &mut P,
+    ip: &Ip<F>,
+    length: u32,
+    tcp: [u32; 4],
+) -> bool {
+    if F::NUMBER == V4::NUMBER {
+        let Some(head) = packet.head_mut::<{ DATA[0] }>() else { return false };
+        let [one, other] = [ip.source, ip.destination].map(|end| V4::narrow(&F::wide(end)));
+        // Not to be fragmented, so it needs no identification.
+        let words =
+            [0x4500_0000 | (V4::HEADER + length), 0x4000, HOPS << 24 | u32::from(TCP) << 16];
+        let sum = checksum::of_header([words[0], words[1], words[2], one, other]);
+        put(head, IP + ipv4::VERSION, words[0].to_be_bytes());
+        put(head, IP + ipv4::ID, words[1].to_be_bytes());
+        put(head, IP + ipv4::TTL, (words[2] | u32::from(sum)).to_be_bytes());
+        put_tcp(head, tcp);
+    } else {
+        let Some(head) = packet.head_mut::<{ DATA[1] }>() else { return false };
+        put(head, IP + ipv6::VERSION, 0x6000_0000_u32.to_be_bytes());
+        put(head, IP + ipv6::LENGTH, (length << 16 | u32::from(TCP) << 8 | HOPS).to_be_bytes());
+        put_tcp(head, tcp);
+    }
+    F::swap_addresses(packet)
+}
+
+/// Writes the header that these bytes end in.
+#[inline(always)]
+fn put_tcp<const N: usize>(head: &mut [u8; N], [ports, sequence, acknowledged, flags]: [u32; 4]) {
+    put(head, N - tcp::LEN, ports.to_be_bytes());
+    put(head, N - tcp::LEN + tcp::SEQUENCE, sequence.to_be_bytes());
+    put(head, N - tcp::LEN + tcp::ACKNOWLEDGED, acknowledged.to_be_bytes());
+    put(head, N - tcp::LEN + tcp::DATA_OFFSET, flags.to_be_bytes());
+    put(head, N - tcp::LEN + tcp::CHECKSUM, [0; 4]);
+}

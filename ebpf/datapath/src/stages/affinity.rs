@@ -1,0 +1,114 @@
+//! The stage that keeps clients and UDP flows with their task when their ring slot moves.
+//!
+//! It gets the SYNs and unknown datagrams of services with session affinity, and offers each along
+//! the [daisy chain](crate::conntrack::daisy_chain): the first task that has the client or the flow takes it,
+//! or else the ring's. A previous owner that drains or is suspected is not asked.
+
+use crate::{
+    Reason, Skb, Tables, Verdict,
+    abi::{Backend, Counter, Endpoint, Flow, FlowKey, NamedBy, PREVIOUS_OWNERS, Request, Stage},
+    conntrack::candidates::Candidates,
+    conntrack::daisy_chain::endpoint_on,
+    conntrack::flow::is_udp,
+    handover::{conclude, leave_to},
+    nat::headers::read,
+    stages::begin::finish,
+    stages::delivery::pass_on,
+    stages::dnat::{candidates_of, next_hop},
+    wire::bytes::mac_words,
+    wire::ip::{ETHERTYPE_IPV4, Family, V4, V6},
+    wire::packet::ethertype,
+};
+
+/// Decides on a request that [`begin_tc`](crate::stages::begin) has handed on.
+#[inline(always)] // the program's body: a call would cost and gain nothing
+pub fn affinity_tc<P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
+    let add = Counter { packets: packet.segments_inside().into(), bytes: packet.length().into() };
+    let decided = match ethertype(packet) {
+        ETHERTYPE_IPV4 => decide::<V4, _, _>(packet, tables, add),
+        _ => decide::<V6, _, _>(packet, tables, add),
+    };
+    let sent = decided.unwrap_or_else(|reason| (Verdict::DROP, reason));
+    conclude(finish(packet, sent, tables, add), tables, add)
+}
+
+#[inline(always)]
+fn decide<F: Family, P: Skb, T: Tables>(
+    packet: &mut P,
+    tables: &T,
+    add: Counter,
+) -> Result<(Verdict, Reason), Reason> {
+    let (request, config) = tables.handover().zip(tables.config()).ok_or(Reason::NotReady)?;
+    let (ip, error) = read::<F, _, _>(packet, request.network(), tables);
+    if error.is_some() {
+        return Err(Reason::FlowUnknown);
+    }
+    let (flow, mut key) = (request.flow(&ip, 0, tables), request.key(&ip));
+    let named = endpoint_on(request.vni, request.mac(), tables).map_or(0, Endpoint::backend);
+    // Too few for a loop, whose shape Linux 6.1's verifier may refuse.
+    const { assert!(PREVIOUS_OWNERS == 2) };
+    let first = candidates_of(request, named);
+    let (second, third) = (first.rest(), first.rest().rest());
+    let mut offer = Offer { request, key: &mut key, flow: &flow, node: config.node };
+    let found = offer
+        .to::<F, _>(named, first, tables)
+        .or_else(|| offer.to::<F, _>(first.first(), second, tables))
+        .or_else(|| offer.to::<F, _>(second.first(), third, tables))
+        .or_else(|| offer.to::<F, _>(third.first(), Candidates::EMPTY, tables));
+    let (number, rest) = found.ok_or(Reason::FlowUnknown)?;
+    let backend = tables.backend(number).ok_or(Reason::FlowUnknown)?;
+    if backend.node != config.node {
+        let hop = next_hop(backend, rest, false, request, tables)?;
+        return Ok(pass_on(packet, hop, request, config));
+    }
+    if !rest.is_empty() && (number != named || !request.is_first_hop()) {
+        tables.count(Reason::FlowSecond, add);
+    }
+    let (mac_start, mac_end) = mac_words(&backend.mac);
+    let (named_by, previous_owners) = (NamedBy::Affinity, [0; PREVIOUS_OWNERS]);
+    tables.hand_over(&Request { mac_start, mac_end, previous_owners, named_by, ..*request });
+    Ok(leave_to(Stage::Begin))
+}
+
+/// A packet that looks for its task.
+struct Offer<'a> {
+    request: &'a Request,
+    key: &'a mut FlowKey,
+    flow: &'a Flow,
+    /// This node's number.
+    node: u16,
+}
+
+impl Offer<'_> {
+    /// Gives the backend and the rest back if it takes the packet, or its node must be asked.
+    ///
+    /// * `rest` - who comes after it. The last one is the ring's.
+    #[inline(always)]
+    fn to<F: Family, T: Tables>(
+        &mut self,
+        number: u32,
+        rest: Candidates,
+        tables: &T,
+    ) -> Option<(u32, Candidates)> {
+        let is_asked = |it: &&Backend| it.node != 0 && (it.affinity != 0 || rest.is_empty());
+        let backend = tables.backend(number).filter(is_asked)?;
+        if backend.node != self.node {
+            let node = tables.node(backend.node)?;
+            return (node.address != [0; 16]).then_some((number, rest));
+        }
+        let endpoint = endpoint_on(self.request.vni, mac_words(&backend.mac), tables)?;
+        self.key.task = F::wide(F::address_of(endpoint)?);
+        takes(self.key, self.flow, backend.affinity, rest.is_empty(), tables)
+            .then_some((number, rest))
+    }
+}
+
+/// Whether a local task takes the packet. It has the client then.
+///
+/// * `affinity` - see [`Backend::affinity`].
+#[inline(always)]
+fn takes<T: Tables>(key: &FlowKey, flow: &Flow, affinity: u16, is_last: bool, tables: &T) -> bool {
+    let takes = is_last || is_udp(key) && tables.find_client_port(key, flow, false).is_known(false);
+    let keeps_clients = affinity != 0 && affinity != Backend::KEEPS_FLOWS;
+    keeps_clients && tables.visit(key, affinity, takes) || takes
+}

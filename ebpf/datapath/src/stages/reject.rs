@@ -1,0 +1,85 @@
+//! The stage that tells a sender why its packet goes no further, so that nobody waits for a
+//! timeout.
+//!
+//! TCP gets a reset where an address or a port is missing: Linux ignores an ICMP error that comes
+//! back during `connect` itself, until it repeats the SYN a second later. All else gets an [ICMP
+//! error](crate::respond::icmp_error). Both come from the address that the packet was for.
+
+use crate::{
+    Reason, Skb, Tables, Verdict,
+    abi::{Counter, Rejection},
+    respond::icmp_error::{self, Error},
+    respond::segment::{self, Header, NO_DATA},
+    tunnel::exit::to_client,
+    wire::ip::{ETHERTYPE_IPV4, Family, Ip, V4, V6},
+    wire::packet::{ethertype, macs_in_words, put_macs},
+    wire::protocol::{ACK, Protocol, RST, SYN},
+};
+
+/// Decides on a packet that a hook or a stage has handed over.
+#[inline(always)] // the program's body: a call would cost and gain nothing
+pub fn reject_tc<P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
+    let add = Counter { packets: packet.segments().into(), bytes: packet.length().into() };
+    let Some(rejection) = tables.rejection() else {
+        tables.count(Reason::NotReady, add);
+        return Verdict::DROP;
+    };
+    tables.count(rejection.reason, add);
+    let verdict = match ethertype(packet) {
+        ETHERTYPE_IPV4 => respond::<V4, _, _>(packet, rejection, tables),
+        _ => respond::<V6, _, _>(packet, rejection, tables),
+    };
+    verdict.unwrap_or(Verdict::DROP)
+}
+
+/// `None` where no response is due, or the kernel refuses it.
+#[inline(always)]
+fn respond<F: Family, P: Skb, T: Tables>(
+    packet: &mut P,
+    Rejection { reason, mtu }: Rejection,
+    tables: &T,
+) -> Option<Verdict> {
+    let error = match reason {
+        Reason::TaskTooBig | Reason::TcTooBig => Error::too_big::<F>(mtu),
+        Reason::TaskNoRoute => Error::no_route::<F>(),
+        _ => Error::refused::<F>(),
+    };
+    let is_written = match F::parse(packet) {
+        Ok(ip) if ip.protocol == Protocol::Tcp && error == Error::refused::<F>() => {
+            // An address may be missing from the tables for a moment: open connections wait.
+            let is_final = matches!(
+                reason,
+                Reason::TaskPeerEnded
+                    | Reason::TaskNoPort
+                    | Reason::TcNotPublished
+                    | Reason::TcNoTask
+            );
+            reset(packet, &ip, is_final)
+        }
+        _ => icmp_error::write::<F, _>(packet, error),
+    };
+    if !is_written {
+        return None;
+    }
+    if matches!(reason, Reason::TcTooBig | Reason::TcNotPublished | Reason::TcNoTask) {
+        let ends = F::addresses(packet)?;
+        return Some(to_client::<F, _>(packet, ends, tables.config()?));
+    }
+    let [gateway, task] = macs_in_words(packet)?;
+    put_macs(packet, [task, gateway]).then(|| Verdict::peer(packet.interface()))
+}
+
+/// Turns a segment into the reset for it.
+///
+/// * `is_final` - whether an open connection gets one, too.
+#[inline(always)]
+fn reset<F: Family, P: Skb>(packet: &mut P, ip: &Ip<F>, is_final: bool) -> bool {
+    let (Header { sequence, acknowledged, flags }, _) = segment::read::<F, _>(packet);
+    let header = match flags & (SYN | ACK | RST) {
+        SYN => Header { sequence: 0, acknowledged: sequence.wrapping_add(1), flags: RST | ACK },
+        ACK if is_final => Header { sequence: acknowledged, acknowledged: 0, flags: RST },
+        // A SYN-ACK is for a client that this node may hear of in a moment.
+        _ => return false,
+    };
+    segment::reply(packet, ip, header, &NO_DATA)
+}

@@ -1,0 +1,11 @@
+//! The VXLAN tunnel between nodes, and a response's last hop to its client.
+
+pub(crate) mod decap;
+pub(crate) mod encap;
+pub(crate) mod exit;
+pub mod next_hop;
+pub(crate) mod slow_path;
+pub(crate) mod source_check;
+mod tables;
+
+pub use tables::TunnelTables;

@@ -1,0 +1,9 @@
+//! Packet formats: parsing, writing and checksums. Nothing here reads a table.
+
+pub(crate) mod bytes;
+pub mod checksum;
+pub mod ip;
+pub mod layout;
+pub mod packet;
+pub mod previous_owners;
+pub mod protocol;

@@ -1,0 +1,139 @@
+//! A packet as the datapath sees it: who holds the bytes, and what may be done with them.
+//!
+//! The only bounds check is in the accessors; a reference into the packet ends, by its lifetime,
+//! before the packet changes. What the bytes mean is [`ip`](crate::wire::ip)'s to say.
+
+use crate::{
+    abi::{Address, Mac},
+    wire::bytes::{MacWords, put, put_mac, take, take_mac},
+    wire::layout::eth,
+};
+
+/// Ethernet's type of ARP.
+pub const ETHERTYPE_ARP: u16 = 0x0806;
+
+/// MAC of the loopback, whose own packets have no other.
+pub(crate) const LOOPBACK: MacWords = (0, 0);
+
+/// Source MAC of a task's answer on its way to the host's stack, by which it is known on the
+/// loopback.
+pub(crate) const ANSWER: MacWords = (0x02, 0);
+
+/// What the outer headers of a packet in VXLAN say.
+#[repr(C, align(8))]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Tunnel {
+    /// The far end: the source of what arrived, the destination of what leaves.
+    pub remote: Address,
+    /// Number of the virtual network.
+    pub vni: u32,
+}
+
+/// A packet in any hook, from its Ethernet header on.
+pub trait Packet {
+    /// `N` bytes from a constant offset on; `None` when the packet ends before.
+    fn bytes<const N: usize>(&self, at: usize) -> Option<&[u8; N]>;
+
+    /// The same, to be written.
+    fn bytes_mut<const N: usize>(&mut self, at: usize) -> Option<&mut [u8; N]>;
+
+    /// The first `N` bytes; `None` when the packet has fewer.
+    #[inline(always)]
+    fn head<const N: usize>(&self) -> Option<&[u8; N]> {
+        self.bytes(0)
+    }
+
+    /// The first `N` bytes, to be written.
+    #[inline(always)]
+    fn head_mut<const N: usize>(&mut self) -> Option<&mut [u8; N]> {
+        self.bytes_mut(0)
+    }
+
+    /// Whether the packet has this many bytes.
+    fn holds(&self, bytes: u32) -> bool;
+
+    /// Bytes of the packet, for the counters.
+    fn length(&self) -> u32;
+
+    /// Index of the interface it came in by.
+    fn interface(&self) -> u32;
+
+    /// A number that packets of the same moment hardly share.
+    fn draw(&self) -> u16;
+}
+
+/// What the kernel's routes ask of a packet.
+#[repr(C, align(8))]
+#[derive(Clone, Copy, Debug)]
+pub struct RouteQuery {
+    /// Its source address.
+    pub source: Address,
+    /// Its destination address.
+    pub destination: Address,
+    /// Bytes of the IP packet, as its header has room for.
+    pub length: u32,
+    /// Type of its frame.
+    pub ethertype: u16,
+}
+
+/// A packet in XDP, whose beginning may move.
+pub trait Frame: Packet {
+    /// Puts `bytes` before the packet; false when there is no room.
+    fn grow(&mut self, bytes: u32) -> bool;
+
+    /// Takes `bytes` off its beginning; false when it has no more than these.
+    fn shrink(&mut self, bytes: u32) -> bool;
+
+    /// Destination and source MAC of a packet that the kernel's routes lead out of the interface
+    /// that it came in by; `None` where they lead elsewhere, the next hop is not known, or it is
+    /// too big for the way.
+    ///
+    /// * `from` - index of the interface that the kernel takes it to come from.
+    fn next_hop(&self, from: u32, way: &RouteQuery) -> Option<[Mac; 2]>;
+}
+
+/// The frame's type; 0 of a packet too short for one. No `Option`, which programs take apart by
+/// reading what was never written.
+#[inline(always)]
+pub(crate) fn ethertype<P: Packet>(packet: &P) -> u16 {
+    packet.head::<{ eth::LEN }>().map_or(0, |head| u16::from_be_bytes(take(head, eth::TYPE)))
+}
+
+/// Destination and source MAC of the frame.
+#[inline(always)]
+pub(crate) fn macs<P: Packet>(packet: &P) -> Option<[Mac; 2]> {
+    packet
+        .head::<{ eth::TYPE }>()
+        .map(|head| [take(head, eth::DESTINATION), take(head, eth::SOURCE)])
+}
+
+/// The same in words.
+#[inline(always)]
+pub(crate) fn macs_in_words<P: Packet>(packet: &P) -> Option<[MacWords; 2]> {
+    packet
+        .head::<{ eth::TYPE }>()
+        .map(|head| [take_mac(head, eth::DESTINATION), take_mac(head, eth::SOURCE)])
+}
+
+/// Writes destination and source MAC; false where the packet is too short.
+#[inline(always)]
+pub(crate) fn put_macs<P: Packet>(packet: &mut P, [destination, source]: [MacWords; 2]) -> bool {
+    let Some(head) = packet.head_mut::<{ eth::TYPE }>() else {
+        return false;
+    };
+    put_mac(head, eth::DESTINATION, destination);
+    put_mac(head, eth::SOURCE, source);
+    true
+}
+
+/// Writes a frame's header.
+#[inline(always)]
+pub(crate) fn put_frame<P: Packet>(packet: &mut P, macs: [MacWords; 2], ethertype: u16) -> bool {
+    let Some(head) = packet.head_mut::<{ eth::LEN }>() else {
+        return false;
+    };
+    put_mac(head, eth::DESTINATION, macs[0]);
+    put_mac(head, eth::SOURCE, macs[1]);
+    put(head, eth::TYPE, ethertype.to_be_bytes());
+    true
+}
