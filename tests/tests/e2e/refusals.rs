@@ -41,6 +41,13 @@ fn a_port_without_tasks_refuses_and_counts_its_clients_behind_the_firewall() {
     };
     becomes([None; 2]);
     cluster.shoal(&["service", "scale", "web=0"]);
+    // Until the node has the empty ring, the stopping task's own stack refuses.
+    cluster.wait("the node to refuse", 20, || {
+        errors(&cluster, targets[0].parse()?);
+        let reasons = cluster.lab.shoal("n2", &["metrics"])?;
+        ensure!(reasons.lines().any(|it| it.contains("tc_reset") && !it.ends_with(" 0")));
+        Ok(())
+    });
     (0..10).for_each(|_| becomes([Some(ConnectionRefused); 2]));
     for (family, reason) in [
         ("dropped_packets", "tc_reset"),
