@@ -2,26 +2,22 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::sync::LazyLock;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use shoal_datapath::abi::Stage;
 use shoal_datapath::{Reason, Verdict};
 use shoal_tests::qemu::{self, Guest};
 use shoal_tests::testbed::flow_maps::Placement;
 use shoal_tests::testbed::{Case, Hook, cases, check, kernel, sizes};
 
-/// The verifier gives up at a million, and older ones need several times as many.
-fn tell_size(loaded: &mut kernel::Loaded, hook: Hook, what: &str) {
-    let verified = sizes::of(loaded, hook).expect("a program that ran is loaded").verified;
-    eprintln!("{}: {what}, {verified} instructions were verified", hook.program());
-}
+/// Precedes the figures that a guest prints for its host.
+const SIZES: &str = "sizes: ";
 
-fn tell_stages(loaded: &mut kernel::Loaded, stages: &[Stage], what: &str) {
-    for stage in stages {
-        let verified = sizes::of_stage(loaded, *stage).expect("its hook loaded it").verified;
-        eprintln!("{}: {what}, {verified} instructions were verified", stage.program());
-    }
-}
+/// All hooks share their stages, and an emulated verifier is slow.
+static LOADED: LazyLock<Mutex<kernel::Loaded>> =
+    LazyLock::new(|| Mutex::new(kernel::Loaded::new(true, 1024).expect("the maps can be created")));
 
 fn check_hook(hook: Hook) {
     if let Some(why) = kernel::why_not() {
@@ -33,7 +29,7 @@ fn check_hook(hook: Hook) {
         .filter(|case| case.hook == hook)
         .map(kernel::here)
         .partition(kernel::takes);
-    let mut loaded = kernel::Loaded::new(true, 1024).expect("the maps can be created");
+    let mut loaded = LOADED.lock();
     let mut run = |cases: &[Case], placement| {
         loaded.placement = placement;
         check(cases, |case| match kernel::run(&mut loaded, case) {
@@ -53,8 +49,7 @@ fn check_hook(hook: Hook) {
             run(&share, placement);
         }
     }
-    tell_size(&mut loaded, hook, &format!("{} cases ran", cases.len()));
-    tell_stages(&mut loaded, kernel::stages_of(hook), "a stage of it");
+    eprintln!("{}: {} cases ran", hook.program(), cases.len());
     for case in refused {
         eprintln!("the kernel takes no such packet: {}", case.name);
     }
@@ -140,12 +135,6 @@ fn traced_programs_do_the_same_and_tell_it() {
     // The kernel makes no room for a tunnel's headers in merged packets that it did not merge.
     let said = loaded.said();
     assert!(said.iter().any(|line| line.contains("refuses helper 50 of a program")), "{said:?}");
-    for hook in Hook::ALL.into_iter().filter(|hook| is_traced(*hook)) {
-        tell_size(&mut loaded, hook, "traced");
-    }
-    let stages =
-        [&Stage::ALL[1..Stage::Uplink as usize], &[Stage::Affinity, Stage::Encrypt]].concat();
-    tell_stages(&mut loaded, &stages, "traced");
 }
 
 #[test]
@@ -171,16 +160,26 @@ fn all_programs_load_as_the_daemon_loads_them() {
         eprintln!("SKIPPED: {why}");
         return;
     }
-    for object in ["shoal", "traced"] {
-        let mut loaded = kernel::Loaded::as_by_daemon(object).expect("the maps can be created");
-        let mut refused = Vec::new();
-        for hook in Hook::ALL {
-            match sizes::of(&mut loaded, hook) {
-                Ok(_) => tell_size(&mut loaded, hook, object),
-                Err(error) => refused.push(format!("{object}.o, {}: {error:#}", hook.program())),
-            }
-        }
-        assert!(refused.is_empty(), "{}", refused.join("\n\n"));
+    let measure = |object| sizes::measure_object(object).unwrap_or_else(|error| panic!("{error}"));
+    let both = std::thread::scope(|scope| {
+        let traced = scope.spawn(|| measure("traced"));
+        [measure("shoal"), traced.join().unwrap()]
+    });
+    for sizes in &both {
+        eprintln!("{SIZES}{}", serde_json::to_string(sizes).unwrap());
+    }
+    for (name, size) in both.iter().flat_map(|sizes| &sizes.programs) {
+        assert!(size.verified <= sizes::VERIFIED_MAX, "{name}: {size:?}");
+    }
+}
+
+fn compare_with_committed(sizes: &sizes::Sizes) {
+    if std::env::var_os("SHOAL_BLESS").is_some() {
+        sizes::commit(sizes).expect("the checkout is writable");
+    }
+    match sizes::committed(&sizes.kernel).expect("the file is valid") {
+        Some(committed) => assert_eq!(sizes::growth(&committed, sizes), Vec::<String>::new()),
+        None => eprintln!("SKIPPED: ebpf/sizes has no figures of Linux {}", sizes.kernel),
     }
 }
 
@@ -190,24 +189,19 @@ fn no_program_grew_by_more_than_a_fifth() {
         eprintln!("SKIPPED: {why}");
         return;
     }
-    let (committed, here) = (sizes::committed().unwrap(), sizes::measure().unwrap());
-    if committed.kernel != here.kernel {
-        eprintln!("SKIPPED: ebpf/sizes.toml is of Linux {}", committed.kernel);
-        return;
-    }
-    assert_eq!(sizes::growth(&committed, &here), Vec::<String>::new());
+    compare_with_committed(&sizes::measure().unwrap());
 }
 
 /// All tests but those that start a guest, and the sizes, which are of another kernel.
 const ALL_TESTS: [&str; 4] = ["--skip", "est_kernel", "--skip", "no_program_grew"];
 
-/// Runs this very program in QEMU.
+/// Runs this very program in QEMU, and returns its output.
 ///
 /// * `tests` - arguments that select its tests.
-fn check_in_a_guest(version: &str, tests: &[&str]) {
+fn check_in_a_guest(version: &str, tests: &[&str]) -> Option<String> {
     if let Some(why) = kernel::not_built().or_else(|| qemu::why_not(version)) {
         eprintln!("SKIPPED: {why}");
-        return;
+        return None;
     }
     let objects = ["shoal", "traced"].map(kernel::object);
     let own = std::env::current_exe().expect("a program knows its path");
@@ -223,11 +217,16 @@ fn check_in_a_guest(version: &str, tests: &[&str]) {
     assert!(!log.contains("SKIPPED"), "what was skipped there did not pass:\n{log}");
     assert!(!log.contains("running 0 tests"), "{tests:?} selects no test:\n{log}");
     eprintln!("{log}");
+    Some(log)
 }
 
 #[test]
 fn the_oldest_kernel_loads_every_program() {
-    check_in_a_guest(qemu::OLDEST, &["all_programs_load_as_the_daemon_loads_them"]);
+    let Some(log) = check_in_a_guest(qemu::OLDEST, &["all_programs_load"]) else { return };
+    let (_, sizes) = log.lines().find_map(|line| line.split_once(SIZES)).unwrap();
+    let sizes: sizes::Sizes = serde_json::from_str(sizes).unwrap();
+    compare_with_committed(&sizes);
+    assert!(sizes::committed(&sizes.kernel).unwrap().is_some());
 }
 
 #[test]

@@ -44,11 +44,13 @@ const DEBIAN_OBJCOPY: &str = "/usr/lib/llvm-22/bin/llvm-objcopy";
 /// Version 3 has 32-bit arithmetic, and Linux 6.1 takes it. A packet's fields lie at odd places:
 /// the compiler may read them whole, as the kernel allows on the machines we support. With debug
 /// information the verifier's complaints name source lines, and maps are described by BTF.
-const FLAGS: [&str; 4] = [
+/// Without the last flag, small copies and fills become calls of a loop over bytes.
+const FLAGS: [&str; 5] = [
     "-Cdebuginfo=2",
     "-Ctarget-cpu=v3",
     "-Ctarget-feature=+allows-misaligned-mem-access",
     "-Clink-arg=--btf",
+    "-Clink-arg=--disable-expand-memcpy-in-order",
 ];
 
 /// Builds the objects where the source is another than they were built from.
@@ -160,7 +162,7 @@ fn dumped(compiler: &Compiler, object: &Path, section: &str) -> Result<Vec<u8>> 
 }
 
 /// Loads the programs, prints what the verifier and the compiler made of them, and compares with
-/// `ebpf/sizes.toml`.
+/// `ebpf/sizes`.
 ///
 /// # Errors
 /// A program that grew by more than a fifth, or does not load.

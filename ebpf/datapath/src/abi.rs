@@ -27,7 +27,7 @@ pub use self::{
 
 /// Grows with every change to this module; kept in [`Config::abi`] so that a daemon recognises the
 /// maps of another release.
-pub const ABI_VERSION: u32 = 40;
+pub const ABI_VERSION: u32 = 41;
 
 const _: () = {
     assert!(size_of::<Frontend>() == 12);
@@ -41,6 +41,7 @@ const _: () = {
     assert!(size_of::<Node>() == 44);
     assert!(size_of::<NextHop>() == 56);
     assert!(size_of::<Endpoint>() == 48);
+    assert!(size_of::<CachedEndpoint>() == 56);
     assert!(size_of::<PeerKey>() == 24);
     assert!(size_of::<Peer>() == 8);
     assert!(size_of::<EndpointKey>() == 8);
@@ -55,7 +56,7 @@ const _: () = {
     assert!(size_of::<SnatFlow>() == 32);
     assert!(size_of::<Rejection>() == 8);
     assert!(crate::Reason::ALL.len() <= COUNTERS_MAX as usize);
-    assert!(size_of::<Config>() == 64);
+    assert!(size_of::<Config>() == 68);
     assert!(size_of::<Request>() == 28);
     assert!(size_of::<Counter>() == 16);
     assert!(size_of::<Connections>() == 160);

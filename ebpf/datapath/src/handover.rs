@@ -1,9 +1,12 @@
 //! Tail calls from a hook to a [`Stage`].
 
 use crate::{
-    Action, Reason, Verdict,
+    Action, Reason, Skb, Verdict,
     abi::{Counter, Rejection, Request, Stage},
 };
+
+/// A verdict and its reason, or the reason for a drop.
+pub(crate) type Decision = Result<(Verdict, Reason), Reason>;
 
 /// What a program leaves behind: counters, and input for the next stage.
 pub trait StageTables {
@@ -24,16 +27,6 @@ pub trait StageTables {
 
     /// Adds to a service's counter.
     fn count_service(&self, service: u16, add: Counter);
-}
-
-/// Where code runs that hooks and stages share. A constant in each program, so that a hook has
-/// neither the code nor the stack frames of what it leaves to a stage.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Within {
-    /// It searches nothing.
-    Hook,
-    /// It decides on every packet.
-    Stage,
 }
 
 /// What a hook decides for a stage's packet. The reason holds if that stage is missing.
@@ -68,4 +61,16 @@ pub(crate) fn conclude<T: StageTables>(
         tables.count(reason, add);
     }
     verdict
+}
+
+/// The verdict and reason of a decision.
+#[inline(always)]
+pub(crate) fn or_drop(decision: Decision) -> (Verdict, Reason) {
+    decision.unwrap_or_else(|reason| (Verdict::DROP, reason))
+}
+
+/// What a packet adds to its counters.
+#[inline(always)]
+pub(crate) fn weight<P: Skb>(packet: &P) -> Counter {
+    Counter { packets: packet.segments().into(), bytes: packet.length().into() }
 }

@@ -15,8 +15,8 @@
 //! | [`nat`] | DNAT and SNAT |
 //! | [`tunnel`] | VXLAN between nodes |
 //! | [`respond`] | packets that the node writes itself |
-//! | [`stages`] | tail-called programs |
-//! | [`hooks`] | attached programs: start reading here |
+//! | [`hooks`] | attached programs: start reading at `hooks/fast_path.rs` |
+//! | [`stages`] | tail-called programs, for all other packets |
 //!
 //! All decide by [`wire::ip::Family`], so IPv4 and IPv6 share every line that is not about their
 //! headers.
@@ -46,25 +46,19 @@ pub mod tunnel;
 mod user;
 mod verdict;
 pub mod wire;
+pub mod word;
 
-pub use conntrack::{
-    alternate_port::find_client_port, candidates::Candidates, client_port::ClientPort,
-    daisy_chain::find_owner, flow::expecting,
-};
+pub use conntrack::{alternate_port::find_client_port, client_port::ClientPort, state::expecting};
 pub use hooks::{
     decrypted_tc::decrypted_tc, host_tc::host_tc, ingress_tc::ingress_tc, ingress_xdp::ingress_xdp,
     l3_tc::l3_tc, mesh_tc::mesh_tc, names_tc::names_tc, overlay_tc::overlay_tc, task_tc::task_tc,
 };
 pub use nat::{
     SnatEvent,
-    snat_port::{PortProbe, SpareProbe, allocate_port, find_port, holds_port, rank_port},
+    snat_port::{PortProbe, SpareProbe, allocate_port, better_port, find_port, holds_port},
 };
 pub use reason::Reason;
 pub use skb::{NO_ROUTE, Skb};
-pub use stages::{
-    affinity::affinity_tc, answer::answer_tc, begin::begin_tc, direct::direct_tc,
-    egress::egress_tc, encrypt::encrypt_tc, reject::reject_tc,
-};
 pub use tables::Tables;
 pub use verdict::{Action, Verdict};
 pub use wire::{

@@ -27,6 +27,12 @@ pub trait NodeTables {
 
     /// The node of this number.
     fn node(&self, number: u16) -> Option<&Node>;
+
+    /// The same, unless its entry is free.
+    #[inline(always)]
+    fn live_node(&self, number: u16) -> Option<&Node> {
+        self.node(number).filter(|node| node.address != [0; 16])
+    }
 }
 
 /// This node's tasks, and what they reach.

@@ -75,10 +75,10 @@ reasons! {
     XdpOptions = 5, "xdp_options", Passed;
     /// XDP left it to TC: the service has no backend.
     XdpNoBackend = 6, "xdp_no_backend", Passed;
-    /// XDP left it to TC: no next hop is known, it lies behind another interface, or the node has
-    /// an IPv6 address.
+    /// XDP left it to TC: no next hop is known, it lies behind another interface, or it is a
+    /// datagram without a checksum for an IPv6 node.
     XdpNoNextHop = 7, "xdp_no_next_hop", Passed;
-    /// XDP left it to TC: too big for the path with 50 bytes more.
+    /// XDP left it to TC: too big for the path with the outer headers.
     XdpTooBig = 8, "xdp_too_big", Passed;
     /// XDP left it to TC: the frame was not addressed to the uplink's MAC.
     XdpOtherHost = 9, "xdp_other_host", Passed;
@@ -152,7 +152,7 @@ reasons! {
 
     /// A program passed it: the node's configuration is not written yet.
     NoConfig = 40, "no_config", Passed;
-    /// A program dropped it: no room for its flow.
+    /// A program dropped it: no room for its flow, or another CPU has just taken its port.
     FlowLost = 41, "flow_lost", Dropped;
     /// On top: a flow was seen for the first time.
     FlowNew = 42, "flow_new", Extra;

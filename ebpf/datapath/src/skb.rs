@@ -12,11 +12,8 @@ pub const NO_ROUTE: u32 = u32::MAX;
 
 /// A packet in TC, which may be of many segments and carry checksums not computed yet.
 pub trait Skb: Packet {
-    /// Packets on the wire that this one stands for.
+    /// Packets on the wire that this one stands for, also after [`Self::pop_outer`].
     fn segments(&self) -> u32;
-
-    /// The same of a packet that may have come out of a tunnel by [`pop_outer`](Self::pop_outer).
-    fn segments_inside(&self) -> u32;
 
     /// Whether the frame was addressed to the interface's own MAC.
     fn is_for_this_host(&self) -> bool;
@@ -43,18 +40,24 @@ pub trait Skb: Packet {
     /// Chooses the outer headers that it leaves in; false when the kernel refuses.
     ///
     /// * `local` - the outer source address.
-    fn set_tunnel(&mut self, tunnel: &Tunnel, local: &Address) -> bool;
+    fn set_tunnel(&mut self, vni: u32, remote: &Address, local: &Address) -> bool;
 
     /// Makes room for outer headers behind the frame's own, so that the kernel knows the packet for
     /// one in a tunnel; false, with nothing changed, when it refuses. The caller writes all
     /// headers.
-    fn push_outer(&mut self, vni: u32, remote: &Address) -> bool;
+    fn push_outer<O: Family>(&mut self, vni: u32, remote: &Address) -> bool;
 
     /// Takes outer headers away from behind the frame's own, and tells who goes on with the packet
     /// what they said; false, with nothing changed, when the kernel refuses.
     ///
     /// * `ethertype` - the inner packet's, which the caller writes.
-    fn pop_outer(&mut self, tunnel: &Tunnel, ethertype: u16) -> bool;
+    fn pop_outer<O: Family>(&mut self, tunnel: &Tunnel, ethertype: u16) -> bool;
+
+    /// Whether it came by [`pop_outer`](Self::pop_outer).
+    fn is_decapsulated(&self) -> bool;
+
+    /// Sets the flow hash, from which the VXLAN device derives its source port.
+    fn set_hash(&mut self, hash: u32);
 
     /// Leaves the VNI and the node's address inside WireGuard for the stage that encrypts.
     fn note_encryption(&mut self, vni: u32, remote: u32);
@@ -90,6 +93,9 @@ pub trait Skb: Packet {
 
     /// The same for the tunnel's packets to a node.
     fn tunnel_route(&self, node: &Address, config: &Config) -> u32;
+
+    /// The frame's first twelve bytes, if the routes lead it to a known neighbour on `interface`.
+    fn neighbour<F: Family>(&self, from: u32, interface: u32) -> Option<[u32; 3]>;
 
     /// Puts room for an Ethernet header before a packet without one; false when the kernel refuses.
     fn push_ethernet(&mut self) -> bool;

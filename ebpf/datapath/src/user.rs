@@ -2,9 +2,9 @@
 #![allow(unsafe_code, reason = "aya's marker for plain bytes is an unsafe trait")]
 
 use crate::abi::{
-    Backend, BoundKey, Client, Config, Connections, Counter, Endpoint, EndpointKey, Flow, FlowKey,
-    FlowLogState, FlowRecord, FlowSet, FlowShape, FragmentKey, Frontend, Limit, Node, Peer,
-    PeerKey, Ring, Slot, SnatEntry, SnatFlow, SnatKey, TaskKey, Uplink,
+    Backend, BoundKey, CachedEndpoint, Client, Config, Connections, Counter, Endpoint, EndpointKey,
+    Flow, FlowKey, FlowLogState, FlowRecord, FlowSet, FlowShape, FragmentKey, Frontend, Limit,
+    Node, Peer, PeerKey, Ring, Slot, SnatEntry, SnatFlow, SnatKey, TaskKey, Uplink,
 };
 use crate::trace::Filter;
 
@@ -24,6 +24,7 @@ unsafe impl<const SIZE: usize> aya::Pod for Ring<SIZE> {}
 plain_bytes!(
     Backend,
     BoundKey,
+    CachedEndpoint,
     Client,
     Config,
     Connections,

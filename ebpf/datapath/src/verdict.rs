@@ -39,11 +39,13 @@ pub enum Action {
     Stage,
     /// Free it: it was for the programs themselves, so it is not lost.
     Consume,
+    /// It has an Ethernet header now: let [`ingress_tc`](crate::ingress_tc) decide.
+    Framed,
 }
 
 impl Action {
     /// All of them, by their numbers.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Pass,
         Self::Redirect,
         Self::Peer,
@@ -54,6 +56,7 @@ impl Action {
         Self::Inside,
         Self::Stage,
         Self::Consume,
+        Self::Framed,
     ];
 }
 
@@ -68,6 +71,8 @@ impl Verdict {
     pub const HOST: Self = Self::of(Action::Host, 0);
     /// See [`Action::Inside`].
     pub const INSIDE: Self = Self::of(Action::Inside, 0);
+    /// See [`Action::Framed`].
+    pub const FRAMED: Self = Self::of(Action::Framed, 0);
     /// See [`Action::Consume`].
     pub const CONSUME: Self = Self::of(Action::Consume, 0);
 

@@ -1,10 +1,15 @@
 //! What the flow table evicts, and what it keeps while several threads write.
 
+use std::sync::Barrier;
 use std::thread;
 
 use shoal_datapath::Side;
-use shoal_datapath::abi::{CLOSED, FINISHED, Flow, FlowKey, FlowShape, UNCONFIRMED, WAYS};
-use shoal_datapath::conntrack::table::{Access, Location, Place, Set as _, SharedSet, Tick};
+use shoal_datapath::abi::{Flow, FlowKey, FlowShape, UNCONFIRMED, WAYS};
+use shoal_datapath::conntrack::state::{Events, Segment};
+use shoal_datapath::conntrack::table::{
+    Access, Change, Lookup, Place, SharedSet, Tick, Written, keep_overflow,
+};
+use shoal_datapath::wire::protocol::{FIN, RST};
 
 const TCP: u32 = 6;
 const UDP: u32 = 17;
@@ -43,12 +48,40 @@ impl Table {
 
     /// False if it overflows.
     fn put(&self, key: FlowKey, client_end: u8, now: u32) -> bool {
-        self.at(&key, now).store(&flow(&key, client_end)) != Location::Overflow
+        self.store(&key, &flow(&key, client_end), now) == Written::Done
+    }
+
+    fn store(&self, key: &FlowKey, flow: &Flow, now: u32) -> Written {
+        let access = self.at(key, now);
+        let mut attempts = std::iter::repeat_with(|| access.store(flow, &mut Flow::default()));
+        let written = attempts.find(|it| *it != Written::Contended).expect("it does not end");
+        if written == Written::Overflow {
+            keep_overflow(access.set, access.now);
+        }
+        written
+    }
+
+    fn send(&self, key: FlowKey, from: Side, flags: u8) -> Events {
+        let segment = Segment {
+            is_from_task: from == Side::Task,
+            flags,
+            number: from as u8,
+            ..Segment::default()
+        };
+        let mut known = flow(&key, 0);
+        loop {
+            let (next, events) = known.after(&key, segment);
+            if self.at(&key, 0).update(Change::between(&known, &next), &mut known)
+                != Written::Contended
+            {
+                return events;
+            }
+        }
     }
 
     fn get(&self, key: FlowKey) -> Option<Flow> {
-        let access = self.at(&key, 0);
-        access.find().map(|(way, _)| access.set.flow(way))
+        let mut flow = Flow::default();
+        self.at(&key, 0).find(&mut flow).map(|_| flow)
     }
 
     fn count(&self, protocol: u32, numbers: std::ops::Range<u32>) -> usize {
@@ -67,11 +100,11 @@ impl Table {
 fn a_set_of_live_connections_overflows_and_says_so_for_as_long_as_they_may_be_idle() {
     let table = Table::full(10);
     let stranger = key(TCP, 99);
-    let touch = |now| table.at(&stranger, now).touch(&table.shape);
-    assert_eq!(touch(10), Location::Missing);
+    let touch = |now| table.at(&stranger, now).touch(&table.shape, &mut Flow::default());
+    assert_eq!(touch(10), Lookup::Missing);
     assert!(!table.put(stranger, 0, 10 + 38 * HOUR));
     assert_eq!(table.count(TCP, 0..WAYS), 15);
-    assert_eq!([touch(76 * HOUR), touch(78 * HOUR)], [Location::Overflow, Location::Missing]);
+    assert_eq!([touch(76 * HOUR), touch(78 * HOUR)], [Lookup::Unsure, Lookup::Missing]);
 }
 
 #[test]
@@ -81,7 +114,9 @@ fn only_the_connection_that_was_silent_for_39_hours_makes_room() {
         for silent in 0..WAYS {
             let table = Table::full(start);
             for number in (0..WAYS).filter(|number| *number != silent) {
-                table.at(&key(TCP, number), start + 20 * HOUR).touch(&table.shape);
+                table
+                    .at(&key(TCP, number), start + 20 * HOUR)
+                    .touch(&table.shape, &mut Flow::default());
             }
             assert!(table.put(key(TCP, 99), 0, start + 40 * HOUR));
             assert_eq!((table.get(key(TCP, silent)), table.count(TCP, 0..WAYS)), (None, 14));
@@ -105,8 +140,8 @@ fn a_udp_flow_makes_room_after_three_minutes() {
 #[test]
 fn a_connection_that_its_task_has_closed_makes_room_after_three_minutes() {
     let table = Table::full(0);
-    table.at(&key(TCP, 1), 0).end(&table.shape, Side::Client, FINISHED);
-    table.at(&key(TCP, 2), 0).end(&table.shape, Side::Task, FINISHED);
+    table.send(key(TCP, 1), Side::Client, FIN);
+    table.send(key(TCP, 2), Side::Task, FIN);
     assert!(!table.put(key(TCP, 90), 0, 3 * MINUTE));
     assert!(table.put(key(TCP, 90), 0, 4 * MINUTE) && !table.put(key(TCP, 91), 0, 4 * MINUTE));
     assert_eq!((table.get(key(TCP, 2)), table.count(TCP, 0..WAYS)), (None, 14));
@@ -120,8 +155,8 @@ fn only_an_open_connection_moves_the_longest_silent_one_of_a_full_set_out() {
         [(key(UDP, 90), 0, None), (key(TCP, 90), UNCONFIRMED, None), (key(TCP, 90), 0, Some(8))]
     {
         let (access, mut spilled) = (table.at(&new, 200), None);
-        let has_room = access.make_room(&flow(&new, client_end), |way| {
-            spilled = Some(access.set.flow(way).client_port);
+        let has_room = access.make_room(&flow(&new, client_end), |set, way| {
+            spilled = Some(set.copy(way).flow.client_port);
             true
         });
         assert_eq!((spilled, has_room), (moved, moved.is_some()));
@@ -134,11 +169,11 @@ fn only_an_open_connection_moves_the_longest_silent_one_of_a_full_set_out() {
 fn ended_flows_go_before_unconfirmed_ones_and_a_few_of_either_get_their_time() {
     let table = Table::full(0);
     (0..2).for_each(|number| assert!(table.put(key(TCP, number), UNCONFIRMED, 0)));
-    table.at(&key(TCP, 2), 0).end(&table.shape, Side::Client, CLOSED);
+    table.send(key(TCP, 2), Side::Client, RST);
     assert!(!table.put(key(TCP, 90), 0, 0), "three are too few");
-    table.at(&key(TCP, 3), 0).end(&table.shape, Side::Client, FINISHED);
+    table.send(key(TCP, 3), Side::Client, FIN);
     assert!(!table.put(key(TCP, 90), 0, 0), "a half-closed connection lives");
-    table.at(&key(TCP, 3), 0).end(&table.shape, Side::Task, FINISHED);
+    table.send(key(TCP, 3), Side::Task, FIN);
     assert!(table.put(key(TCP, 90), 0, 0));
     assert_eq!((table.count(TCP, 0..2), table.count(TCP, 2..4)), (2, 1));
     assert!((91..94).all(|number| table.put(key(TCP, number), 0, 3)), "they have expired");
@@ -166,7 +201,7 @@ fn writers_in_one_set_lose_no_connection_and_mix_no_entries() {
                     let key = key(TCP, writer << 16 | number);
                     if table.put(key, UNCONFIRMED, 0) && table.put(key, 0, 0) {
                         assert_eq!(table.get(key), Some(flow(&key, 0)));
-                        table.at(&key, 0).end(&table.shape, Side::Client, CLOSED);
+                        table.send(key, Side::Client, RST);
                     }
                 }
             });
@@ -176,4 +211,65 @@ fn writers_in_one_set_lose_no_connection_and_mix_no_entries() {
     let flows: Vec<_> = table.sets[0].flows().collect();
     assert!(flows.iter().all(|(key, it)| *it == flow(key, it.client_end)), "{flows:?}");
     assert_eq!(flows.iter().filter(|(_, flow)| flow.client_end == 0).count(), 4);
+}
+
+/// Runs two threads in step, and returns what each got in each round.
+fn race<R: Send>(rounds: u32, run: impl Fn(u8, u32) -> R + Sync) -> Vec<(R, R)> {
+    let barrier = Barrier::new(2);
+    let racer = |who| {
+        let round = |round| {
+            if round % 64 == 0 {
+                barrier.wait();
+            }
+            run(who, round)
+        };
+        (0..rounds).map(round).collect::<Vec<_>>()
+    };
+    thread::scope(|scope| {
+        let other = scope.spawn(|| racer(2));
+        racer(1).into_iter().zip(other.join().expect("it does not panic")).collect()
+    })
+}
+
+/// A value whose words all name one frontend.
+fn through(frontend: u8) -> Flow {
+    Flow { frontend: [frontend; 16], frontend_port: frontend.into(), ..Flow::default() }
+}
+
+#[test]
+fn of_two_connections_with_one_key_exactly_one_is_stored() {
+    let table = Table::new(16_384);
+    let results = race(30_000, |who, round| table.store(&key(TCP, round), &through(who), 0));
+    for (round, result) in (0..).zip(results) {
+        let winner = match result {
+            (Written::Done, Written::Refused) => 1,
+            (Written::Refused, Written::Done) => 2,
+            other => panic!("round {round}: {other:?}"),
+        };
+        assert_eq!(table.get(key(TCP, round)), Some(through(winner)));
+    }
+    assert_eq!(table.sets.iter().flat_map(SharedSet::flows).count(), 30_000);
+}
+
+#[test]
+fn fins_of_both_sides_at_once_end_a_connection_with_one_event() {
+    let table = Table::new(16_384);
+    assert!((0..30_000).all(|round| table.put(key(TCP, round), 0, 0)));
+    let side = |who| if who == 1 { Side::Client } else { Side::Task };
+    let events = race(30_000, |who, round| table.send(key(TCP, round), side(who), FIN));
+    assert!(events.iter().all(|(a, b)| (*a == Events::NONE) != (*b == Events::NONE)));
+    assert!(table.sets.iter().flat_map(SharedSet::flows).all(|(_, it)| it.state().has_ended()));
+    assert_eq!(table.sets.iter().map(|set| set.open_flows(Tick(0))).sum::<usize>(), 0);
+}
+
+#[test]
+fn a_reader_never_sees_half_of_a_flow_that_takes_a_port_over() {
+    let (table, key) = (Table::new(1), key(UDP, 1));
+    race(100_000, |who, round| {
+        if who == 1 {
+            assert_eq!(table.store(&key, &through(round.to_le_bytes()[0]), round), Written::Done);
+        } else if let Some(flow) = table.get(key) {
+            assert_eq!(flow, through(flow.frontend[0]));
+        }
+    });
 }

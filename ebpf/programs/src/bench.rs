@@ -48,7 +48,7 @@ pub fn sink_xdp(ctx: XdpContext) -> u32 {
 /// The same in TC.
 #[classifier]
 pub fn sink_tc(ctx: TcContext) -> i32 {
-    if count(ctx.data(), ctx.data_end()) { TC_ACT_SHOT as i32 } else { TC_ACT_UNSPEC }
+    if count(ctx.data(), ctx.data_end()) { TC_ACT_SHOT } else { TC_ACT_UNSPEC }
 }
 
 /// Forwards test packets with one array lookup, new MACs and a redirect.

@@ -8,3 +8,17 @@ pub fn opaque(mut value: u64) -> u64 {
     unsafe { core::arch::asm!("{0} = {0}", inout(reg) value, options(nomem, nostack)) };
     value
 }
+
+/// 1 if the value is zero, else 0. A branch would make Linux 6.1 verify all that follows twice.
+#[inline(always)]
+pub fn is_zero(value: u32) -> u32 {
+    (opaque(u64::from(value).wrapping_sub(1)) >> 63) as u32
+}
+
+/// The same for a reference.
+#[inline(always)]
+pub fn opaque_ref<T>(value: &T) -> &T {
+    let address = opaque(core::ptr::from_ref(value).expose_provenance() as u64);
+    // SAFETY: it is the same address.
+    unsafe { &*core::ptr::with_exposed_provenance(address as usize) }
+}

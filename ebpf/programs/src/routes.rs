@@ -1,15 +1,15 @@
 //! Route lookups in the kernel's FIB.
 
-use core::ffi::c_void;
-
-use aya_ebpf::{btf_maps::Array, helpers::bpf_fib_lookup, macros::btf_map};
+use aya_ebpf::{
+    EbpfContext, btf_maps::Array, helpers::bpf_fib_lookup, macros::btf_map, programs::TcContext,
+};
 use shoal_datapath::{
     RouteQuery,
     abi::{Address, Config, OTHER_ROUTES_ENTRIES},
     wire::ip::{ETHERTYPE_IPV6, Family as _, V4, V6, is_mapped},
 };
 
-use crate::opaque::opaque;
+use crate::opaque::{opaque, opaque_ref};
 
 #[btf_map]
 pub static OTHER_ROUTES: Array<u64, { OTHER_ROUTES_ENTRIES as usize }> = Array::new();
@@ -24,9 +24,9 @@ pub struct FibLookup {
     pub interface: u32,
     /// Zero.
     flow: u32,
-    /// In network order, an IPv4 address in the first word.
-    pub source: [u32; 4],
-    pub destination: [u32; 4],
+    /// In network order, an IPv4 address in the first four bytes.
+    pub source: [u64; 2],
+    pub destination: [u64; 2],
     /// Then a VLAN, the source's MAC and the destination's.
     rest: [u64; 2],
 }
@@ -39,15 +39,13 @@ impl FibLookup {
     #[inline(always)]
     pub fn new(family: u8, length: u16, from: u32) -> Self {
         let [low, high] = length.to_ne_bytes();
-        // Constant zeros would be written by a loop, byte by byte.
-        let zero = opaque(0);
         Self {
             family: u64::from_ne_bytes([family, 0, 0, 0, 0, 0, low, high]),
             interface: from,
-            flow: zero as u32,
-            source: [zero as u32; 4],
-            destination: [zero as u32; 4],
-            rest: [zero; 2],
+            flow: 0,
+            source: [0; 2],
+            destination: [0; 2],
+            rest: [0; 2],
         }
     }
 
@@ -60,7 +58,7 @@ impl FibLookup {
             return Self { source, destination, ..Self::new(V6::NUMBER, length, from) };
         }
         let mut lookup = Self::new(V4::NUMBER, length, from);
-        (lookup.source[0], lookup.destination[0]) = (source[3], destination[3]);
+        (lookup.source[0], lookup.destination[0]) = (source[1] >> 32, destination[1] >> 32);
         lookup
     }
 
@@ -69,10 +67,19 @@ impl FibLookup {
     ///
     /// * `program` - the context that the program was given.
     #[inline(always)]
-    pub fn ask(&mut self, program: *mut c_void) -> i64 {
+    pub fn ask(&mut self, program: &impl EbpfContext) -> i64 {
         let size = size_of_val(self) as i32;
         // SAFETY: the helper reads and writes at most the size that it is told.
-        unsafe { bpf_fib_lookup(program, (&raw mut *self).cast(), size, 0) }
+        unsafe { bpf_fib_lookup(program.as_ptr(), (&raw mut *self).cast(), size, 0) }
+    }
+
+    /// [`Self::macs`] as the words that they are in a frame.
+    #[inline(always)]
+    pub fn mac_words(&self) -> [u32; 3] {
+        // Opaque, or the source becomes one misaligned load.
+let [first, second] = self.rest.map(opaque);
+let (source, destination) = (first >> 32 | second << 32, second >> 16);
+        [destination, destination >> 32 | source << 16, source >> 16].map(|word| word as u32)
     }
 
     /// Destination and source MAC of the answer.
@@ -86,25 +93,19 @@ impl FibLookup {
 
 /// The interface that the routes lead the tunnel's packets for a node to; 0 where they name none.
 #[inline(never)] // a lookup takes 64 bytes of stack
-pub fn route_to_node(program: *mut c_void, node: &Address, config: &Config) -> u32 {
-    let is_ipv4 = is_mapped(node);
-    let mut lookup = FibLookup::new(if is_ipv4 { V4::NUMBER } else { V6::NUMBER }, 0, config.vxlan);
-    for (field, address) in [(&mut lookup.source, &config.address), (&mut lookup.destination, node)]
-    {
-        let [a, b, c, d] = words(address);
-        for (place, word) in field.iter_mut().zip([if is_ipv4 { d } else { a }, b, c, d]) {
-            // SAFETY: it is a reference. Volatile, or two words would be merged and lie askew.
-            unsafe { core::ptr::from_mut(place).write_volatile(word) };
-        }
-    }
-    lookup.ask(program);
+pub fn route_to_node(program: TcContext, node: &Address, config: &Config) -> u32 {
+    // Or the compiler passes the addresses by value, in more registers than BPF has.
+    let (node, config) = (opaque_ref(node), opaque_ref(config));
+    let ethertype = if is_mapped(node) { V4::ETHERTYPE } else { V6::ETHERTYPE };
+    let query = RouteQuery { source: config.address, destination: *node, length: 0, ethertype };
+    let mut lookup = FibLookup::of(&query, config.vxlan);
+    lookup.ask(&program);
     if lookup.interface == config.vxlan { 0 } else { lookup.interface }
 }
 
-/// An address as it lies in a packet; of an IPv4 one the last word.
+/// An address in two words, which the compiler does not merge into a misaligned one.
 #[inline(always)]
-pub fn words(address: &Address) -> [u32; 4] {
-    let [a, b, c, d, e, f, g, h, i, j, k, l, m, n, o, p] = *address;
-    let word = |bytes| u32::from_ne_bytes(bytes);
-    [word([a, b, c, d]), word([e, f, g, h]), word([i, j, k, l]), word([m, n, o, p])]
+pub fn words(address: &Address) -> [u64; 2] {
+    let bits = u128::from_le_bytes(*address);
+    [bits as u64, (bits >> 64) as u64]
 }

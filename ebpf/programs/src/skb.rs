@@ -5,38 +5,44 @@
 //! control block, and what was decided is noted there besides being done. As the daemon loads the
 //! programs, the verifier removes those branches.
 
-use core::mem::{MaybeUninit, transmute};
+use core::mem::offset_of;
 
 use aya_ebpf::{
     EbpfContext as _, Global,
     bindings::{
-        __sk_buff, BPF_F_ADJ_ROOM_DECAP_L3_IPV6, BPF_F_ADJ_ROOM_ENCAP_L2_ETH,
-        BPF_F_ADJ_ROOM_ENCAP_L3_IPV4, BPF_F_ADJ_ROOM_ENCAP_L4_UDP, BPF_F_ADJ_ROOM_FIXED_GSO,
-        BPF_F_INGRESS, BPF_F_MARK_MANGLED_0, BPF_F_PSEUDO_HDR, BPF_F_TUNINFO_IPV6,
-        BPF_F_ZERO_CSUM_TX, BPF_FIB_LKUP_RET_FWD_DISABLED, TC_ACT_SHOT, TC_ACT_UNSPEC,
+        __sk_buff, BPF_F_ADJ_ROOM_DECAP_L3_IPV4, BPF_F_ADJ_ROOM_DECAP_L3_IPV6,
+        BPF_F_ADJ_ROOM_ENCAP_L2_ETH, BPF_F_ADJ_ROOM_ENCAP_L3_IPV4, BPF_F_ADJ_ROOM_ENCAP_L3_IPV6,
+        BPF_F_ADJ_ROOM_ENCAP_L4_UDP, BPF_F_ADJ_ROOM_FIXED_GSO, BPF_F_INGRESS, BPF_F_MARK_MANGLED_0,
+        BPF_F_PSEUDO_HDR, BPF_F_TUNINFO_IPV6, BPF_F_ZERO_CSUM_TX, BPF_FIB_LKUP_RET_FWD_DISABLED,
+        TC_ACT_SHOT, TC_ACT_UNSPEC,
         bpf_func_id::{
             BPF_FUNC_skb_adjust_room, BPF_FUNC_skb_change_tail, BPF_FUNC_skb_set_tunnel_key,
         },
-        bpf_tunnel_key, bpf_tunnel_key__bindgen_ty_1, bpf_tunnel_key__bindgen_ty_2,
-        bpf_tunnel_key__bindgen_ty_3,
+        bpf_tunnel_key,
     },
     helpers::{
-        bpf_csum_update, bpf_get_prandom_u32, bpf_l4_csum_replace, bpf_redirect,
-        bpf_redirect_neigh, bpf_redirect_peer, bpf_skb_adjust_room, bpf_skb_change_head,
-        bpf_skb_change_proto, bpf_skb_change_tail, bpf_skb_change_type, bpf_skb_get_tunnel_key,
-        bpf_skb_load_bytes, bpf_skb_set_tunnel_key, bpf_skb_store_bytes,
+        bpf_csum_update, bpf_l4_csum_replace, bpf_redirect, bpf_redirect_neigh, bpf_redirect_peer,
+        bpf_set_hash, bpf_skb_adjust_room, bpf_skb_change_head, bpf_skb_change_proto,
+        bpf_skb_change_tail, bpf_skb_change_type, bpf_skb_get_tunnel_key, bpf_skb_load_bytes,
+        bpf_skb_set_tunnel_key, bpf_skb_store_bytes,
     },
     programs::TcContext,
 };
 use shoal_datapath::{
-    Action, NO_ROUTE, Packet, Skb as _, Tunnel, Verdict,
+    Action, NO_ROUTE, Packet, RouteQuery, Skb as _, Tunnel, Verdict,
     abi::{Address, Config, OVERHEAD, other_routes_bit},
-    wire::ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, V4, is_mapped, mapped, unmapped},
+    tunnel::outer::overhead,
+    wire::ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, V4, V6, is_mapped, mapped, unmapped},
     wire::protocol::Protocol,
+    wire::{
+        layout::{IP, eth, ipv4, ipv6},
+        packet::ethertype,
+    },
 };
 
 use crate::{
     notes,
+    opaque::{is_zero, opaque_ref},
     routes::{FibLookup, OTHER_ROUTES, route_to_node, words},
 };
 
@@ -55,13 +61,12 @@ const LOOPBACK: u32 = 1;
 /// `BPF_ADJ_ROOM_MAC` of the kernel: room behind the frame's own header.
 const BPF_ADJ_ROOM_MAC: u32 = 1;
 
-/// What comes into that room: IPv4, UDP, and in VXLAN a frame with its own header. Segments stay as
+/// What comes into that room: IP, UDP, and in VXLAN a frame with its own header. Segments stay as
 /// large as they are, since there is room for them.
 const IN_VXLAN: u64 = BPF_F_ADJ_ROOM_FIXED_GSO as u64
-    | BPF_F_ADJ_ROOM_ENCAP_L3_IPV4 as u64
     | BPF_F_ADJ_ROOM_ENCAP_L4_UDP as u64
     | BPF_F_ADJ_ROOM_ENCAP_L2_ETH as u64
-    | 14 << 56;
+    | (eth::LEN as u64) << 56;
 
 /// `BPF_F_ADJ_ROOM_DECAP_L4_UDP` of Linux 7.3: a GRO packet is no longer taken for one in a
 /// tunnel. Older kernels refuse it.
@@ -98,7 +103,8 @@ mod note {
     pub const DECAP_REFUSED: u32 = 4;
     pub const WAS_DECRYPTED: u32 = 8;
     pub const VERIFIED: u32 = 4;
-    pub const VLAN: u32 = 16;
+    pub const WAS_DECAPSULATED: u32 = 1 << 19;
+    pub const VLAN: u32 = 20;
 }
 
 /// A packet in the kernel's stack.
@@ -113,9 +119,9 @@ impl Skb {
     #[inline(always)]
     pub fn new(ctx: TcContext) -> Self {
         let mut skb = Self { ctx };
-        skb.reach(14 + 20 + TCP);
-        if skb.head::<14>().is_some_and(|head| head[12..] == ETHERTYPE_IPV6.to_be_bytes()) {
-            skb.reach(14 + 40 + TCP);
+        skb.reach(eth::BYTES + V4::HEADER + TCP);
+        if ethertype(&skb) == ETHERTYPE_IPV6 {
+            skb.reach(eth::BYTES + V6::HEADER + TCP);
         }
         skb
     }
@@ -126,7 +132,7 @@ impl Skb {
         let mut skb = Self { ctx };
         // A test run takes only frames.
         if TEST.load() != 1 && skb.push_ethernet() {
-            skb.store(12, &ETHERTYPE_IPV4.to_be_bytes());
+            skb.store(eth::TYPE as u32, &ETHERTYPE_IPV4.to_be_bytes());
         }
         skb
     }
@@ -167,11 +173,11 @@ impl Skb {
             // Not "stolen" for what is consumed, which tcx takes for "go on".
             Action::Inside | Action::Consume => {
                 self.note_way(action, 0);
-                TC_ACT_SHOT as i32
+                TC_ACT_SHOT
             }
-            Action::Drop | Action::Transmit | Action::Stage => {
+            Action::Drop | Action::Transmit | Action::Stage | Action::Framed => {
                 notes::verdict(Action::Drop, 0);
-                TC_ACT_SHOT as i32
+                TC_ACT_SHOT
             }
         }
     }
@@ -217,16 +223,6 @@ impl Skb {
     }
 }
 
-/// A random number; 0 under [`TEST`].
-#[inline(always)]
-pub fn draw() -> u16 {
-    if TEST.load() == 1 {
-        return 0;
-    }
-    // SAFETY: the helper takes nothing.
-    unsafe { bpf_get_prandom_u32() as u16 }
-}
-
 impl Packet for Skb {
     #[inline(always)]
     fn bytes<const N: usize>(&self, at: usize) -> Option<&[u8; N]> {
@@ -263,31 +259,17 @@ impl Packet for Skb {
         // SAFETY: the context is valid as long as the program runs.
         unsafe { (*self.ctx.skb.skb).ifindex }
     }
-
-    #[inline(always)]
-    fn draw(&self) -> u16 {
-        draw()
-    }
 }
 
 impl shoal_datapath::Skb for Skb {
     #[inline(always)]
     fn segments(&self) -> u32 {
         // SAFETY: the context is valid as long as the program runs.
-        match unsafe { (*self.ctx.skb.skb).gso_segs } {
-            0 => 1,
-            segments => segments,
-        }
-    }
-
-    #[inline(always)]
-    fn segments_inside(&self) -> u32 {
+        let known = unsafe { (*self.ctx.skb.skb).gso_segs };
         // The kernel forgets the number when outer headers are taken off.
-        if self.segment_size() != 0 && self.noted(note::KIND) == note::INSIDE {
-            self.noted(note::SEGMENTS)
-        } else {
-            self.segments()
-        }
+        let noted =
+            is_zero(known | self.noted(note::KIND) ^ note::INSIDE) * self.noted(note::SEGMENTS);
+        known | noted | is_zero(known | noted)
     }
 
     #[inline(always)]
@@ -334,7 +316,7 @@ impl shoal_datapath::Skb for Skb {
     #[inline(always)]
     fn verified_node(&self) -> u16 {
         if TEST.load() == 1 {
-            return self.noted(note::FRAME) as u16 >> note::VERIFIED;
+            return ((self.noted(note::FRAME) % note::WAS_DECAPSULATED) >> note::VERIFIED) as u16;
         }
         // SAFETY: the context is valid as long as the program runs.
         unsafe { (&raw const (*self.ctx.skb.skb).tc_index).read_volatile() as u16 }
@@ -348,76 +330,49 @@ impl shoal_datapath::Skb for Skb {
             let tunnel = Tunnel { vni, remote: mapped(remote.to_be_bytes()) };
             return if vni == 0 { None } else { Some(tunnel) };
         }
-        let mut lying = MaybeUninit::<WellLying>::uninit();
-        let size = size_of::<bpf_tunnel_key>() as u32;
-        // SAFETY: the helper fills as many bytes as it is told, also when it fails. It answers only
-        // for tunnels of the family that it is asked for.
-        unsafe {
-            let key = &raw mut (*lying.as_mut_ptr()).key;
-            let remote = if bpf_skb_get_tunnel_key(self.skb(), key, size, 0) == 0 {
-                mapped((*key).__bindgen_anon_1.remote_ipv4.to_be_bytes())
-            } else if bpf_skb_get_tunnel_key(self.skb(), key, size, BPF_F_TUNINFO_IPV6.into()) == 0
-            {
-                // An IPv4-mapped source would pass for that IPv4 node, around IPv4's firewall.
-                match (*key).__bindgen_anon_1.remote_ipv6 {
-                    [0, 0, ..] => return None,
-                    remote => transmute::<[u32; 4], Address>(remote),
-                }
-            } else {
-                return None;
-            };
-            Some(Tunnel { vni: (*key).tunnel_id, remote })
-        }
-    }
-
-    #[inline(always)]
-    fn set_tunnel(&mut self, tunnel: &Tunnel, local: &Address) -> bool {
-        let remote = self.note_tunnel(tunnel.vni, &tunnel.remote);
-        // IPv6 has no header checksum, and firewalls drop its datagrams without one of their own.
-        let (remote, local, flags) = if is_mapped(local) {
-            ([remote; 4], [u32::from_be_bytes(unmapped(local)); 4], BPF_F_ZERO_CSUM_TX)
+        let mut key = TunnelKey::default();
+        // SAFETY: the helper writes at most the size that it is told.
+        let mut get = |flags| unsafe {
+            bpf_skb_get_tunnel_key(self.skb(), key.as_mut_ptr(), TunnelKey::SIZE, flags) == 0
+        };
+        // It answers only for tunnels of the family that it is asked for.
+        let remote = if get(0) {
+            mapped((key.remote[0] as u32).to_be_bytes())
+        } else if get(BPF_F_TUNINFO_IPV6.into()) && key.remote[0] != 0 {
+            (u128::from(key.remote[1]) << 64 | u128::from(key.remote[0])).to_le_bytes()
         } else {
-            (words(&tunnel.remote), words(local), BPF_F_TUNINFO_IPV6)
+            // An IPv4-mapped source would pass for that IPv4 node, around IPv4's firewall.
+            return None;
         };
-        // Field by field, and what nobody reads without zeros, which would be written by a loop.
-        let key = bpf_tunnel_key {
-            tunnel_id: tunnel.vni,
-            __bindgen_anon_1: bpf_tunnel_key__bindgen_ty_1 { remote_ipv6: remote },
-            tunnel_tos: 0,
-            tunnel_ttl: 64,
-            __bindgen_anon_2: bpf_tunnel_key__bindgen_ty_2 { tunnel_ext: 0 },
-            tunnel_label: 0,
-            __bindgen_anon_3: bpf_tunnel_key__bindgen_ty_3 { local_ipv6: local },
-        };
-        let mut lying = WellLying { pad: MaybeUninit::uninit(), key };
-        // SAFETY: the helper reads at most the size that it is told.
-        let rc = unsafe {
-            bpf_skb_set_tunnel_key(
-                self.skb(),
-                &raw mut lying.key,
-                size_of_val(&lying.key) as u32,
-                flags.into(),
-            )
-        };
-        is_done(BPF_FUNC_skb_set_tunnel_key, rc)
+        Some(Tunnel { vni: key.vni, remote })
     }
 
     #[inline(always)]
-    fn push_outer(&mut self, vni: u32, remote: &Address) -> bool {
+    fn set_tunnel(&mut self, vni: u32, node: &Address, local: &Address) -> bool {
+        self.alias().set_tunnel_key(vni, node, local)
+    }
+
+    #[inline(always)]
+    fn push_outer<O: Family>(&mut self, vni: u32, remote: &Address) -> bool {
         self.note_tunnel(vni, remote);
-        self.adjust_room(OVERHEAD as i32, IN_VXLAN)
+        let ip =
+            if O::IS_IPV6 { BPF_F_ADJ_ROOM_ENCAP_L3_IPV6 } else { BPF_F_ADJ_ROOM_ENCAP_L3_IPV4 };
+        self.adjust_room(overhead::<O>() as i32, IN_VXLAN | u64::from(ip))
     }
 
     #[inline(always)]
-    fn pop_outer(&mut self, tunnel: &Tunnel, ethertype: u16) -> bool {
+    fn pop_outer<O: Family>(&mut self, tunnel: &Tunnel, ethertype: u16) -> bool {
         let segments = self.segments();
         // Else the kernel would go on taking the packet for the outer one's kind.
-        let mut flags =
-            if ethertype == ETHERTYPE_IPV6 { u64::from(BPF_F_ADJ_ROOM_DECAP_L3_IPV6) } else { 0 };
+        let mut flags = u64::from(match ethertype {
+            ETHERTYPE_IPV6 => BPF_F_ADJ_ROOM_DECAP_L3_IPV6,
+            _ if O::IS_IPV6 => BPF_F_ADJ_ROOM_DECAP_L3_IPV4,
+            _ => 0,
+        });
         if self.segment_size() > 0 {
             flags |= u64::from(BPF_F_ADJ_ROOM_FIXED_GSO) | OUT_OF_UDP;
         }
-        let less = -(OVERHEAD as i32);
+        let less = -(overhead::<O>() as i32);
         // SAFETY: no reference into the packet outlives the exclusive borrow of `self`.
         let rc = unsafe { bpf_skb_adjust_room(self.skb(), less, BPF_ADJ_ROOM_MAC, flags) };
         if rc != 0 {
@@ -431,6 +386,26 @@ impl shoal_datapath::Skb for Skb {
         self.note(note::REMOTE, u32::from_be_bytes(unmapped(&tunnel.remote)));
         self.note(note::SEGMENTS, segments);
         true
+    }
+
+    #[inline(always)]
+    fn is_decapsulated(&self) -> bool {
+        if TEST.load() == 1 {
+            return self.noted(note::FRAME) & note::WAS_DECAPSULATED != 0;
+        }
+        self.noted(note::KIND) == note::INSIDE
+    }
+
+    #[inline(always)]
+    fn set_hash(&mut self, hash: u32) {
+        // SAFETY: the helper takes a number.
+        unsafe { bpf_set_hash(self.skb(), hash) };
+    }
+
+    #[inline(always)]
+    fn neighbour<F: Family>(&self, from: u32, interface: u32) -> Option<[u32; 3]> {
+        let mut macs = [0; 3];
+        self.alias().find_neighbour::<F>(from, interface, &mut macs).then_some(macs)
     }
 
     #[inline(always)]
@@ -451,7 +426,7 @@ impl shoal_datapath::Skb for Skb {
         // Only GSO needs to know of the tunnel. Told of it, the kernel refuses a packet that is in
         // one already, such as a task's own.
         let is_pushed = if self.segment_size() != 0 {
-            self.adjust_room(room, IN_VXLAN)
+            self.adjust_room(room, IN_VXLAN | u64::from(BPF_F_ADJ_ROOM_ENCAP_L3_IPV4))
         } else if ethertype == ETHERTYPE_IPV6 {
             self.adjust_room(room + IPV6_MORE, 0) && self.change_family(ETHERTYPE_IPV4)
         } else {
@@ -498,7 +473,7 @@ impl shoal_datapath::Skb for Skb {
         if TEST.load() == 1 {
             return self.noted(note::INTERFACE);
         }
-        if self.has_other_routes::<F>() { ask_routes::<F>(self.skb(), from, true) } else { 0 }
+        if self.has_other_routes::<F>() { ask_routes::<F>(self.alias(), from, true) } else { 0 }
     }
 
     #[inline(always)]
@@ -506,7 +481,7 @@ impl shoal_datapath::Skb for Skb {
         if TEST.load() == 1 {
             return self.noted(note::INTERFACE);
         }
-        match ask_routes::<F>(self.skb(), from, false) {
+        match ask_routes::<F>(self.alias(), from, false) {
             0 if self.has_other_routes::<F>() => NO_ROUTE,
             interface => interface,
         }
@@ -517,21 +492,22 @@ impl shoal_datapath::Skb for Skb {
         if TEST.load() == 1 {
             return self.noted(note::INTERFACE);
         }
-        route_to_node(self.skb().cast(), node, config)
+        route_to_node(self.alias().ctx, node, config)
     }
 
     #[inline(always)]
     fn push_ethernet(&mut self) -> bool {
         // SAFETY: no reference into the packet outlives the exclusive borrow of `self`.
-        unsafe { bpf_skb_change_head(self.skb(), 14, 0) == 0 }
+        unsafe { bpf_skb_change_head(self.skb(), eth::BYTES, 0) == 0 }
     }
 
     #[inline(always)]
     fn reach(&mut self, bytes: u32) {
-        if self.ctx.data() + bytes as usize > self.ctx.data_end() {
-            let length = self.ctx.len();
+        let linear = (self.ctx.data_end() - self.ctx.data()) as u32;
+        if linear < self.ctx.len() && linear < bytes {
+            core::hint::cold_path();
             // A failure leaves the packet short, which the datapath sees.
-            let _ = self.ctx.skb.pull_data(if length < bytes { length } else { bytes });
+            let _ = self.ctx.skb.pull_data(self.ctx.len().min(bytes));
         }
     }
 
@@ -598,15 +574,60 @@ impl Skb {
         unsafe { bpf_skb_change_proto(self.skb(), ethertype.to_be(), 0) == 0 }
     }
 
+    #[inline(never)] // the key takes 48 bytes of stack
+    fn set_tunnel_key(mut self, vni: u32, node: &Address, local: &Address) -> bool {
+        // Or the compiler passes the addresses by value, in more registers than BPF has.
+        let (node, local) = (opaque_ref(node), opaque_ref(local));
+        let remote = self.note_tunnel(vni, node);
+        // IPv6 has no header checksum, and firewalls drop its datagrams without one of their own.
+        let (remote, local, flags) = if is_mapped(local) {
+            (
+                [remote.into(), 0],
+                [u32::from_be_bytes(unmapped(local)).into(), 0],
+                BPF_F_ZERO_CSUM_TX,
+            )
+        } else {
+            (words(node), words(local), BPF_F_TUNINFO_IPV6)
+        };
+        let mut key = TunnelKey { pad: 0, vni, remote, tos_ttl_label: 64 << 8, local };
+        // SAFETY: the helper reads at most the size that it is told.
+        let rc = unsafe {
+            bpf_skb_set_tunnel_key(self.skb(), key.as_mut_ptr(), TunnelKey::SIZE, flags.into())
+        };
+        is_done(BPF_FUNC_skb_set_tunnel_key, rc)
+    }
+
+    #[inline(never)] // a lookup takes 64 bytes of stack
+    fn find_neighbour<F: Family>(self, from: u32, interface: u32, macs: &mut [u32; 3]) -> bool {
+        let Some(mut lookup) = self.route_query::<F>(from) else { return false };
+        let is_found = lookup.ask(&self.ctx) == 0 && lookup.interface == interface;
+        *macs = lookup.mac_words();
+        is_found
+    }
+
+    /// The same packet, by value: a reference would keep this one on the stack.
+    #[inline(always)]
+    pub fn alias(&self) -> Self {
+        Self { ctx: TcContext::new(self.skb()) }
+    }
+
+    /// A route lookup for the packet's addresses.
+    #[inline(always)]
+    fn route_query<F: Family>(&self, from: u32) -> Option<FibLookup> {
+        let [source, destination] = F::addresses(self)?;
+        let (source, destination) = (F::wide(source), F::wide(destination));
+        Some(FibLookup::of(
+            &RouteQuery { source, destination, length: 0, ethertype: F::ETHERTYPE },
+            from,
+        ))
+    }
+
     /// Whether a route may lead to the packet's destination by another than the default uplink.
     #[inline(always)]
     fn has_other_routes<F: Family>(&self) -> bool {
-        let is_ipv6 = F::NUMBER != V4::NUMBER;
-        let prefix = match is_ipv6 {
-            true => self.head::<40>().map_or(0, |head| u16::from_be_bytes([head[38], head[39]])),
-            false => self.head::<32>().map_or(0, |head| u16::from_be_bytes([head[30], head[31]])),
-        };
-        let (entry, bit) = other_routes_bit(is_ipv6, prefix);
+        let at = IP + if F::IS_IPV6 { ipv6::DESTINATION } else { ipv4::DESTINATION };
+        let prefix = self.bytes(at).map_or(0, |prefix| u16::from_be_bytes(*prefix));
+        let (entry, bit) = other_routes_bit(F::IS_IPV6, prefix);
         OTHER_ROUTES.get(entry).is_some_and(|bits| bits & bit != 0)
     }
 
@@ -635,12 +656,26 @@ fn is_done(helper: u32, rc: i64) -> bool {
     rc == 0
 }
 
-/// A tunnel's key, whose fields the compiler writes in words of eight bytes: from its second field
-/// on they would lie askew, which no program may have on its stack.
-#[repr(C, align(8))]
-struct WellLying {
-    pad: MaybeUninit<u32>,
-    key: bpf_tunnel_key,
+/// `struct bpf_tunnel_key` from `vni` on. The padding aligns the other fields, which the compiler
+/// writes in words: the verifier refuses misaligned ones on the stack.
+#[repr(C)]
+#[derive(Default)]
+struct TunnelKey {
+    pad: u32,
+    vni: u32,
+    remote: [u64; 2],
+    tos_ttl_label: u64,
+    local: [u64; 2],
+}
+
+impl TunnelKey {
+    const SIZE: u32 = size_of::<bpf_tunnel_key>() as u32;
+
+    #[inline(always)]
+    fn as_mut_ptr(&mut self) -> *mut bpf_tunnel_key {
+        const { assert!(offset_of!(Self, vni) + Self::SIZE as usize == size_of::<Self>()) };
+        (&raw mut *self).wrapping_byte_add(offset_of!(Self, vni)).cast()
+    }
 }
 
 /// The interface that the routes lead a packet to; 0 where the kernel does not say, because
@@ -648,35 +683,18 @@ struct WellLying {
 ///
 /// * `sourced` - whether its source address has a say. If not, no route is [`NO_ROUTE`], else 0.
 #[inline(never)] // a lookup takes 64 bytes of a stack that has no more room for it
-fn ask_routes<F: Family>(skb: *mut __sk_buff, from: u32, sourced: bool) -> u32 {
-    let mut lookup = FibLookup::new(F::NUMBER, 0, from);
-    let packet = Skb { ctx: TcContext::new(skb) };
-    if F::NUMBER == V4::NUMBER {
-        let Some(head) = packet.head::<34>() else { return 0 };
-        lookup.source[0] = word(head, 26);
-        lookup.destination[0] = word(head, 30);
-    } else {
-        let Some(head) = packet.head::<54>() else { return 0 };
-        for at in 0..4 {
-            lookup.source[at] = word(head, 22 + 4 * at);
-            lookup.destination[at] = word(head, 38 + 4 * at);
-        }
-    }
+fn ask_routes<F: Family>(skb: Skb, from: u32, sourced: bool) -> u32 {
+    let Some(mut lookup) = skb.route_query::<F>(from) else { return 0 };
     if !sourced {
-        lookup.source = [0; 4];
+        lookup.source = [0; 2];
     }
-    let result = lookup.ask(skb.cast());
+    let result = lookup.ask(&skb.ctx);
     // Written wherever there is a route, also if its next hop is not resolved yet (Linux 5.12).
     match lookup.interface {
         interface if interface != from => interface,
         _ if sourced || result == i64::from(BPF_FIB_LKUP_RET_FWD_DISABLED) => 0,
         _ => NO_ROUTE,
     }
-}
-
-#[inline(always)]
-fn word<const N: usize>(head: &[u8; N], at: usize) -> u32 {
-    u32::from_ne_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]])
 }
 
 /// UDP's checksum of zero means "none": it stays, and no computed one becomes it.

@@ -11,11 +11,10 @@
 
 use aya_ebpf::{
     EbpfContext as _,
-    bindings::{__sk_buff, xdp_md},
     btf_maps::{Array, PerCpuArray, RingBuf},
     helpers::{bpf_ktime_get_ns, bpf_skb_load_bytes, bpf_xdp_load_bytes},
     macros::btf_map,
-    programs::{TcContext, XdpContext},
+    programs::XdpContext,
 };
 use shoal_datapath::{
     Action, Packet, Skb as _, Tunnel,
@@ -41,7 +40,10 @@ pub trait Watched: Packet {
     fn end(&self);
 
     /// Copies the first bytes, of which there are as many. Of a failure nothing is told.
-    fn copy(&self, to: *mut u8, bytes: u32);
+    ///
+    /// # Safety
+    /// `to` has room for them.
+    unsafe fn copy(&self, to: *mut u8, bytes: u32);
 
     /// The tunnel that it came in.
     fn came(&self) -> Option<Tunnel>;
@@ -50,16 +52,16 @@ pub trait Watched: Packet {
 impl Watched for Skb {
     #[inline(always)]
     fn begin(&self, hook: u32) {
-        begin_skb(self.ctx.as_ptr().cast(), hook);
+        begin_skb(self.alias(), hook);
     }
 
     #[inline(always)]
     fn end(&self) {
-        end_skb(self.ctx.as_ptr().cast());
+        end_skb(self.alias());
     }
 
     #[inline(always)]
-    fn copy(&self, to: *mut u8, bytes: u32) {
+    unsafe fn copy(&self, to: *mut u8, bytes: u32) {
         // SAFETY: the caller has room for as many bytes.
         unsafe { bpf_skb_load_bytes(self.ctx.as_ptr().cast(), 0, to.cast(), bytes) };
     }
@@ -73,16 +75,16 @@ impl Watched for Skb {
 impl Watched for Frame {
     #[inline(always)]
     fn begin(&self, hook: u32) {
-        begin_frame(self.ctx.as_ptr().cast(), hook);
+        begin_frame(XdpContext::new(self.ctx.ctx), hook);
     }
 
     #[inline(always)]
     fn end(&self) {
-        end_frame(self.ctx.as_ptr().cast());
+        end_frame(XdpContext::new(self.ctx.ctx));
     }
 
     #[inline(always)]
-    fn copy(&self, to: *mut u8, bytes: u32) {
+    unsafe fn copy(&self, to: *mut u8, bytes: u32) {
         // SAFETY: the caller has room for as many bytes.
         unsafe { bpf_xdp_load_bytes(self.ctx.as_ptr().cast(), 0, to.cast(), bytes) };
     }
@@ -94,23 +96,23 @@ impl Watched for Frame {
 }
 
 #[inline(never)]
-fn begin_skb(skb: *mut __sk_buff, hook: u32) {
-    note_packet(hook, &Skb { ctx: TcContext::new(skb) });
+fn begin_skb(skb: Skb, hook: u32) {
+    note_packet(hook, &skb);
 }
 
 #[inline(never)]
-fn end_skb(skb: *mut __sk_buff) {
-    tell(&Skb { ctx: TcContext::new(skb) });
+fn end_skb(skb: Skb) {
+    tell(&skb);
 }
 
 #[inline(never)]
-fn begin_frame(frame: *mut xdp_md, hook: u32) {
-    note_packet(hook, &Frame::new(XdpContext::new(frame)));
+fn begin_frame(frame: XdpContext, hook: u32) {
+    note_packet(hook, &Frame::new(frame));
 }
 
 #[inline(never)]
-fn end_frame(frame: *mut xdp_md) {
-    tell(&Frame::new(XdpContext::new(frame)));
+fn end_frame(frame: XdpContext) {
+    tell(&Frame::new(frame));
 }
 
 /// Notes that a packet came.
@@ -181,11 +183,13 @@ fn tell<P: Watched>(packet: &P) {
 #[inline(always)]
 unsafe fn keep<const N: usize, P: Watched>(packet: &P, run: *const Event, to: *mut u8) {
     if packet.length() >= N as u32 {
-        packet.copy(to, N as u32);
+        // SAFETY: at most `N` bytes, as the caller promises.
+        unsafe { packet.copy(to, N as u32) };
     } else {
         // Read again, so that the compiler keeps the mask, by which the verifier knows the bounds.
         // SAFETY: the caller's run.
         let length = unsafe { (&raw const (*run).length).read_volatile() };
-        packet.copy(to, (length.wrapping_sub(1) & (N as u32 - 1)) + 1);
+        // SAFETY: at most `N` bytes, as the caller promises.
+        unsafe { packet.copy(to, (length.wrapping_sub(1) & (N as u32 - 1)) + 1) };
     }
 }

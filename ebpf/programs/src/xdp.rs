@@ -8,11 +8,7 @@ use aya_ebpf::{
 };
 use shoal_datapath::{Action, Packet, RouteQuery, Verdict, abi::Mac};
 
-use crate::{
-    notes,
-    routes::FibLookup,
-    skb::{TEST, draw},
-};
+use crate::{notes, routes::FibLookup, skb::TEST};
 
 /// A packet at the driver.
 pub struct Frame {
@@ -66,11 +62,6 @@ impl Packet for Frame {
     fn interface(&self) -> u32 {
         self.ctx.ingress_ifindex() as u32
     }
-
-    #[inline(always)]
-    fn draw(&self) -> u16 {
-        draw()
-    }
 }
 
 impl shoal_datapath::Frame for Frame {
@@ -92,7 +83,7 @@ impl shoal_datapath::Frame for Frame {
             return self.noted_next_hop();
         }
         let mut lookup = FibLookup::of(way, from);
-        let leaves = lookup.ask(self.ctx.as_ptr()) == 0 && lookup.interface == self.interface();
+        let leaves = lookup.ask(&self.ctx) == 0 && lookup.interface == self.interface();
         leaves.then(|| lookup.macs())
     }
 }

@@ -43,11 +43,10 @@ fn tell_sizes() -> Result<ExitCode> {
     for (name, size) in &here.programs {
         println!("{name:<14} {:>9} {:>9}", size.verified, size.machine);
     }
-    let committed = sizes::committed()?;
-    if committed.kernel != here.kernel {
-        println!("not compared: ebpf/sizes.toml is of Linux {}", committed.kernel);
+    let Some(committed) = sizes::committed(&here.kernel)? else {
+        println!("not compared: ebpf/sizes has no figures of Linux {}", here.kernel);
         return Ok(ExitCode::SUCCESS);
-    }
+    };
     let complaints = sizes::growth(&committed, &here);
     for complaint in &complaints {
         eprintln!("error: {complaint}");

@@ -7,7 +7,7 @@ use aya::Ebpf;
 use aya::maps::{Array, HashMap, MapData};
 use shoal_datapath::abi::{Flow, FlowKey, FlowSet, FlowShape, WAYS, maps};
 use shoal_datapath::conntrack::table::{
-    Access, Location, Place, SharedSet, Tick, is_weak, keep_overflow,
+    Access, Place, SharedSet, Tick, Written, is_weak, keep_overflow,
 };
 
 use super::world::NOW;
@@ -54,7 +54,12 @@ pub(super) fn fill(
         if key.client_port != flow.client_port {
             keep_overflow(set_of(&FlowKey { client_port: flow.client_port, ..*key }), TICK);
         }
-        Access { set: set_of(key), key, place: Place::of(key, &shape), now: TICK }.store(flow)
+        let access = Access { set: set_of(key), key, place: Place::of(key, &shape), now: TICK };
+        let written = access.store(flow, &mut Flow::default());
+        if written == Written::Overflow {
+            keep_overflow(access.set, TICK);
+        }
+        written
     };
     if placement == Placement::Overflow {
         for protocol in 0..8 * WAYS * shape.sets {
@@ -64,7 +69,7 @@ pub(super) fn fill(
         }
     }
     let is_outside = |(key, flow): &(&FlowKey, &Flow)| {
-        placement != Placement::Sets || store(key, flow) == Location::Overflow
+        placement != Placement::Sets || store(key, flow) == Written::Overflow
     };
     let outside: Vec<_> = flows.iter().filter(is_outside).collect();
     for (name, weak) in [(maps::FLOWS, false), (maps::FLOWS_UNCONFIRMED, true)] {

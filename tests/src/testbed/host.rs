@@ -3,34 +3,39 @@
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr};
+use std::sync::atomic::AtomicU64;
 
 use shoal_datapath::abi::{
     Address, Backend, Client, Config, Counter, Endpoint, Flow, FlowKey, FragmentKey, Frontend, Mac,
-    Mark, Node, OVERHEAD, Peer, PeerKey, Rejection, Request, Slot, SnatEntry, SnatFlow, SnatKey,
+    Mark, NextHop, Node, Peer, PeerKey, Rejection, Request, Slot, SnatEntry, SnatFlow, SnatKey,
     Stage, Uplink,
 };
-use shoal_datapath::conntrack::events::{Transition, observe};
+use shoal_datapath::conntrack::{
+    events::observe,
+    state::{Events, Segment},
+    table::Lookup,
+};
 use shoal_datapath::lb::affinity::visit;
 use shoal_datapath::lb::rate_limit::{Admission, meter};
 use shoal_datapath::lb::screening::ScreeningTables;
-use shoal_datapath::wire::ip::{Family, mapped, unmapped};
+use shoal_datapath::wire::ip::{ETHERTYPE_IPV6, Family, V4, V6, mapped, unmapped};
 use shoal_datapath::wire::protocol::Protocol;
 use shoal_datapath::{
-    Action, Candidates, ClientPort, Frame, MacWords, Packet, Reason, RouteQuery, Side, Skb,
-    SnatEvent, Tunnel, Verdict, allocate_port,
+    Action, ClientPort, Frame, MacWords, Packet, Reason, RouteQuery, Skb, SnatEvent, Tunnel,
+    Verdict, allocate_port, better_port,
     conntrack::ConntrackTables,
-    find_client_port, find_owner, find_port,
+    find_client_port, find_port,
     handover::StageTables,
     hash,
     lb::LbTables,
     nat::NatTables,
     node::{Clock, NodeTables, TaskTables},
-    rank_port,
     respond::RespondTables,
     tunnel::TunnelTables,
 };
+use shoal_datapath::{stages, tunnel::outer::overhead, wire::packet::ethertype, word::Word};
 
-use super::world::{INTERFACE, NOW, World};
+use super::world::{INTERFACE, NOW, OTHER_MACS, World};
 use super::{Case, Context, Hook, Outcome, clients, connections, rates};
 
 /// Runs a case.
@@ -38,22 +43,18 @@ pub fn run(case: &Case) -> Outcome {
     let tables = Memory::new(&case.world);
     let mut packet = Buffer::new(case);
     let mut verdict = run_hook(case.hook, &mut packet, &tables);
+    if verdict == Verdict::FRAMED {
+        verdict = shoal_datapath::ingress_tc(&mut packet, &tables);
+    }
     while let Some(stage) = stage_in(verdict) {
-        verdict = match stage {
-            Stage::Answer => shoal_datapath::answer_tc(&mut packet, &tables),
-            Stage::Begin => shoal_datapath::begin_tc(&mut packet, &tables),
-            Stage::Affinity => shoal_datapath::affinity_tc(&mut packet, &tables),
-            Stage::Egress => shoal_datapath::egress_tc(&mut packet, &tables),
-            Stage::Reject => shoal_datapath::reject_tc(&mut packet, &tables),
-            Stage::Direct => shoal_datapath::direct_tc(&mut packet, &tables),
-            Stage::Uplink => shoal_datapath::ingress_tc(&mut packet, &tables),
-            Stage::Encrypt => shoal_datapath::encrypt_tc(&mut packet, &tables),
-            Stage::Mesh => break,
+        verdict = match ethertype(&packet) {
+            ETHERTYPE_IPV6 => run_stage::<V6>(stage, &mut packet, &tables),
+            _ => run_stage::<V4>(stage, &mut packet, &tables),
         };
     }
     // Only the kernel's stack behind the VXLAN device would refuse the task's frame.
     assert_eq!(
-        packet.claimed,
+        packet.claimed && verdict != Verdict::DROP,
         case.hook == Hook::MeshTc && verdict.action == Action::Peer,
         "{}: a frame out of a tunnel is claimed for the task, and no other",
         case.name
@@ -79,6 +80,10 @@ pub fn run(case: &Case) -> Outcome {
         snat: tables.snat.into_inner().into_iter().map(|(key, flow)| (key, *flow)).collect(),
         snat_ports: tables.snat_ports.into_inner(),
         marks: tables.marks.into_inner(),
+        other_macs: OTHER_MACS
+            .zip(tables.other_macs.into_iter().map(|words| words.map(AtomicU64::into_inner)))
+            .filter(|(_, words)| *words != [0; 2])
+            .collect(),
         probes: tables.probes.into_inner(),
         observed: tables.connections.observed(),
         charged: tables.rates.charged(&case.world),
@@ -92,7 +97,18 @@ pub fn stage(case: &Case) -> Option<Stage> {
 }
 
 fn stage_in(verdict: Verdict) -> Option<Stage> {
-    Stage::ALL.into_iter().find(|stage| verdict == Verdict::stage(*stage))
+    Stage::ALL.iter().copied().find(|stage| verdict == Verdict::stage(*stage))
+}
+
+fn run_stage<F: Family>(stage: Stage, packet: &mut Buffer, tables: &Memory<'_>) -> Verdict {
+    macro_rules! dispatch {
+        ($($(#[$doc:meta])+ $stage:ident: $module:ident, $v4:ident, $v6:ident;)+) => {
+            match stage {
+                $(Stage::$stage => stages::$module::run::<F, _, _>(packet, tables),)+
+            }
+        };
+    }
+    shoal_datapath::with_stages!(dispatch)
 }
 
 fn run_hook(hook: Hook, packet: &mut Buffer, tables: &Memory<'_>) -> Verdict {
@@ -179,10 +195,6 @@ impl Packet for Buffer {
     fn interface(&self) -> u32 {
         INTERFACE
     }
-
-    fn draw(&self) -> u16 {
-        0
-    }
 }
 
 impl Frame for Buffer {
@@ -210,10 +222,6 @@ impl Skb for Buffer {
         self.context.segments.max(1)
     }
 
-    fn segments_inside(&self) -> u32 {
-        self.segments()
-    }
-
     fn is_for_this_host(&self) -> bool {
         !self.context.other_host
     }
@@ -239,29 +247,39 @@ impl Skb for Buffer {
         Some(Tunnel { remote: mapped(from.octets()), vni })
     }
 
-    fn set_tunnel(&mut self, tunnel: &Tunnel, _local: &Address) -> bool {
-        self.leaves = Some(*tunnel);
+    fn set_tunnel(&mut self, vni: u32, remote: &Address, _local: &Address) -> bool {
+        self.leaves = Some(Tunnel { vni, remote: *remote });
         true
     }
 
-    fn push_outer(&mut self, vni: u32, remote: &Address) -> bool {
+    fn is_decapsulated(&self) -> bool {
+        self.context.decapsulated
+    }
+
+    fn set_hash(&mut self, _hash: u32) {}
+
+    fn neighbour<F: Family>(&self, _from: u32, _interface: u32) -> Option<[u32; 3]> {
+        None
+    }
+
+    fn push_outer<O: Family>(&mut self, vni: u32, remote: &Address) -> bool {
         // In a test run the kernel takes what stands for several packets for something else than
         // TCP.
         if self.context.segments > 0 {
             return false;
         }
-        self.bytes.splice(14..14, [0xa5; OVERHEAD as usize]);
+        self.bytes.splice(14..14, vec![0xa5; overhead::<O>() as usize]);
         self.leaves = Some(Tunnel { vni, remote: *remote });
         true
     }
 
-    fn pop_outer(&mut self, tunnel: &Tunnel, _ethertype: u16) -> bool {
+    fn pop_outer<O: Family>(&mut self, tunnel: &Tunnel, _ethertype: u16) -> bool {
         // As above.
         if self.context.segments > 0 {
             self.decap_refused = true;
             return false;
         }
-        self.bytes.drain(14..14 + OVERHEAD as usize);
+        self.bytes.drain(14..14 + overhead::<O>() as usize);
         self.leaves = Some(*tunnel);
         true
     }
@@ -276,11 +294,11 @@ impl Skb for Buffer {
     }
 
     fn push_for_wireguard(&mut self, _ethertype: u16) -> bool {
-        self.leaves.is_some_and(|noted| self.push_outer(noted.vni, &noted.remote))
+        self.leaves.is_some_and(|noted| self.push_outer::<V4>(noted.vni, &noted.remote))
     }
 
     fn pop_decrypted(&mut self, tunnel: &Tunnel, ethertype: u16) -> bool {
-        self.pop_outer(tunnel, ethertype)
+        self.pop_outer::<V4>(tunnel, ethertype)
     }
 
     fn is_decrypted(&self) -> bool {
@@ -364,6 +382,7 @@ struct Memory<'w> {
     snat: RefCell<BTreeMap<SnatKey, &'static SnatEntry>>,
     snat_ports: RefCell<BTreeMap<SnatFlow, u16>>,
     marks: RefCell<BTreeSet<(Mark, u16)>>,
+    other_macs: Vec<[AtomicU64; 2]>,
     handover: Cell<Option<&'static Request>>,
     rejection: OnceCell<Rejection>,
     probes: RefCell<BTreeMap<u16, u64>>,
@@ -386,6 +405,9 @@ impl<'w> Memory<'w> {
             snat: RefCell::new(snat.collect()),
             snat_ports: RefCell::new(world.snat_ports.clone()),
             marks: RefCell::new(world.marks.clone()),
+            other_macs: OTHER_MACS
+                .map(|index| world.other_macs.get(&index).unwrap_or(&[0; 2]).map(AtomicU64::new))
+                .collect(),
             handover: Cell::new(None),
             rejection: OnceCell::new(),
             probes: RefCell::default(),
@@ -496,34 +518,32 @@ impl ConntrackTables for Memory<'_> {
         find_client_port(self, &mut { *key }, flow, begins)
     }
 
-    fn find_owner(
-        &self,
-        key: &mut FlowKey,
-        flow: &Flow,
-        candidates: Candidates,
-        open_only: bool,
-        is_ipv6: bool,
-    ) -> Candidates {
-        find_owner(self, key, flow, candidates, open_only, is_ipv6)
-    }
-
     fn remember(&self, key: &FlowKey, flow: &Flow) -> bool {
         self.flows.borrow_mut().insert(*key, leak(*flow));
         true
     }
 
-    fn end(&self, key: &FlowKey, end: Side, how: u8) {
-        if let Some(flow) = self.flows.borrow_mut().get_mut(key) {
-            let ended = match end {
-                Side::Client => Flow { client_end: how, ..**flow },
-                Side::Task => Flow { task_end: how, ..**flow },
-            };
-            *flow = leak(ended);
+    fn probe(&self, key: &FlowKey, into: &mut Flow) -> Lookup {
+        let flows = self.flows.borrow();
+        let is_alternate = |(other, flow): (&FlowKey, &&Flow)| {
+            *key == FlowKey { client_port: flow.client_port, ..*other }
+        };
+        match flows.get(key) {
+            Some(flow) => *into = **flow,
+            None if flows.iter().any(is_alternate) => return Lookup::Unsure,
+            None => return Lookup::Missing,
         }
+        Lookup::Found
     }
 
-    fn observe(&self, key: &FlowKey, flow: &Flow, transition: Transition) -> bool {
-        observe(&self.connections, key, flow, transition)
+    fn advance(&self, key: &FlowKey, known: &mut Flow, segment: Segment) -> Events {
+        let (flow, events) = known.after(key, segment);
+        self.remember(key, &flow);
+        events
+    }
+
+    fn observe(&self, key: &FlowKey, flow: &Flow, events: Events) {
+        observe(&self.connections, key, flow, events);
     }
 
     fn visit(&self, key: &FlowKey, minutes: u16, admits: bool) -> bool {
@@ -553,8 +573,8 @@ impl NatTables for Memory<'_> {
         allocate_port(self, key, entry)
     }
 
-    fn rank_port(&self, key: &SnatKey, now: u32) -> u32 {
-        rank_port(self, key, now)
+    fn better_port(&self, key: &SnatKey, now: u32, best: u64) -> u64 {
+        better_port(self, key, now, best)
     }
 
     fn snat_port(&self, flow: &SnatFlow) -> Option<u16> {
@@ -598,8 +618,20 @@ impl NatTables for Memory<'_> {
 }
 
 impl TunnelTables for Memory<'_> {
-    fn node_number(&self, address: &Address) -> Option<u32> {
-        self.world.node_numbers.get(address).copied()
+    fn node_at(&self, address: &Address) -> Option<&Node> {
+        self.node(u16::try_from(*self.world.node_numbers.get(address)?).ok()?)
+    }
+
+    fn ip_id(&self, _index: u32, _segments: u32) -> u16 {
+        0
+    }
+
+    fn other_mac(&self, index: u32) -> Option<&[impl Word<u64>; 2]> {
+        self.other_macs.get(index as usize)
+    }
+
+    fn with_next_hop(&self, _index: u32, _visit: impl FnOnce(&mut NextHop) -> bool) -> bool {
+        false
     }
 
     fn slow_path(&self, index: u32) -> u32 {

@@ -47,6 +47,8 @@ pub struct Context {
     pub tunnel: Option<(u32, Ipv4Addr)>,
     /// The node that the uplink verified it to be from; 0 for none.
     pub verified: u16,
+    /// The uplink has decapsulated it, and not the VXLAN device.
+    pub decapsulated: bool,
     /// That tunnel was inside WireGuard.
     pub decrypted: bool,
     /// The frame was addressed to another host's MAC.
@@ -105,6 +107,8 @@ pub struct Outcome {
     pub fragments: BTreeMap<FragmentKey, u32>,
     /// Until which millisecond flows take the VXLAN device.
     pub slow_paths: BTreeMap<u32, u32>,
+    /// Claimed and admitted source MACs of nodes, by their index.
+    pub other_macs: BTreeMap<u32, [u64; 2]>,
     /// All egress flows remembered.
     pub snat: BTreeMap<SnatKey, SnatEntry>,
     /// The ports of those whose port no hash names.
@@ -141,6 +145,7 @@ impl Case {
             flows: BTreeMap::new(),
             fragments: BTreeMap::new(),
             slow_paths: BTreeMap::new(),
+            other_macs: BTreeMap::new(),
             snat: BTreeMap::new(),
             snat_ports: BTreeMap::new(),
             marks: BTreeSet::new(),
@@ -159,6 +164,7 @@ impl Case {
         self.expected.flows = self.world.flows.clone();
         self.expected.fragments = self.world.fragments.clone();
         self.expected.slow_paths = self.world.slow_paths.clone();
+        self.expected.other_macs = self.world.other_macs.clone();
         self.expected.snat = self.world.snat.clone();
         self.expected.snat_ports = self.world.snat_ports.clone();
         self.expected.marks = self.world.marks.clone();
@@ -411,6 +417,9 @@ impl fmt::Display for Difference<'_> {
         }
         if want.slow_paths != got.slow_paths {
             writeln!(f, "  slow paths {:?}, not {:?}", got.slow_paths, want.slow_paths)?;
+        }
+        if want.other_macs != got.other_macs {
+            writeln!(f, "  other MACs {:x?}, not {:x?}", got.other_macs, want.other_macs)?;
         }
         if want.snat != got.snat {
             writeln!(f, "  source NAT {:?}, not {:?}", got.snat, want.snat)?;

@@ -11,7 +11,7 @@ use std::net::Ipv4Addr;
 use anyhow::{Context as _, Result, ensure};
 use aya::Ebpf;
 use aya::programs::{TestRun, TestRunOptions, TestRunResult};
-use shoal_datapath::abi::{Flow, Mac, NO_PREVIOUS_OWNERS, Stage, VNI_INGRESS, VNI_RETURN};
+use shoal_datapath::abi::{Flow, Mac, NO_PREVIOUS_OWNERS, VNI_INGRESS, VNI_RETURN};
 use shoal_datapath::wire::ip::mapped;
 use shoal_datapath::wire::protocol::{ACK, Protocol, SYN};
 use shoal_datapath::{PreviousOwners, Reason};
@@ -256,9 +256,7 @@ impl Rig {
         // Egress asks the host's routes, which the test bed must stand in for.
         let mut loaded = Loaded::new(subject.reason == Reason::TaskLeft, 2 * flows.max(1 << 10))?;
         loaded.fill(&world(&subject, flows))?;
-        if subject.hook == Hook::IngressTc {
-            loaded.stage(Stage::Mesh)?;
-        }
+
         let packet = |(address, port)| (subject.packet)(address, port).bytes();
         let packets = clients(flows).map(packet).collect();
         let mut rig = Self { subject, flows, packets, sent: 0, loaded };

@@ -1,11 +1,11 @@
-//! Verified instructions and code size of each program, compared with `ebpf/sizes.toml`.
+//! Verified instructions and code size of each program, compared with `ebpf/sizes`.
 //!
-//! The file names the kernel that its figures come from, since another one counts otherwise.
+//! Each kernel counts differently, so it has a file of its own there.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use aya::programs::ProgramInfo;
 use serde::{Deserialize, Serialize};
 use shoal_datapath::abi::Stage;
@@ -40,18 +40,20 @@ impl Size {
     }
 }
 
-/// Where the committed figures are.
-pub fn file() -> PathBuf {
-    crate::root().join("ebpf/sizes.toml")
+/// Verified instructions that no program may exceed on any kernel, of the verifier's million.
+pub const VERIFIED_MAX: u32 = 350_000;
+
+fn file(kernel: &str) -> PathBuf {
+    crate::root().join(format!("ebpf/sizes/{kernel}.toml"))
 }
 
-/// The committed figures.
+/// The committed figures of a kernel, if there are any.
 ///
 /// # Errors
-/// No file, or none of ours.
-pub fn committed() -> Result<Sizes> {
-    let text = std::fs::read_to_string(file()).context("cannot read ebpf/sizes.toml")?;
-    toml::from_str(&text).context("ebpf/sizes.toml is not as we wrote it")
+/// A file that is not ours.
+pub fn committed(kernel: &str) -> Result<Option<Sizes>> {
+    let text = std::fs::read_to_string(file(kernel)).ok();
+    text.map(|text| toml::from_str(&text)).transpose().context("a file in ebpf/sizes is invalid")
 }
 
 /// Writes the committed figures.
@@ -59,11 +61,15 @@ pub fn committed() -> Result<Sizes> {
 /// # Errors
 /// The file system's.
 pub fn commit(sizes: &Sizes) -> Result<()> {
-    let text = toml::to_string(sizes).context("sizes have a simple form")?;
-    let header = "# Verified instructions and bytes of machine code of each program, by\n\
-                  # `cargo run -p shoal-tests --bin programs sizes --write`. A rise of more than a\n\
-                  # fifth fails until this file, and the commit that changes it, say why.\n";
-    std::fs::write(file(), format!("{header}{text}")).context("cannot write ebpf/sizes.toml")
+    let mut text = format!(
+        "# Verified instructions and bytes of machine code. A rise of more than a fifth fails the\n\
+         # tests, which rewrite this file with SHOAL_BLESS=1.\nkernel = {:?}\n\n[programs]\n",
+        sizes.kernel
+    );
+    for (name, Size { verified, machine }) in &sizes.programs {
+        text += &format!("{name} = {{ verified = {verified}, machine = {machine} }}\n");
+    }
+    std::fs::write(file(&sizes.kernel), text).context("cannot write to ebpf/sizes")
 }
 
 /// Loads the programs as the daemon does and asks the kernel.
@@ -71,35 +77,32 @@ pub fn commit(sizes: &Sizes) -> Result<()> {
 /// # Errors
 /// A program that does not load.
 pub fn measure() -> Result<Sizes> {
-    let mut loaded = Loaded::new(false, 1024)?;
-    let mut programs = BTreeMap::new();
-    for hook in Hook::ALL {
-        programs.insert(hook.program().to_owned(), of(&mut loaded, hook)?);
+    measure_object("shoal")
+}
+
+/// The same for any object of the datapath.
+///
+/// # Errors
+/// All programs that do not load.
+pub fn measure_object(object: &str) -> Result<Sizes> {
+    let mut loaded = Loaded::as_by_daemon(object)?;
+    let (mut programs, mut refused) = (BTreeMap::new(), Vec::new());
+    let stages = Stage::ALL.iter().flat_map(|stage| stage.programs()).map(|(_, name)| name);
+    for name in Hook::ALL.map(Hook::program).into_iter().chain(stages) {
+        match loaded.info(name) {
+            Ok(info) => _ = programs.insert(name.to_owned(), Size::of(&info)),
+            Err(error) => refused.push(format!("{object}.o, {name}: {}", end_of(&error))),
+        }
     }
-    for stage in Stage::ALL {
-        programs.insert(stage.program().to_owned(), of_stage(&mut loaded, stage)?);
-    }
+    ensure!(refused.is_empty(), "{}", refused.join("\n\n"));
     Ok(Sizes { kernel: kernel_version()?, programs })
 }
 
-/// One program's figures.
-///
-/// # Errors
-/// It does not load.
-pub fn of(loaded: &mut Loaded, hook: Hook) -> Result<Size> {
-    let info = match hook {
-        Hook::IngressXdp => loaded.xdp()?.info()?,
-        _ => loaded.tc(hook)?.info()?,
-    };
-    Ok(Size::of(&info))
-}
-
-/// One stage's figures.
-///
-/// # Errors
-/// It does not load.
-pub fn of_stage(loaded: &mut Loaded, stage: Stage) -> Result<Size> {
-    Ok(Size::of(&loaded.stage(stage)?.info()?))
+/// The last lines of the verifier's log, which may have megabytes.
+fn end_of(error: &anyhow::Error) -> String {
+    let log = format!("{error:#}");
+    let lines: Vec<&str> = log.lines().collect();
+    lines[lines.len().saturating_sub(40)..].join("\n")
 }
 
 /// What grew by more than a fifth, one sentence each.
@@ -107,7 +110,7 @@ pub fn growth(old: &Sizes, new: &Sizes) -> Vec<String> {
     let mut complaints = Vec::new();
     for (name, new) in &new.programs {
         let Some(old) = old.programs.get(name) else {
-            complaints.push(format!("{name} is not in ebpf/sizes.toml"));
+            complaints.push(format!("{name} is not in ebpf/sizes"));
             continue;
         };
         for (what, old, new) in [
@@ -146,6 +149,6 @@ mod tests {
     #[test]
     fn a_program_that_the_file_does_not_know_is_told() {
         let old = Sizes { kernel: "6.18".to_owned(), programs: BTreeMap::new() };
-        assert_eq!(growth(&old, &sizes(1, 1)), ["p is not in ebpf/sizes.toml"]);
+        assert_eq!(growth(&old, &sizes(1, 1)), ["p is not in ebpf/sizes"]);
     }
 }

@@ -15,8 +15,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use shoal_datapath::abi::{
     ABI_VERSION, ANY_IPV4, ANY_IPV6, ANY_WAY, Address, BIG_RING_SIZE, Backend, Client, Config,
-    EGRESS, Endpoint, Flow, FlowKey, FragmentKey, Frontend, Limit, Mac, Mark, Node, Peer, PeerKey,
-    RESTRICTED, RING_SIZE, SERVES, Slot, SnatEntry, SnatFlow, SnatKey, Uplink, ring_key,
+    EGRESS, Endpoint, Flow, FlowKey, FragmentKey, Frontend, Limit, Mac, Mark, Node, OTHER_MAC_WAYS,
+    Peer, PeerKey, RESTRICTED, RING_SIZE, SERVES, Slot, SnatEntry, SnatFlow, SnatKey, Uplink,
+    ring_key,
 };
 use shoal_datapath::wire::ip::mapped;
 use shoal_datapath::wire::protocol::Protocol;
@@ -140,6 +141,9 @@ pub const LOCAL_RING: u16 = 20;
 /// Ring of `REMOTE_VIP`.
 pub const REMOTE_RING: u16 = 21;
 
+/// The entries of `OTHER_MACS` that the three nodes can have.
+pub const OTHER_MACS: std::ops::Range<u32> = 0..4 * OTHER_MAC_WAYS;
+
 /// What all tables hold.
 #[derive(Clone, Debug)]
 pub struct World {
@@ -195,6 +199,8 @@ pub struct World {
     pub fragments: BTreeMap<FragmentKey, u32>,
     /// Until which millisecond flows take the VXLAN device, by their index.
     pub slow_paths: BTreeMap<u32, u32>,
+    /// Claimed and admitted source MACs of nodes, by their index.
+    pub other_macs: BTreeMap<u32, [u64; 2]>,
     /// The connection whose events are counted.
     pub watched: Option<super::connections::Watched>,
 }
@@ -278,6 +284,7 @@ impl World {
                 encryption: 0,
                 wireguard: WIREGUARD,
                 encryption_digest: 0,
+                device_ports: [32_768, 28_231],
             },
             frontends: BTreeMap::from([
                 ((Protocol::Tcp, 8080), frontend(REMOTE_SERVICE, 80)),
@@ -341,6 +348,7 @@ impl World {
             flows: BTreeMap::new(),
             fragments: BTreeMap::new(),
             slow_paths: BTreeMap::new(),
+            other_macs: BTreeMap::new(),
             watched: None,
             snat: BTreeMap::new(),
             snat_ports: BTreeMap::new(),
@@ -374,6 +382,7 @@ impl World {
             flows: BTreeMap::new(),
             fragments: BTreeMap::new(),
             slow_paths: BTreeMap::new(),
+            other_macs: BTreeMap::new(),
             watched: None,
             snat: BTreeMap::new(),
             snat_ports: BTreeMap::new(),

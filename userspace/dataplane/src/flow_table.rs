@@ -6,7 +6,7 @@ use std::path::Path;
 
 use aya::maps::{Array, HashMap, IterableMap as _, MapData};
 use shoal_datapath::abi::{FLOWS_PER_SET, Flow, FlowKey, FlowSet, FlowShape, OVERFLOW_MIN, maps};
-use shoal_datapath::conntrack::table::{Access, Place, Set as _, SharedSet, Tick, is_weak};
+use shoal_datapath::conntrack::table::{Access, Place, SharedSet, Tick, is_weak};
 
 use crate::error::Error;
 use crate::maps::{failed, fd, io_failed, open, remove};
@@ -88,8 +88,9 @@ impl FlowTable {
         let place = Place::of(key, &shape);
         if let Some(index) = place.set(&shape) {
             let set = &SharedSet::from(&self.sets.get(&index, 0).map_err(failed(maps::FLOW_SETS))?);
-            if let Some((way, _)) = (Access { set, key, place, now: now() }).find() {
-                return Ok(Some(set.flow(way)));
+            let mut flow = Flow::default();
+            if (Access { set, key, place, now: now() }).find(&mut flow).is_some() {
+                return Ok(Some(flow));
             }
         }
         Ok(self.overflow.iter().find_map(|(map, _)| map.get(key, 0).ok()))

@@ -201,6 +201,7 @@ impl MapReader {
             protocol,
             congestion: 0,
             coverage: Coverage::Whole,
+            is_plain: true,
         };
         let live = self.live()?;
         if live.config.node == 0 {

@@ -10,6 +10,7 @@
 mod addresses;
 mod clsact;
 mod drivers;
+mod endpoint_cache;
 mod endpoints;
 mod error;
 mod floating;

@@ -12,7 +12,7 @@ use aya::maps::{MapData, ProgramArray};
 use aya::programs::links::{FdLink, PinnedLink};
 use aya::programs::tc::{SchedClassifierLink, TcAttachOptions, TcHandle};
 use aya::programs::{LinkOrder, SchedClassifier, TcAttachType};
-use shoal_datapath::abi::{Stage, maps::STAGES, programs};
+use shoal_datapath::abi::{maps::STAGES, programs, tail_calls};
 use tracing::{debug, info};
 
 use crate::clsact::{attach_clsact, clsact_handle, detach_clsact};
@@ -93,10 +93,10 @@ impl Links {
     /// Puts the stages where hooks look for them. Must precede every attachment of a hook.
     pub(crate) fn put_stages(&mut self) -> Result<(), Error> {
         let mut map: ProgramArray<MapData> = maps::open(&self.pins.maps().join(STAGES), STAGES)?;
-        for stage in Stage::ALL {
-            let program = classifier(&mut self.ebpf, stage.program())?;
-            let cause = |cause| Error::Program { name: stage.program().to_owned(), cause };
-            map.set(stage as u32, program.fd().map_err(cause)?, 0).map_err(maps::failed(STAGES))?;
+        for (index, name) in tail_calls() {
+            let program = classifier(&mut self.ebpf, name)?;
+            let cause = |cause| Error::Program { name: name.to_owned(), cause };
+            map.set(index, program.fd().map_err(cause)?, 0).map_err(maps::failed(STAGES))?;
         }
         Ok(())
     }

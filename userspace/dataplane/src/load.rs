@@ -208,6 +208,7 @@ impl Dataplane {
             self.adopt_endpoints(&tasks);
         }
         self.sweep_endpoints().await?;
+        self.tables.repair_endpoint_cache()?;
         let endpoints = self.tables.endpoints();
         let mut anew = 0;
         for interface in tasks {
@@ -341,6 +342,7 @@ fn config(options: &Options, uplink: &Interface, vxlan: &Interface, held: &Confi
         address4: address4(options.data_path_addr),
         overruled: held.overruled,
         spare_ports: held.spare_ports,
+        device_ports: held.device_ports,
         flags: by_xdp | decap_gso | held.flags & OF_UPLINKS,
         encryption: held.encryption,
         wireguard: held.wireguard,

@@ -78,8 +78,7 @@ impl Nodes {
 
     fn read_hops(&self) -> Result<StdHashMap<Address, Hop>, Error> {
         let known = |(_, node): (u16, Node)| {
-            let Node { address, next_hop, source, ifindex, mtu, inner_mtu, .. } = node;
-            let mtu = if inner_mtu == 0 { mtu } else { inner_mtu + OVERHEAD_IPV6 };
+            let Node { address, next_hop, source, ifindex, mtu, .. } = node;
             (ifindex != 0).then_some((address, Hop { next_hop, source, ifindex, mtu }))
         };
         Ok(self.read_entries()?.into_iter().filter_map(known).collect())
@@ -141,8 +140,7 @@ impl Nodes {
         let ip = Ipv6Addr::from(address).to_canonical();
         let has_it = |networks: &Vec<IpNetwork>| networks.iter().any(|it| it.contains(ip));
         let flags = if self.allowed.as_ref().is_none_or(has_it) { ANY_WAY } else { 0 };
-        let (mtu, inner_mtu) =
-            if ip.is_ipv4() { (mtu, 0) } else { (0, mtu.saturating_sub(OVERHEAD_IPV6)) };
+        let inner_mtu = if ip.is_ipv4() { 0 } else { mtu.saturating_sub(OVERHEAD_IPV6) };
         let node = Node { address, next_hop, source, ifindex, mtu, inner_mtu, flags, number };
         self.map.set(number.into(), node, 0).map_err(failed(maps::NODES))
     }

@@ -91,6 +91,13 @@ pub(crate) fn spare() -> [u16; 2] {
     longest_unused(&range, &reserved)
 }
 
+/// See [`Config::device_ports`](shoal_datapath::abi::Config::device_ports).
+pub(crate) fn ephemeral() -> [u16; 2] {
+    let [range, _] = settings();
+    let range = parse(&range, "").map_or(32_768..=60_999, |(range, _)| range);
+    [*range.start(), range.end().saturating_sub(*range.start())]
+}
+
 /// First and number of the longest row of ports that the host's connections never get.
 fn longest_unused(range: &str, reserved: &str) -> [u16; 2] {
     let mut best = [SNAT_PORT_MIN, u16::MAX - SNAT_PORT_MIN + 1];

@@ -26,6 +26,7 @@ use shoal_routing::Plan;
 use shoal_routing::encryption::Encryption;
 use shoal_routing::lower::ProbeResponses;
 
+use crate::endpoint_cache::EndpointCache;
 use crate::error::Error;
 use crate::flow_table::FlowTable;
 use crate::maps::{failed, fd, gone, io_failed, open, remove, sum, take};
@@ -45,6 +46,7 @@ pub(crate) struct Tables {
     big_rings: Rings<BIG_RING_SIZE>,
     backends: Array<MapData, Backend>,
     endpoints: HashMap<MapData, EndpointKey, Endpoint>,
+    endpoint_cache: EndpointCache,
     connections: PerCpuHashMap<MapData, TaskKey, Connections>,
     peers: HashMap<MapData, PeerKey, Peer>,
     /// Only to be read here: see `addresses`.
@@ -97,6 +99,7 @@ impl Tables {
             big_rings: Rings::take(ebpf, pins, maps::BIG_RINGS)?,
             backends: take(ebpf, maps::BACKENDS)?,
             endpoints: take(ebpf, maps::ENDPOINTS)?,
+            endpoint_cache: EndpointCache(take(ebpf, maps::ENDPOINT_CACHE)?),
             connections: take(ebpf, maps::CONNECTIONS)?,
             peers: take(ebpf, maps::PEERS)?,
             serving: open(&pins.join(maps::ADDRESSES), maps::ADDRESSES)?,
@@ -219,7 +222,13 @@ impl Tables {
 
     pub(crate) fn put_endpoint(&mut self, mac: Mac, endpoint: Endpoint) -> Result<(), Error> {
         let key = endpoint_key(mac);
-        self.endpoints.insert(key, endpoint, 0).map_err(failed(maps::ENDPOINTS))
+        self.endpoint_cache.remove(mac)?;
+        self.endpoints.insert(key, endpoint, 0).map_err(failed(maps::ENDPOINTS))?;
+        self.endpoint_cache.add(mac, endpoint)
+    }
+
+    pub(crate) fn repair_endpoint_cache(&mut self) -> Result<(), Error> {
+        self.endpoint_cache.repair(&self.endpoints())
     }
 
     /// Gives an endpoint its connection counters.
@@ -244,6 +253,7 @@ impl Tables {
         if let Ok(Endpoint { vni, address, .. }) = self.endpoints.get(&endpoint_key(mac), 0) {
             gone(self.connections.remove(&TaskKey::new(vni, &address)), maps::CONNECTIONS)?;
         }
+        self.endpoint_cache.remove(mac)?;
         remove(&mut self.endpoints, &endpoint_key(mac), maps::ENDPOINTS)?;
         let is_its =
             |owner: &u64| SnatEntry { owner: *owner, ..SnatEntry::default() }.task().0 == mac;

@@ -6,19 +6,15 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use shoal_datapath::abi::{Address, Mac, OVERHEAD};
+use shoal_datapath::abi::{Address, Mac};
 pub use shoal_datapath::trace::{Event, Filter, Hook};
 use shoal_datapath::wire::ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, V4, V6};
+use shoal_datapath::wire::layout::{eth, vxlan};
 use shoal_datapath::wire::packet::{ETHERTYPE_ARP, Packet};
 use shoal_datapath::wire::protocol::{ACK, FIN, RST, SYN, TCP};
 pub use shoal_datapath::{Reason, Verdict};
 
 use crate::sys;
-
-/// Offset of the outer source address in VXLAN.
-const OUTER_SOURCE: usize = 26;
-/// Offset of the outer destination address in VXLAN.
-const OUTER_DESTINATION: usize = 30;
 
 /// Who speaks with whom, as far as a packet says.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -75,11 +71,6 @@ impl Packet for Head<'_> {
     fn interface(&self) -> u32 {
         0
     }
-
-    // Only who writes headers asks for it.
-    fn draw(&self) -> u16 {
-        0
-    }
 }
 
 /// When an event was, in nanoseconds since the epoch, by the wall clock as it stands now.
@@ -99,22 +90,21 @@ impl TracedPacket {
         let first = if is_inside { &event.after } else { &event.before };
         let came = headers(&Head { bytes: first, length: event.length });
         let node = |address: u32| Some(Ipv4Addr::from(address).into());
-        let outer = &event.after[OUTER_DESTINATION..];
         let to = if event.verdict() == Verdict::TRANSMIT && !is_inside {
-            node(u32::from_be_bytes([outer[0], outer[1], outer[2], outer[3]]))
+            node(outer_headers(&event.after).1[1])
         } else if event.left.vni != 0 {
             node(event.left.remote)
         } else {
             None
         };
         // Where the tunnel's headers were written, the packet lies behind them.
-        let inner = if has_outer_headers(event) { OVERHEAD as usize } else { 0 };
+        let inner =
+            if has_outer_headers(event) { outer_headers(&event.after).0 + vxlan::FRAME } else { 0 };
         let now = headers(&Head { bytes: &event.after[inner..], length: event.length });
         let same = (now.source, now.destination) == (came.source, came.destination);
         let left = Some(now).filter(|now| !same && now.source.is_some());
         let from = if is_inside {
-            let outer = &event.before[OUTER_SOURCE..];
-            node(u32::from_be_bytes([outer[0], outer[1], outer[2], outer[3]]))
+            node(outer_headers(&event.before).1[0])
         } else if event.came.vni == 0 {
             None
         } else {
@@ -122,6 +112,19 @@ impl TracedPacket {
         };
         let macs = [mac(&event.after[inner..]), mac(first), mac(&first[6..])];
         Self { came, left, from, to, macs }
+    }
+}
+
+/// Where UDP begins in a VXLAN packet, and the last four bytes of its source and destination.
+fn outer_headers(bytes: &[u8]) -> (usize, [u32; 2]) {
+    fn of<F: Family>(head: &Head<'_>) -> (usize, [u32; 2]) {
+        (F::TRANSPORT, F::addresses(head).unwrap_or_default().map(|it| V4::narrow(&F::wide(it))))
+    }
+    let head = Head { bytes, length: u32::MAX };
+    if bytes[eth::TYPE..eth::LEN] == ETHERTYPE_IPV6.to_be_bytes() {
+        of::<V6>(&head)
+    } else {
+        of::<V4>(&head)
     }
 }
 
@@ -135,7 +138,8 @@ fn has_left_tunnel(event: &Event) -> bool {
 fn has_outer_headers(event: &Event) -> bool {
     let vxlan = [0x0800_0000, event.left.vni << 8].map(u32::to_be_bytes).concat();
     event.verdict() == Verdict::TRANSMIT && !has_left_tunnel(event)
-        || event.left.vni != 0 && event.after[42..50] == vxlan
+        || event.left.vni != 0
+            && event.after[outer_headers(&event.after).0 + vxlan::FLAGS..].starts_with(&vxlan)
 }
 
 fn mac(bytes: &[u8]) -> Mac {

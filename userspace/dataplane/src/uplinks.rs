@@ -329,6 +329,7 @@ impl UplinkState {
             config.overruled = overruled;
             config.uplink = self.data_path.index;
             config.spare_ports = spare_ports;
+            config.device_ports = own_ports::ephemeral();
             config.set_address_flags(self.addresses.of_data_path());
             config.flags &= !OF_UPLINKS;
             config.flags |= if serving.len() > 1 { SEVERAL_UPLINKS } else { 0 };

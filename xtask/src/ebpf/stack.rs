@@ -16,6 +16,8 @@ use aya_obj::generated::bpf_insn;
 const LIMIT: u32 = 512;
 /// Bytes that must stay free, for the next change and the next compiler.
 const MARGIN: u32 = 64;
+/// The same in hooks, where every feature for known flows must fit.
+const HOOK_MARGIN: u32 = 128;
 
 /// The frame pointer's register.
 const FRAME_POINTER: u8 = 10;
@@ -73,13 +75,15 @@ impl Stacks {
 
     /// Fails where a program leaves less than the margin.
     pub(super) fn check(&self) -> Result<()> {
-        let short = self.0.iter().filter(|(_, chain)| chain.used() + MARGIN > LIMIT);
+        let is_hook = |name: &str| name.ends_with("_tc") || name.ends_with("_xdp");
+        let margin = |name| if is_hook(name) { HOOK_MARGIN } else { MARGIN };
+        let short = self.0.iter().filter(|((_, name), chain)| chain.used() + margin(name) > LIMIT);
         let short: Vec<_> =
             short.map(|((object, name), _)| format!("{name} of {object}.o")).collect();
         ensure!(
             short.is_empty(),
-            "less than {MARGIN} bytes of stack are free in {}: see \"Stages\" in \
-             docs/design/packet-path.md\n{}",
+            "too little stack is free in {}: hooks need {HOOK_MARGIN} bytes and stages {MARGIN}; \
+             see docs/design/programs.md\n{}",
             short.join(", "),
             self.table()
         );
@@ -151,6 +155,8 @@ mod tests {
     fn a_program_must_leave_the_margin() {
         let of = |frames: &[u32]| Stacks([(<_>::default(), Chain(frames.to_vec()))].into());
         assert!(of(&[320, 128]).check().is_ok());
+        let hook = |frame| Stacks([((String::new(), "a_tc".into()), Chain(vec![frame]))].into());
+        assert!(hook(384).check().is_ok() && hook(385).check().is_err());
         assert!(of(&[321, 97]).check().is_err());
     }
 }

@@ -327,7 +327,7 @@ pub const CORE: [&str; 19] = [
 /// machine that no setup can change.
 pub const ALLOWED_SKIPS: [&str; 6] = [
     // The verifier counts differently in each release.
-    "ebpf/sizes.toml is of Linux",
+    "ebpf/sizes has no figures of Linux",
     // Built without these drivers.
     "this kernel has no tagged interfaces",
     "this kernel has no dummy interfaces",

@@ -1,6 +1,6 @@
 //! Destinations of packets: backends, nodes, this node's tasks, and addresses of overlay networks.
 
-use super::sizes::NODES_MAX;
+use super::sizes::{ENDPOINTS_MAX, NODES_MAX};
 use super::wire::{Address, Mac};
 
 /// `BACKENDS[number]`: where to send.
@@ -39,8 +39,7 @@ pub struct Node {
     /// Interface index of that uplink, in the daemon's namespace; 0 means that the next hop is
     /// not known yet, so that XDP leaves the packet to TC.
     pub ifindex: u32,
-    /// Largest outer IPv4 packet that the path carries, in bytes. 0 for an IPv6 address: the VXLAN
-    /// device writes those headers.
+    /// Largest outer IP packet that the path carries, in bytes.
     pub mtu: u32,
     /// Largest inner packet, where the VXLAN device would drop a larger one instead of fragmenting
     /// it, as with IPv6. 0 for no limit.
@@ -98,6 +97,34 @@ impl Endpoint {
     #[must_use]
     pub const fn with_backend(self, number: u32) -> Self {
         Self { backend_low: (number & 0xffff) as u16, backend_high: (number >> 16) as u16, ..self }
+    }
+}
+
+/// Value of `ENDPOINT_CACHE`, a direct-mapped array in front of `ENDPOINTS`. The verifier inlines
+/// array lookups, while a hash lookup costs several calls. The daemon writes both.
+#[repr(C)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CachedEndpoint {
+    /// See [`Self::place`]; 0 if the entry is free or being written.
+    pub tag: u64,
+    /// The copy.
+    pub endpoint: Endpoint,
+}
+
+impl CachedEndpoint {
+    /// Index and tag for a task's MAC, as a little-endian number.
+    #[inline(always)]
+    #[must_use]
+    pub const fn place(mac: u64) -> (u32, u64) {
+        let hash = (mac.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as u32;
+        (hash >> (32 - ENDPOINTS_MAX.ilog2()), !mac)
+    }
+
+    /// Index and entry for a task.
+    #[must_use]
+    pub const fn of([a, b, c, d, e, f]: Mac, endpoint: Endpoint) -> (u32, Self) {
+        let (index, tag) = Self::place(u64::from_le_bytes([a, b, c, d, e, f, 0, 0]));
+        (index, Self { tag, endpoint })
     }
 }
 

@@ -56,12 +56,9 @@ pub struct Flow {
     /// The client's own port, network order. The key's is another one where the client uses its
     /// port for two frontends at a time.
     pub client_port: u16,
-    /// [`OPEN`], [`FINISHED`] or [`CLOSED`] by the client, with [`UNCONFIRMED`], [`HANDSHAKE`] and
-    /// [`INGRESS_MARKS`]. A byte of its own, because both ends may be written at once.
+    /// The client's byte of the [`FlowState`](crate::conntrack::state::FlowState).
     pub client_end: u8,
-    /// The same by the task, and above that the lowest six bits of the number by which the client
-    /// acknowledges the end, or the task's last segment while the flow is unconfirmed. With UDP,
-    /// those bits tell when the client's last datagram came.
+    /// The task's.
     pub task_end: u8,
 }
 

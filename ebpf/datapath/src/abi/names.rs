@@ -94,8 +94,16 @@ pub mod maps {
     pub const FLOW_LOG_STATE: &str = "FLOW_LOG_STATE";
     /// The clients of local tasks with session affinity; see [`affinity`](crate::lb::affinity).
     pub const CLIENTS: &str = "CLIENTS";
+    /// Copies of `ENDPOINTS`; see [`CachedEndpoint`](crate::abi::CachedEndpoint).
+    pub const ENDPOINT_CACHE: &str = "ENDPOINT_CACHE";
+    /// The millisecond of the current jiffy.
+    pub const CLOCK: &str = "CLOCK";
+    /// The next outer IP IDs, per CPU.
+    pub const IP_IDS: &str = "IP_IDS";
+    /// Source MACs of nodes' frames, besides their next hops.
+    pub const OTHER_MACS: &str = "OTHER_MACS";
     /// All of them.
-    pub const ALL: [&str; 43] = [
+    pub const ALL: [&str; 47] = [
         FRONTENDS,
         ADDRESSES,
         UPLINKS,
@@ -139,10 +147,14 @@ pub mod maps {
         FLOW_LOG,
         FLOW_LOG_STATE,
         CLIENTS,
+        ENDPOINT_CACHE,
+        CLOCK,
+        IP_IDS,
+        OTHER_MACS,
     ];
 }
 
-/// Names of the programs in the object.
+/// Names of the attached programs. [`Stage`](super::Stage) has the others.
 pub mod programs {
     /// XDP at the uplink.
     pub const INGRESS_XDP: &str = "ingress_xdp";
@@ -158,22 +170,8 @@ pub mod programs {
     pub const HOST_TC: &str = "host_tc";
     /// TC ingress at the loopback of a task that has a name server.
     pub const NAMES_TC: &str = "names_tc";
-    /// The stage for what the node answers itself.
-    pub const ANSWER_TC: &str = "answer_tc";
-    /// The stage for requests that need a search.
-    pub const BEGIN_TC: &str = "begin_tc";
-    /// The stage for tasks' new egress flows.
-    pub const EGRESS_TC: &str = "egress_tc";
-    /// The stage that tells a sender why its packet goes no further.
-    pub const REJECT_TC: &str = "reject_tc";
-    /// The stage for new flows to tasks' own addresses.
-    pub const DIRECT_TC: &str = "direct_tc";
-    /// The stage for new flows of services with session affinity.
-    pub const AFFINITY_TC: &str = "affinity_tc";
     /// TC ingress at an uplink without Ethernet headers.
     pub const L3_TC: &str = "l3_tc";
-    /// The stage for packets that go into WireGuard.
-    pub const ENCRYPT_TC: &str = "encrypt_tc";
     /// TC ingress at a WireGuard device.
     pub const DECRYPTED_TC: &str = "decrypted_tc";
 }

@@ -40,6 +40,8 @@ pub struct Config {
     pub wireguard: u32,
     /// For the next daemon: a digest of what the last plan said of encryption.
     pub encryption_digest: u32,
+    /// The first and the number of the VXLAN device's source ports: the host's ephemeral range.
+    pub device_ports: [u16; 2],
 }
 
 impl Config {

@@ -50,7 +50,11 @@ pub const COUNTERS_MAX: u32 = 128;
 /// Datagrams in several parts that are on their way at a time.
 pub const FRAGMENTS_MAX: u32 = 8_192;
 /// Entries of `NEXT_HOPS`, for each CPU.
-pub const NEXT_HOPS_MAX: u32 = 4_096;
+pub const NEXT_HOPS_MAX: u32 = 2_048;
+/// Entries of `IP_IDS`, for each CPU.
+pub const IP_IDS_MAX: u32 = 1_024;
+/// Entries of `OTHER_MACS` for each node.
+pub const OTHER_MAC_WAYS: u32 = 4;
 /// Entries of `SLOW_PATHS`, which flows share.
 pub const SLOW_PATHS_MAX: u32 = 4_096;
 /// For how many milliseconds single packets follow a GRO one to the VXLAN device: more than a

@@ -3,66 +3,87 @@
 use super::{names::programs, sizes::PREVIOUS_OWNERS};
 use crate::Reason;
 
-/// Index into `STAGES`. Each stage has its own 512 bytes of stack.
-///
-/// While links are switched, one build's hook meets another's stage, so what they expect of each
-/// other belongs to the ABI.
-#[repr(u32)]
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stage {
-    /// Gets what `ingress_tc` or `decrypted_tc` has decapsulated.
-    Mesh,
-    /// Gets unchanged what may be a probe, and TCP segments for the health endpoint.
-    Answer,
-    /// Gets a request that needs a search for its task or its port, with a [`Request`].
-    Begin,
-    /// Gets unchanged what a task may send to external networks, unless its flow is known and up to
-    /// date.
-    Egress,
-    /// Gets unchanged what its sender must be told the loss of, with a [`Rejection`].
-    Reject,
-    /// Gets a packet for a task's own address on an overlay network, with the task's MACs, if its
-    /// port may be another flow's.
-    Direct,
-    /// Gets what `l3_tc` has given an Ethernet header.
-    Uplink,
-    /// Gets from [`Stage::Begin`] what may open a flow of a service with session affinity, and
-    /// gives it back with its task chosen.
-    Affinity,
-    /// Gets a frame for another node that must be encrypted, with
-    /// [its VNI and node](crate::Skb::note_encryption).
-    Encrypt,
+/// Passes the table of stages to a macro: variant, module in [`stages`](crate::stages), and the
+/// programs for IPv4 and IPv6. Entry points, tail calls and loaders all follow from it.
+#[macro_export]
+macro_rules! with_stages {
+    ($then:ident) => {
+        $then! {
+            /// Fragments, ICMP and malformed packets of `ingress_tc`.
+            Uplink: uplink, uplink_v4, uplink_v6;
+            /// The same of `mesh_tc`.
+            Mesh: mesh, mesh_v4, mesh_v6;
+            /// The same of `task_tc`.
+            Task: task, task_v4, task_v6;
+            /// The same of `overlay_tc`.
+            Overlay: overlay, overlay_v4, overlay_v6;
+            /// The same of `host_tc`.
+            Host: host, host_v4, host_v6;
+            /// A request that needs a search for its task or its port, with a [`Request`].
+            Begin: begin, begin_v4, begin_v6;
+            /// A new flow with session affinity, from [`Stage::Begin`] and back to it.
+            Affinity: affinity, affinity_v4, affinity_v6;
+            /// A packet for a task's own address, whose port may be another flow's.
+            Direct: direct, direct_v4, direct_v6;
+            /// An egress packet, unless its flow is known and up to date.
+            Egress: egress, egress_v4, egress_v6;
+            /// Probes, health checks, and SYNs that are refused.
+            Answer: answer, answer_v4, answer_v6;
+            /// A packet whose sender gets an error, with a [`Rejection`].
+            Reject: reject, reject_v4, reject_v6;
+            /// A frame for WireGuard, with [its VNI and node](crate::Skb::note_encryption).
+            Encrypt: encrypt, encrypt_v4, encrypt_v6;
+        }
+    };
 }
 
-impl Stage {
-    /// All of them, by number.
-    pub const ALL: [Self; 9] = [
-        Self::Mesh,
-        Self::Answer,
-        Self::Begin,
-        Self::Egress,
-        Self::Reject,
-        Self::Direct,
-        Self::Uplink,
-        Self::Affinity,
-        Self::Encrypt,
-    ];
-
-    /// Name of its program.
-    #[must_use]
-    pub const fn program(self) -> &'static str {
-        match self {
-            Self::Mesh => programs::MESH_TC,
-            Self::Answer => programs::ANSWER_TC,
-            Self::Begin => programs::BEGIN_TC,
-            Self::Egress => programs::EGRESS_TC,
-            Self::Reject => programs::REJECT_TC,
-            Self::Direct => programs::DIRECT_TC,
-            Self::Uplink => programs::INGRESS_TC,
-            Self::Affinity => programs::AFFINITY_TC,
-            Self::Encrypt => programs::ENCRYPT_TC,
+macro_rules! declare {
+    ($($(#[$doc:meta])+ $stage:ident: $module:ident, $v4:ident, $v6:ident;)+) => {
+        /// A program that is entered by tail call, with its own 512 bytes of stack.
+        ///
+        /// While links are switched, one build's hook meets another's stage, so what they expect of
+        /// each other belongs to the ABI.
+        #[repr(u32)]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Stage {
+            $($(#[$doc])+ $stage,)+
         }
-    }
+
+        impl Stage {
+            /// All of them, by number.
+            pub const ALL: &'static [Self] = &[$(Self::$stage),+];
+
+            /// Its programs, with their indexes in `STAGES`.
+            #[must_use]
+            pub const fn programs(self) -> [(u32, &'static str); 2] {
+                let [v4, v6] = match self {
+                    $(Self::$stage => [stringify!($v4), stringify!($v6)],)+
+                };
+                [(stage_index(self as u32, false), v4), (stage_index(self as u32, true), v6)]
+            }
+        }
+    };
+}
+with_stages!(declare);
+
+/// Index of `mesh_tc` in `STAGES`, for packets that another hook has decapsulated.
+pub const MESH_TC_INDEX: u32 = 0;
+/// Index of `ingress_tc` there, for packets that `l3_tc` has given an Ethernet header.
+pub const INGRESS_TC_INDEX: u32 = 1;
+/// Entries of `STAGES`.
+pub const STAGES_MAX: usize = 2 + 2 * Stage::ALL.len();
+
+/// Index in `STAGES` of the stage with this number.
+#[inline(always)]
+#[must_use]
+pub const fn stage_index(stage: u32, is_ipv6: bool) -> u32 {
+    2 + 2 * stage + is_ipv6 as u32
+}
+
+/// The content of `STAGES`: each index and its program.
+pub fn tail_calls() -> impl Iterator<Item = (u32, &'static str)> {
+    let hooks = [(MESH_TC_INDEX, programs::MESH_TC), (INGRESS_TC_INDEX, programs::INGRESS_TC)];
+    Stage::ALL.iter().flat_map(|stage| stage.programs()).chain(hooks)
 }
 
 /// Where a request came through and where it goes, besides what its headers say.

@@ -2,7 +2,7 @@
 
 use crate::{
     abi::{Flow, FlowKey},
-    conntrack::flow::{has_ended, is_idle, is_same, is_udp},
+    conntrack::flow::{is_same, is_udp},
 };
 
 /// A port, and what is remembered under it. In one word: the kernel's verifier takes numbers out of
@@ -25,7 +25,8 @@ impl ClientPort {
             None => Self::UNUSED,
             Some(there) => {
                 let known = if is_same(there, flow) { Self::KNOWN } else { 0 };
-                let is_over = has_ended(there) || is_udp(key) && is_idle(there, flow);
+                let is_over =
+                    there.state().has_ended() || is_udp(key) && there.state().is_idle(flow.state());
                 known | if is_over { 0 } else { Self::OPEN }
             }
         };

@@ -20,27 +20,22 @@ use crate::{
     conntrack::ConntrackTables,
     conntrack::candidates::Candidates,
     wire::bytes::{MacWords, mac_words},
-    wire::ip::{Family as _, V4, V6},
+    wire::ip::Family,
 };
 
 /// Looks for a backend that knows a flow, or whose node may tell. It comes back as the first of the
 /// candidates, before those that were not asked; nobody comes back where there is none.
 ///
-/// The caller looks everything up again: the kernel's verifier follows this function by itself, and
-/// believes no reference that comes out of it. Only packets of the search pay.
-///
 /// * `key` - the flow as its task sees it, but for the task. Leaves with a local task that was
 ///   found, and the port that this one takes for the client's.
 /// * `open_only` - only a flow that has not ended may take the packet.
-/// * `is_ipv6` - so is the client's address.
 #[inline(always)] // one caller per program
-pub fn find_owner<T: ConntrackTables>(
+pub(crate) fn find_owner<F: Family, T: ConntrackTables>(
     tables: &T,
     key: &mut FlowKey,
     flow: &Flow,
     mut candidates: Candidates,
     open_only: bool,
-    is_ipv6: bool,
 ) -> Candidates {
     let Some(config) = tables.config() else { return Candidates::EMPTY };
     for _ in 0..=PREVIOUS_OWNERS {
@@ -56,12 +51,8 @@ pub fn find_owner<T: ConntrackTables>(
         }
         // The key has the network above the protocol.
         let endpoint = endpoint_on(key.protocol >> 8, mac_words(&backend.mac), tables);
-        let task = endpoint.and_then(|endpoint| match is_ipv6 {
-            true => V6::address_of(endpoint).map(V6::wide),
-            false => V4::address_of(endpoint).map(V4::wide),
-        });
-        let Some(task) = task else { continue };
-        key.task = task;
+        let Some(task) = endpoint.and_then(F::address_of) else { continue };
+        key.task = F::wide(task);
         let found = tables.find_client_port(key, flow, false);
         key.client_port = found.port();
         if found.is_known(open_only) || candidates.is_empty() {

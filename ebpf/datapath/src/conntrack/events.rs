@@ -2,19 +2,12 @@
 //!
 //! They are seen at the task's node, which has both directions also with direct server return. Only
 //! segments that change a flow's state come here, never one from the middle of a connection.
-//!
-//! Of a connection to a task's own address on an overlay network, the client's later segments are
-//! not tracked. Its client cannot forge its address, so the task's SYN-ACK counts as accepting it.
 
 use crate::{
-    abi::{
-        CLOSED, ConnectionEvent, FINISHED, Flow, FlowKey, HANDSHAKE, HANDSHAKE_BOUNDS,
-        HANDSHAKES_MAX, OPEN, TaskKey, UNCONFIRMED,
-    },
-    conntrack::flow::{ENDS, ending, is_udp},
+    abi::{ConnectionEvent, Flow, FlowKey, HANDSHAKE_BOUNDS, HANDSHAKES_MAX, TaskKey},
+    conntrack::flow::is_direct,
+    conntrack::state::Events,
     hash::{halves, last, round},
-    wire::ip::Side,
-    wire::protocol::{SYN, begins},
 };
 
 /// After this time, another handshake may take an entry of `HANDSHAKES`, in microseconds.
@@ -44,72 +37,19 @@ pub trait ConnectionTables {
     fn log(&self, key: &FlowKey, flow: &Flow, event: ConnectionEvent, handshake_micros: u32);
 }
 
-/// A segment, and how both ends of its flow stood before it. In one word, which the verifier takes
-/// into a function.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Transition(pub u32);
-
-impl Transition {
-    /// * `flags` - TCP's.
-    #[inline(always)]
-    pub(crate) const fn of(known: &Flow, from: Side, flags: u8) -> Self {
-        Self(u32::from_le_bytes([known.client_end, known.task_end, flags, from as u8]))
-    }
-
-    /// A client's segment that has no flow yet.
-    #[inline(always)]
-    pub(crate) const fn first(flags: u8) -> Self {
-        Self(u32::from_le_bytes([CLOSED, CLOSED, flags, Side::Client as u8]))
-    }
-}
-
-/// Counts and logs what a segment does to its connection. True if that completes the handshake.
+/// Counts and logs the events of a connection.
 #[inline(always)] // the body of a global function
-pub fn observe<T: ConnectionTables>(
-    tables: &T,
-    key: &FlowKey,
-    flow: &Flow,
-    transition: Transition,
-) -> bool {
-    if is_udp(key) {
-        return false;
-    }
-    let is_direct = halves(&flow.frontend) == halves(&key.task);
-    let (accepts, other) = events(transition, is_direct);
-    if accepts {
-        let micros = if is_direct { 0 } else { stop_timer(tables, key) };
+pub fn observe<T: ConnectionTables>(tables: &T, key: &FlowKey, flow: &Flow, events: Events) {
+    let is_timed = !is_direct(key, flow);
+    if events.is_accepted() {
+        let micros = if is_timed { stop_timer(tables, key) } else { 0 };
         record(tables, key, flow, ConnectionEvent::Accepted, micros);
     }
-    if let Some(event) = other {
-        if event == ConnectionEvent::Attempted && !is_direct {
-            start_timer(tables, key);
-        }
+    if events == Events::ATTEMPTED && is_timed {
+        start_timer(tables, key);
+    }
+    if let Some(event) = events.other() {
         record(tables, key, flow, event, 0);
-    }
-    accepts
-}
-
-/// Whether the segment completes the handshake, and what else it does: a FIN may do both.
-#[inline(always)]
-fn events(transition: Transition, is_direct: bool) -> (bool, Option<ConnectionEvent>) {
-    let [client_end, task_end, flags, from] = transition.0.to_le_bytes();
-    let is_from_client = from == Side::Client as u8;
-    let client_open = if is_direct { FINISHED } else { OPEN };
-    if client_end & ENDS != client_open || task_end & ENDS != OPEN {
-        return (false, (is_from_client && begins(flags)).then_some(ConnectionEvent::Attempted));
-    }
-    let in_handshake = client_end & HANDSHAKE != 0;
-    let is_unconfirmed = client_end & UNCONFIRMED != 0 && !is_direct;
-    match (is_from_client, ending(flags)) {
-        (true, OPEN) => (in_handshake && !begins(flags), None),
-        (true, FINISHED) => (in_handshake, Some(ConnectionEvent::Closed)),
-        // Port scans and many health checks end their handshakes with a reset.
-        (true, _) => (false, (!is_unconfirmed).then_some(ConnectionEvent::ClientReset)),
-        (false, OPEN) => (in_handshake && is_direct && flags & SYN != 0, None),
-        (false, FINISHED) => (false, (!in_handshake).then_some(ConnectionEvent::Closed)),
-        (false, _) if in_handshake => (false, Some(ConnectionEvent::Refused)),
-        (false, _) if is_unconfirmed => (false, Some(ConnectionEvent::Stale)),
-        (false, _) => (false, Some(ConnectionEvent::TaskReset)),
     }
 }
 

@@ -7,7 +7,8 @@
 use crate::{
     abi::{Flow, FlowKey, Peer, UNCONFIRMED},
     conntrack::ConntrackTables,
-    wire::ip::{Family, tcp_flags},
+    conntrack::flow::request_key,
+    wire::ip::{Family, Ip, tcp_flags},
     wire::packet::Packet,
     wire::protocol::{Protocol, begins},
 };
@@ -15,9 +16,10 @@ use crate::{
 /// Whether a task's packet for such an address goes to the service.
 ///
 /// * `state` - see [`Peer::state`].
-#[inline(never)] // rare
+#[inline(always)]
 pub(crate) fn leads_to_service<F: Family, P: Packet, T: ConntrackTables>(
     packet: &P,
+    ip: &Ip<F>,
     vni: u32,
     state: u16,
     tables: &T,
@@ -25,21 +27,15 @@ pub(crate) fn leads_to_service<F: Family, P: Packet, T: ConntrackTables>(
     if state == Peer::ENDED {
         return true;
     }
-    let Some(ip) = F::parse(packet).ok().filter(|ip| ip.protocol == Protocol::Tcp) else {
+    if !ip.is_plain || ip.protocol != Protocol::Tcp {
         return false;
-    };
-    let begins = begins(tcp_flags(packet, &ip));
+    }
+    let begins = begins(tcp_flags(packet, ip));
     if state == Peer::EXPIRED {
         return !begins;
     }
-    let key = FlowKey {
-        client: F::wide(ip.source),
-        task: F::wide(ip.destination),
-        client_port: ip.source_port.to_be(),
-        task_port: ip.destination_port.to_be(),
-        // Without a protocol, so that it is none of the task's own flows.
-        protocol: vni << 8,
-    };
+    // Without a protocol, so that it is none of the task's own flows.
+    let key = FlowKey { protocol: vni << 8, ..request_key(ip, vni) };
     if !begins {
         return tables.flow(&key).is_some();
     }

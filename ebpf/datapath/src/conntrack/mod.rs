@@ -7,7 +7,9 @@ pub(crate) mod daisy_chain;
 pub mod events;
 pub(crate) mod flow;
 pub(crate) mod former_task;
+pub mod state;
 pub mod table;
 mod tables;
+pub(crate) mod track;
 
 pub use tables::ConntrackTables;

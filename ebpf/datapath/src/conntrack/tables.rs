@@ -2,12 +2,11 @@
 
 use crate::{
     abi::{Flow, FlowKey},
-    conntrack::candidates::Candidates,
     conntrack::client_port::ClientPort,
-    conntrack::events::Transition,
+    conntrack::state::{Events, Segment},
+    conntrack::table::Lookup,
     lb::LbTables,
     node::{Clock, TaskTables},
-    wire::ip::Side,
 };
 
 /// The flow table, and the searches in it.
@@ -15,6 +14,9 @@ pub trait ConntrackTables: LbTables + TaskTables + Clock {
     /// What was remembered of a flow. It is valid until the next lookup, search or
     /// [`Self::remember`].
     fn flow(&self, key: &FlowKey) -> Option<&Flow>;
+
+    /// [`Self::flow`] without a call or a loop, for hooks. Most flows are found this way.
+    fn probe(&self, key: &FlowKey, into: &mut Flow) -> Lookup;
 
     /// Whether a flow from this key's client port may have an alternate port. Tables that do not
     /// [note](Self::note_alternate) that say yes.
@@ -29,26 +31,26 @@ pub trait ConntrackTables: LbTables + TaskTables + Clock {
     /// function of its own.
     fn find_client_port(&self, key: &FlowKey, flow: &Flow, begins: bool) -> ClientPort;
 
-    /// [`find_owner`](crate::find_owner) in these tables: the kernel has it as a function of its
-    /// own.
-    fn find_owner(
-        &self,
-        key: &mut FlowKey,
-        flow: &Flow,
-        candidates: Candidates,
-        open_only: bool,
-        is_ipv6: bool,
-    ) -> Candidates;
-
-    /// Stores a flow in the [flow table](crate::conntrack::table); false when there is no room.
+    /// Stores a flow in the [flow table](super::table); false when there is no room, or another
+    /// open connection has its key.
     fn remember(&self, key: &FlowKey, flow: &Flow) -> bool;
 
-    /// Notes in a remembered flow how one end ended it, and leaves the rest as it is.
-    fn end(&self, key: &FlowKey, side: Side, how: u8);
+    /// Applies a packet to the flow of which `known` is a copy, atomically; see [`Flow::after`].
+    fn advance(&self, key: &FlowKey, known: &mut Flow, segment: Segment) -> Events;
+
+    /// One attempt at that, in the sets only; `None` if it fails.
+    fn try_advance(&self, key: &FlowKey, known: &mut Flow, segment: Segment) -> Option<Events> {
+        Some(self.advance(key, known, segment))
+    }
+
+    /// The same for [`Self::remember`], for a flow that a lookup has not found.
+    fn try_remember(&self, key: &FlowKey, flow: &Flow) -> bool {
+        self.remember(key, flow)
+    }
 
     /// [`observe`](crate::conntrack::events::observe) in these tables: the kernel has it as a function of
     /// its own.
-    fn observe(&self, key: &FlowKey, flow: &Flow, transition: Transition) -> bool;
+    fn observe(&self, key: &FlowKey, flow: &Flow, events: Events);
 
     /// [`visit`](crate::lb::affinity::visit) in these tables: the kernel has it as a function of its
     /// own.

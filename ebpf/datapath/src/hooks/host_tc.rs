@@ -14,17 +14,15 @@
 use crate::{
     Reason, Skb, Tables, Verdict,
     abi::{Caller, Config, Counter, SNAT_PORT_MIN, Stage},
-    handover::{conclude, leave_to},
-    hooks::ingress_tc::serve,
+    handover::{conclude, leave_to, or_drop, weight},
+    hooks::fast_path::forward_request,
     lb::screening::{Miss, Origin},
     lb::select::{choose, opens},
-    nat::headers::{UPLINK, read},
     nat::rewrite::rewrite,
-    nat::{icmp_echo, snat},
-    stages::delivery::leave_host,
-    wire::bytes::mac_words,
-    wire::ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, Ip, ParseError, Side, V4, V6, tcp_flags},
-    wire::packet::{ANSWER, Packet, ethertype, macs},
+    nat::snat,
+    tunnel::exit::leave_host,
+    wire::ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, Ip, Side, V4, V6, tcp_flags},
+    wire::packet::{ANSWER, Packet, ethertype, macs_in_words},
     wire::protocol::{begins, frontend_index},
 };
 
@@ -34,7 +32,7 @@ const PASSED: (Verdict, Reason) = (Verdict::PASS, Reason::HostForeign);
 /// Decides on a packet from the loopback.
 #[inline(always)] // the program's body: a call would cost and gain nothing
 pub fn host_tc<P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
-    let add = Counter { packets: packet.segments().into(), bytes: packet.length().into() };
+    let add = weight(packet);
     let (verdict, reason) = match ethertype(packet) {
         ETHERTYPE_IPV4 => decide::<V4, _, _>(packet, tables, add),
         ETHERTYPE_IPV6 => decide::<V6, _, _>(packet, tables, add),
@@ -49,26 +47,34 @@ fn decide<F: Family, P: Skb, T: Tables>(
     tables: &T,
     add: Counter,
 ) -> (Verdict, Reason) {
-    let answers = macs(packet).is_some_and(|[_, source]| mac_words(&source) == ANSWER);
-    if !answers && !may_be_ours::<F, _, _>(packet, tables) {
+    if !is_marked_answer(packet) && !may_be_ours::<F, _, _>(packet, tables) {
         return PASSED;
     }
+    let Ok(ip) = F::parse(packet) else { return leave_to(Stage::Host) };
+    on_loopback(packet, ip, tables, add)
+}
+
+/// Whether another hook has sent the packet here as a task's answer.
+#[inline(always)]
+pub(crate) fn is_marked_answer<P: Packet>(packet: &P) -> bool {
+    macs_in_words(packet).is_some_and(|[_, source]| source == ANSWER)
+}
+
+/// Decides on a packet whose ports are known.
+#[inline(always)]
+pub(crate) fn on_loopback<F: Family, P: Skb, T: Tables>(
+    packet: &mut P,
+    mut ip: Ip<F>,
+    tables: &T,
+    add: Counter,
+) -> (Verdict, Reason) {
     let Some(config) = tables.config().filter(|config| config.node != 0) else {
         return PASSED;
     };
-    // An answer's fragments are ours whatever their port.
-    let (mut ip, error) = read::<F, _, _>(packet, if answers { 0 } else { UPLINK }, tables);
-    let task = match error {
-        None => snat::answer_to_task(packet, &ip, tables),
-        Some(ParseError::Foreign) => icmp_echo::answer_to_task::<F, _, _>(packet, tables),
-        Some(_) => return PASSED,
-    };
-    if let Some(verdict) = task {
+    if let Some(verdict) = snat::answer_to_task(packet, &ip, tables) {
         return leave_host(packet, (verdict, Reason::TcAnswered), config);
     }
-    if error.is_some() {
-        return PASSED;
-    }
+    let answers = is_marked_answer(packet);
     if answers && !is_answer(packet, &ip, tables) {
         return (Verdict::DROP, Reason::HostUnasked);
     }
@@ -89,7 +95,7 @@ fn decide<F: Family, P: Skb, T: Tables>(
     if !name_client(packet, &mut ip, config, tables) {
         return PASSED;
     }
-    let served = serve(packet, &ip, &choice, Caller::Host, tables, add);
+    let served = or_drop(forward_request(packet, &ip, (&choice, Caller::Host), tables, add));
     leave_host(packet, served, config)
 }
 

@@ -1,52 +1,56 @@
 //! XDP at the uplink: a client's packet for a task on another node leaves at once, in VXLAN, and
 //! the task's reply [to the client](crate::hooks::reply_xdp).
 //!
-//! The packet itself is not touched: 50 bytes come before it, whose inner destination MAC names the
+//! The packet itself is not touched: headers come before it, whose inner destination MAC names the
 //! task and whose inner source MAC names the slot's previous owners. Everything else is passed on
 //! and TC decides: local tasks (after GRO, which XDP comes before), fragments, options, packets too
 //! big for the path.
 
 use crate::{
     Reason, Tables, Verdict,
-    abi::{Counter, OVERHEAD, SENDS_ENCRYPTED, VNI_INGRESS},
+    abi::{Counter, IP_IDS_MAX, OVERHEAD, OVERHEAD_IPV6, SENDS_ENCRYPTED, VNI_INGRESS},
     hooks::reply_xdp::return_reply,
     lb::screening::{Miss, Origin},
     lb::select::{Choice, choose, opens},
     nat::snat_port::is_response,
-    tunnel::encap::Outer,
+    tunnel::outer::{Outer, has_checksum, put_inner_macs},
     wire::bytes::mac_words,
-    wire::ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, ParseError, V4, V6},
+    wire::ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, ParseError, V4, V6, is_mapped},
     wire::layout::eth,
-    wire::packet::{Frame, ethertype, macs},
+    wire::packet::{Frame, ethertype, macs_in_words},
     wire::previous_owners::PreviousOwners,
 };
 
 /// Decides on a packet from the uplink.
 #[inline(always)] // the program's body: a call would cost and gain nothing
 pub fn ingress_xdp<P: Frame, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
-    let bytes = u64::from(packet.length());
-    let sent = match ethertype(packet) {
-        ETHERTYPE_IPV4 => match forward::<V4, _, _>(packet, tables) {
-            // The tunnel's port is no frontend's.
-            Err((_, Reason::XdpForeign)) if return_reply(packet, tables) => {
-                tables.count(Reason::XdpReturned, Counter { packets: 1, bytes });
-                return Verdict::TRANSMIT;
-            }
-            sent => sent,
-        },
-        ETHERTYPE_IPV6 => forward::<V6, _, _>(packet, tables),
-        _ => Err((Verdict::PASS, Reason::XdpForeign)),
+    let mut add = Counter { packets: 1, bytes: packet.length().into() };
+    let (verdict, reason) = match ethertype(packet) {
+        ETHERTYPE_IPV4 => decide::<V4, _, _>(packet, tables, &mut add),
+        ETHERTYPE_IPV6 => decide::<V6, _, _>(packet, tables, &mut add),
+        _ => (Verdict::PASS, Reason::XdpForeign),
     };
-    match sent {
+    tables.count(reason, add);
+    verdict
+}
+
+#[inline(always)]
+fn decide<F: Family, P: Frame, T: Tables>(
+    packet: &mut P,
+    tables: &T,
+    add: &mut Counter,
+) -> (Verdict, Reason) {
+    match forward::<F, _, _>(packet, tables) {
         Ok(sent) => {
+            *add = sent.add;
             tables.count_service(sent.service, sent.add);
-            tables.count(Reason::XdpForwarded, sent.add);
-            Verdict::TRANSMIT
+            (Verdict::TRANSMIT, Reason::XdpForwarded)
         }
-        Err((verdict, reason)) => {
-            tables.count(reason, Counter { packets: 1, bytes });
-            verdict
+        // The tunnel's port is no frontend's.
+        Err((_, Reason::XdpForeign)) if return_reply::<F, _, _>(packet, tables).is_some() => {
+            (Verdict::TRANSMIT, Reason::XdpReturned)
         }
+        Err(decided) => decided,
     }
 }
 
@@ -111,20 +115,29 @@ fn forward<F: Family, P: Frame, T: Tables>(
         return Err((Verdict::PASS, Reason::XdpNoNextHop));
     }
     let macs_inside = [mac_words(&backend.mac), PreviousOwners::of(slot.previous_owners()).words()];
-    let outer = Outer::of(&ip, hash, VNI_INGRESS);
-    let Some(outer) = outer.filter(|outer| u32::from(outer.length) <= node.mtu) else {
-        let reason = if node.mtu == 0 { Reason::XdpNoNextHop } else { Reason::XdpTooBig };
-        return Err((Verdict::PASS, reason));
-    };
+    let is_ipv4 = is_mapped(&node.address);
+    let room = if is_ipv4 { OVERHEAD } else { OVERHEAD_IPV6 };
+    if node.mtu == 0 || !is_ipv4 && !has_checksum(packet, &ip) {
+        return Err((Verdict::PASS, Reason::XdpNoNextHop));
+    }
+    if ip.length + room > node.mtu.min(u16::MAX.into()) {
+        return Err((Verdict::PASS, Reason::XdpTooBig));
+    }
     // A flooded or mirrored frame is another host's: a copy would reach the task twice.
-    if macs(packet).is_none_or(|macs| mac_words(&macs[0]) != mac_words(&node.source)) {
+    if macs_in_words(packet).is_none_or(|[to, _]| to != mac_words(&node.source)) {
         return Err((Verdict::PASS, Reason::XdpOtherHost));
     }
-    if !packet.grow(OVERHEAD) {
+    if !packet.grow(room) {
         return Err((Verdict::PASS, Reason::XdpNoRoom));
     }
-    if !outer.write::<F, _>(packet, Some(macs_inside), node, config) {
-        return Err((Verdict::DROP, Reason::XdpRefused));
+    let (outer, refused) = (Outer::of(&ip, VNI_INGRESS), (Verdict::DROP, Reason::XdpRefused));
+    if is_ipv4 {
+        put_inner_macs::<V4, _>(packet, macs_inside).ok_or(refused)?;
+        let id = tables.ip_id(hash % IP_IDS_MAX, 1);
+        outer.for_ipv4_node(packet, (hash, id), node, config).ok_or(refused)?;
+    } else {
+        put_inner_macs::<V6, _>(packet, macs_inside).ok_or(refused)?;
+        outer.for_ipv6_node::<F, _>(packet, hash, node, config).ok_or(refused)?;
     }
     Ok(Sent { service, add: Counter { packets: 1, bytes: u64::from(eth::BYTES + ip.length) } })
 }

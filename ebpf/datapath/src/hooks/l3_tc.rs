@@ -6,7 +6,7 @@
 
 use crate::{
     Skb, Tables, Verdict,
-    abi::{HAS_FLOATING, L3_MAC, Stage},
+    abi::{HAS_FLOATING, L3_MAC},
     nat::snat_port::may_be_snat,
     wire::bytes::{mac_words, take},
     wire::ip::{Family as _, V4, V6},
@@ -24,7 +24,7 @@ pub fn l3_tc<P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
         _ => return Verdict::PASS,
     };
     if packet.push_ethernet() && put_frame(packet, [mac_words(&L3_MAC); 2], ethertype) {
-        Verdict::stage(Stage::Uplink)
+        Verdict::FRAMED
     } else {
         Verdict::PASS
     }

@@ -17,14 +17,14 @@ use crate::{
         Caller, Config, Counter, Endpoint, Flow, NO_PREVIOUS_OWNERS, NamedBy, Request, Stage,
         UNCONFIRMED,
     },
-    conntrack::former_task,
-    handover::{Within, conclude, discard, leave_to},
+    conntrack::flow::reverse_key,
+    conntrack::{former_task, track},
+    handover::{Decision, conclude, discard, leave_to, weight},
     hash,
-    hooks::task_tc::{not_ip, sender},
-    nat::headers::read,
-    nat::reverse::{key_of, restore_frontend},
-    stages::delivery::deliver,
-    stages::direct,
+    hooks::fast_path::deliver_request,
+    hooks::own_address,
+    hooks::sender::{not_ip, sender},
+    nat::dnat,
     tunnel::encap::encapsulate,
     wire::bytes::{MacWords, mac_words},
     wire::ip::{Coverage, ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, Ip, V4, V6, tcp_flags},
@@ -36,7 +36,7 @@ use crate::{
 /// Decides on a packet from a task on its way to another.
 #[inline(always)] // the program's body: a call would cost and gain nothing
 pub fn overlay_tc<P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
-    let add = Counter { packets: packet.segments().into(), bytes: packet.length().into() };
+    let add = weight(packet);
     let decided = match ethertype(packet) {
         ETHERTYPE_IPV4 => decide::<V4, _, _>(packet, tables, add),
         ETHERTYPE_IPV6 => decide::<V6, _, _>(packet, tables, add),
@@ -46,12 +46,23 @@ pub fn overlay_tc<P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
 }
 
 #[inline(always)]
-fn decide<F: Family, P: Skb, T: Tables>(
+fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T, add: Counter) -> Decision {
+    let (endpoint, _) = sender::<F, _, _>(packet, tables)?;
+    let Ok(ip) = F::parse(packet) else { return Ok(leave_to(Stage::Overlay)) };
+    to_peer(packet, (&ip, true), (endpoint, [ip.source, ip.destination]), tables, add)
+}
+
+/// Sends a task's packet to the task or service that has its destination address.
+///
+/// * `has_ports` - whether `ip` is valid.
+#[inline(always)]
+pub(crate) fn to_peer<F: Family, P: Skb, T: Tables>(
     packet: &mut P,
+    (ip, has_ports): (&Ip<F>, bool),
+    (endpoint, [source, destination]): (&Endpoint, [F::Bits; 2]),
     tables: &T,
     add: Counter,
-) -> Result<(Verdict, Reason), Reason> {
-    let (endpoint, [source, destination]) = sender::<F, _, _>(packet, tables)?;
+) -> Decision {
     let config = tables.config().filter(|config| config.node != 0).ok_or(Reason::NotReady)?;
     let vni = endpoint.vni;
     if !F::are_neighbours(source, destination) {
@@ -64,28 +75,29 @@ fn decide<F: Family, P: Skb, T: Tables>(
         0 => peer.backend == 0,
         // Its fellows mean that very task, as the members of a database do.
         _ if is_member || peer.ring == 0 => false,
-        state => former_task::leads_to_service::<F, _, _>(packet, vni, state, tables),
+        state => former_task::leads_to_service(packet, ip, vni, state, tables),
     };
     if asks_service {
         let task = Asking { endpoint, is_member };
-        return ask::<F, _, _>(packet, task, peer.ring, tables, config, add);
+        return ask(packet, (ip, has_ports), task, peer.ring, tables, config, add);
     }
     if peer.backend == 0 {
         return Err(Reason::TaskPeerEnded);
     }
     // What was asked by the service's address must be answered from there.
-    let (ip, error) = read::<F, _, _>(packet, vni, tables);
-    if error.is_none() {
+    if has_ports {
         // Nor is an error about another's flow an answer. One that is not read here, because of
         // options, is between the tasks, as all that is not TCP or UDP.
         if ip.source != source {
             return Err(Reason::TaskSpoofed);
         }
-        let key = key_of(&ip, vni);
-        if let Some(flow) = tables.flow(&key)
-            && !restore_frontend(packet, &ip, &key, flow, tables)
-        {
-            return Err(Reason::TaskRefused);
+        let mut flow = Flow::default();
+        if track::response(packet, ip, vni, &mut flow, tables) {
+            let is_translated = F::narrow(&flow.frontend) != source
+                || u16::from_be(flow.client_port) != ip.destination_port;
+            if is_translated && !dnat::reverse(packet, ip, &flow) {
+                return Err(Reason::TaskRefused);
+            }
         }
     }
     let backend = tables.backend(peer.backend).ok_or(Reason::TaskNoPeer)?;
@@ -96,17 +108,11 @@ fn decide<F: Family, P: Skb, T: Tables>(
             .endpoint(task)
             .filter(|here| here.vni == vni && F::address_of(here) == Some(destination));
         let here = here.ok_or(Reason::TaskNoEndpoint)?;
-        let (interface, gateway) = (here.ifindex, mac_words(&here.gateway));
-        if !put_macs(packet, [task, gateway]) {
-            return Err(Reason::TaskRefused);
-        }
-        if direct::is_needed::<F, _, _>(packet, vni, tables) {
-            return Ok(leave_to(Stage::Direct));
-        }
-        return Ok((Verdict::peer(interface), Reason::TaskDelivered));
+        let reasons = [Reason::TaskDelivered, Reason::TaskRefused];
+        return own_address::deliver::<F, _, _>(packet, (task, here), reasons, tables);
     }
     let macs = [task, mac_words(&NO_PREVIOUS_OWNERS)];
-    tunnel(packet, &ip, macs, backend.node, vni, tables, config)
+    tunnel(packet, ip, macs, backend.node, vni, tables, config)
 }
 
 /// Puts a packet into the tunnel to a node.
@@ -121,13 +127,13 @@ fn tunnel<F: Family, P: Skb, T: Tables>(
     vni: u32,
     tables: &T,
     config: &Config,
-) -> Result<(Verdict, Reason), Reason> {
+) -> Decision {
     let node = tables.node(node).filter(|node| node.address != [0; 16]);
     let node = node.ok_or(Reason::TaskNoNode)?;
     if !put_macs(packet, macs) {
         return Err(Reason::TaskRefused);
     }
-    let way = encapsulate(packet, ip, (vni, ip.spread()), node, config);
+    let way = encapsulate(packet, ip, (vni, ip.spread()), (node, config), tables);
     Ok((way.ok_or(Reason::TaskRefused)?, Reason::TaskForwarded))
 }
 
@@ -142,21 +148,21 @@ struct Asking<'e> {
 #[inline(always)]
 fn ask<F: Family, P: Skb, T: Tables>(
     packet: &mut P,
+    (ip, has_ports): (&Ip<F>, bool),
     task: Asking<'_>,
     ring: u16,
     tables: &T,
     config: &Config,
     add: Counter,
-) -> Result<(Verdict, Reason), Reason> {
-    if F::protocol(packet) == Some(F::ICMP) && F::echo(packet) {
+) -> Decision {
+    if !has_ports && F::protocol(packet) == Some(F::ICMP) && F::echo(packet) {
         return if turn_back::<F, _>(packet) {
             Ok((Verdict::peer(task.endpoint.ifindex), Reason::TaskEchoed))
         } else {
             Err(Reason::TaskRefused)
         };
     }
-    let (ip, error) = read::<F, _, _>(packet, task.endpoint.vni, tables);
-    if error.is_some() {
+    if !has_ports {
         return Err(Reason::TaskMalformed);
     }
     if F::address_of(task.endpoint) != Some(ip.source) {
@@ -168,10 +174,10 @@ fn ask<F: Family, P: Skb, T: Tables>(
     let slot = tables.slot(ring.into(), hash).ok_or(Reason::TaskNoBackend)?;
     // The slot may be the task's own only since a moment ago: what goes on may be another's, and is
     // looked for there.
-    let goes_on = || ip.protocol == Protocol::Tcp && !begins(tcp_flags(packet, &ip));
+    let goes_on = || ip.protocol == Protocol::Tcp && !begins(tcp_flags(packet, ip));
     let chosen =
         slot.backend() == task.endpoint.backend() && (slot.previous_owners()[0] == 0 || !goes_on());
-    if task.is_member && is_own(&ip, vni, chosen, tables) {
+    if task.is_member && is_own(ip, vni, chosen, tables) {
         // What an error quotes would have to be turned, too: a task need not tell itself.
         return if ip.coverage != Coverage::Quoted && turn_back::<F, _>(packet) {
             Ok((Verdict::peer(task.endpoint.ifindex), Reason::TaskReturned))
@@ -187,7 +193,7 @@ fn ask<F: Family, P: Skb, T: Tables>(
     let previous_owners = PreviousOwners::of(slot.previous_owners());
     if backend.node != config.node {
         let macs = [mac_words(&backend.mac), previous_owners.words()];
-        return tunnel(packet, &ip, macs, backend.node, vni, tables, config);
+        return tunnel(packet, ip, macs, backend.node, vni, tables, config);
     }
     let (mac_start, mac_end) = mac_words(&backend.mac);
     let request = Request {
@@ -203,7 +209,7 @@ fn ask<F: Family, P: Skb, T: Tables>(
         open_only: false,
         marks: 0,
     };
-    Ok(deliver(packet, &ip, (&request, Within::Hook), config, tables, add))
+    deliver_request(packet, ip, &request, config, tables, add)
 }
 
 /// Whether a packet from one of a service's tasks to the service's address is that task's own: it
@@ -211,7 +217,7 @@ fn ask<F: Family, P: Skb, T: Tables>(
 #[inline(always)]
 fn is_own<F: Family, T: Tables>(ip: &Ip<F>, vni: u32, chosen: bool, tables: &T) -> bool {
     let service = F::wide(ip.destination);
-    let mut key = key_of(ip, vni);
+    let mut key = reverse_key(ip, vni);
     if tables.flow(&key).is_some() {
         return true;
     }

@@ -7,66 +7,57 @@
 use crate::{
     Tables,
     abi::{ACCEPTS_ONLY_ENCRYPTED, OVERHEAD, RETURN_BY_XDP, VNI_RETURN},
-    tunnel::decap::{inner_type, may_bypass_device, vni},
+    tunnel::decap::{inner_frame, may_bypass_device, vni_of, vxlan_headers},
+    tunnel::outer::overhead,
     tunnel::source_check,
     wire::bytes::{mac_words, take},
-    wire::ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, mapped},
-    wire::packet::{Frame, Packet, RouteQuery, put_frame},
+    wire::ip::{ETHERTYPE_IPV4, Family, V4, V6, mapped},
+    wire::layout::{ipv4, ipv6, tcp, udp, vxlan},
+    wire::packet::{Frame, RouteQuery, put_frame},
     wire::protocol::{SYN, TCP},
 };
 
-/// Sends a reply that another node's task has given on to its client; false, with nothing changed,
-/// for all other packets, and where the kernel does not know the way.
-#[inline(always)] // one caller
-pub(crate) fn return_reply<P: Frame, T: Tables>(packet: &mut P, tables: &T) -> bool {
-    // First, so that requests pay for no lookup here.
-    let is_reply = packet.head::<50>().is_some_and(|head| vni(head) == VNI_RETURN);
-    if !is_reply || source_check::at_uplink(packet, tables).is_none() || !may_bypass_device(packet)
-    {
-        return false;
-    }
-    let Some(config) = tables.config().filter(|config| config.flags & RETURN_BY_XDP != 0) else {
-        return false;
-    };
-    if config.encryption & ACCEPTS_ONLY_ENCRYPTED != 0 {
-        return false;
-    }
-    let way = way_inside(packet);
-    // A reply leaves only with an address of this node as its source.
-    if way.length == 0 || !tables.serves(&way.source) {
-        return false;
-    }
-    let Some(macs) = packet.next_hop(config.vxlan, &way) else {
-        return false;
-    };
-    packet.shrink(OVERHEAD) && put_frame(packet, macs.each_ref().map(mac_words), way.ethertype)
-}
-
-/// The way of a reply in VXLAN, if it is from the middle of a connection; without a length for all
-/// others.
+/// Sends a reply that another node's task has given on to its client; `None`, with nothing changed,
+/// for all other packets, and where the kernel does not know the way. `O` is the outer family.
 #[inline(always)]
-fn way_inside<P: Packet>(packet: &P) -> RouteQuery {
-    let mut way = RouteQuery { source: [0; 16], destination: [0; 16], ethertype: 0, length: 0 };
-    let Some(head) = packet.head::<98>() else {
-        return way;
-    };
-    let length = u32::from(u16::from_be_bytes(take(head, 16))).saturating_sub(OVERHEAD);
-    way.ethertype = inner_type(head);
-    if way.ethertype == ETHERTYPE_IPV4 {
-        if head[64] == 0x45 && head[73] == TCP && head[97] & SYN == 0 {
-            way.source = mapped(take(head, 76));
-            way.destination = mapped(take(head, 80));
-            way.length = length;
-        }
-    } else if way.ethertype == ETHERTYPE_IPV6
-        && let Some(head) = packet.head::<118>()
-        && head[64] >> 4 == 6
-        && head[70] == TCP
-        && head[117] & SYN == 0
+pub(crate) fn return_reply<O: Family, P: Frame, T: Tables>(
+    packet: &mut P,
+    tables: &T,
+) -> Option<()> {
+    // First, so that requests pay for no lookup here.
+    let headers = vxlan_headers::<O, _>(packet).filter(|it| vni_of(it) == VNI_RETURN)?;
+    let (_, ethertype) = inner_frame(headers);
+    let length = u32::from(u16::from_be_bytes(take(headers, udp::LENGTH)));
+    let length = length.checked_sub(OVERHEAD - V4::HEADER)?;
+    let node = source_check::named_node::<O, _, _>(packet, tables)?;
+    let config = tables.config().filter(|config| config.flags & RETURN_BY_XDP != 0)?;
+    if config.encryption & ACCEPTS_ONLY_ENCRYPTED != 0
+        || !source_check::is_from(packet, node, tables)
+        || !may_bypass_device::<O, _>(packet)?
     {
-        way.source = take(head, 72);
-        way.destination = take(head, 88);
-        way.length = length;
+        return None;
     }
-    way
+    let at = O::TRANSPORT + vxlan::LEN;
+    let (source, destination) = if ethertype == ETHERTYPE_IPV4 {
+        let inner = packet.bytes::<{ ipv4::LEN + tcp::WINDOW }>(at)?;
+        let is_tcp = inner[ipv4::VERSION] == ipv4::NO_OPTIONS && inner[ipv4::PROTOCOL] == TCP;
+        (is_tcp && inner[ipv4::LEN + tcp::FLAGS] & SYN == 0).then_some(())?;
+        let address = |at| V6::narrow(&mapped(take(inner, at)));
+        (address(ipv4::SOURCE), address(ipv4::DESTINATION))
+    } else {
+        let inner = packet.bytes::<{ ipv6::LEN + tcp::WINDOW }>(at)?;
+        let is_tcp = inner[ipv6::VERSION] >> 4 == 6 && inner[ipv6::NEXT_HEADER] == TCP;
+        (is_tcp && inner[ipv6::LEN + tcp::FLAGS] & SYN == 0).then_some(())?;
+        let address = |at| u128::from_ne_bytes(take(inner, at));
+        (address(ipv6::SOURCE), address(ipv6::DESTINATION))
+    };
+    let (source, destination) = (V6::wide(source), V6::wide(destination));
+    // A reply leaves only with an address of this node as its source.
+    if length == 0 || !tables.serves(&source) {
+        return None;
+    }
+    let macs =
+        packet.next_hop(config.vxlan, &RouteQuery { source, destination, length, ethertype })?;
+    (packet.shrink(overhead::<O>()) && put_frame(packet, macs.each_ref().map(mac_words), ethertype))
+        .then_some(())
 }

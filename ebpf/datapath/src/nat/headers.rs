@@ -32,17 +32,28 @@ pub(crate) fn read<F: Family, P: Skb, T: NatTables>(
     vni: u32,
     tables: &T,
 ) -> (Ip<F>, Option<ParseError>) {
-    let misfit = match F::parse(packet) {
-        Ok(ip) => return (ip, None),
-        Err(misfit) => misfit,
-    };
+    match F::parse(packet) {
+        Ok(ip) => (ip, None),
+        Err(_) => read_irregular(packet, vni, tables),
+    }
+}
+
+/// The same for a packet that is known not to be [plain](Ip::is_plain).
+#[inline(always)]
+pub(crate) fn read_irregular<F: Family, P: Skb, T: NatTables>(
+    packet: &mut P,
+    vni: u32,
+    tables: &T,
+) -> (Ip<F>, Option<ParseError>) {
+    let misfit = F::parse(packet).err().unwrap_or(ParseError::Malformed);
     let mut ip = Ip::none();
     let is_read = match misfit {
         ParseError::Foreign => F::protocol(packet) == Some(F::ICMP) && read_quoted(packet, &mut ip),
         ParseError::Fragment => read_part(packet, vni, tables, &mut ip),
         _ => false,
     };
-    (ip, if is_read { None } else { Some(misfit) })
+    // As a constant, so that the compiler leaves the fast path out.
+    (Ip { is_plain: false, ..ip }, if is_read { None } else { Some(misfit) })
 }
 
 /// False where it is no error, or one about nobody's packet.

@@ -1,8 +1,9 @@
 //! Address translation: DNAT for clients' flows, and SNAT for tasks' egress.
 
+pub(crate) mod dnat;
 pub(crate) mod headers;
 pub(crate) mod icmp_echo;
-pub(crate) mod reverse;
+mod request;
 pub(crate) mod rewrite;
 pub(crate) mod snat;
 pub(crate) mod snat_port;

@@ -12,8 +12,8 @@
 use crate::{
     Reason, Skb, Verdict,
     abi::{Config, SnatEntry, SnatKey, Stage},
-    conntrack::flow::ending,
-    handover::{Within, discard, leave_to, reject},
+    conntrack::state::ending,
+    handover::{discard, leave_to, reject},
     nat::rewrite::rewrite,
     nat::snat_port::{PortProbe, answered_task, entry_of, has_ended, response_key},
     nat::{NatTables, SnatEvent},
@@ -26,6 +26,16 @@ use crate::{
 
 /// First port that Linux gives a client by itself.
 const CLIENT_PORT_MIN: u16 = 32_768;
+
+/// Where code runs that hooks and stages share. A constant in each program, so that a hook has
+/// neither the code nor the stack frames of what it leaves to a stage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Within {
+    /// It searches nothing.
+    Hook,
+    /// It decides on every packet.
+    Stage,
+}
 
 /// What became of a task's egress packet: one number, as a function of a program may give
 /// it.
@@ -86,12 +96,15 @@ pub(crate) fn uplink<F: Family, P: Skb, T: NatTables>(packet: &P, tables: &T) ->
 }
 
 /// Gives a task's egress packet its new source, if its flow is known and up to date.
-#[inline(never)] // in the way of replies it would cost them registers
+#[inline(always)]
 pub(crate) fn snat_known<F: Family, P: Skb, T: NatTables>(
     packet: &mut P,
     ip: &Ip<F>,
     tables: &T,
 ) -> Exit {
+    if !ip.is_plain {
+        return Exit::Stage;
+    }
     translate(packet, ip, tables, 0, Within::Hook).unwrap_or_else(Exit::Dropped)
 }
 

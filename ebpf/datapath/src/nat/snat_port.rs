@@ -190,38 +190,45 @@ pub fn allocate_port<T: NatTables>(tables: &T, key: &SnatKey, entry: &SnatEntry)
         asked.port = tables.snat_port(&flow).unwrap_or(0);
     }
     if asked.port != 0 {
-        let rank = tables.rank_port(&asked, entry.seen);
+        let rank = rank_port(tables, &asked, entry.seen);
         if rank == FREE || is_published && rank != TAKEN {
             return keep(&flow, asked.port, tables);
         }
     }
 
-    let (mut best, mut best_rank) = (0, TAKEN);
+    let rank = |best: u64| (best >> 32) as u32;
+    let port = |best: u64| (best & 0xffff) as u16;
+    let mut best = 0;
     let mut probe = PortProbe::of(key, entry);
     for _ in 0..TRIES {
         asked.port = probe.next().to_be();
-        let rank = rank_candidate(&asked, entry.seen, tables);
-        if rank == FREE {
-            return asked.port;
-        }
-        if rank > best_rank {
-            (best, best_rank) = (asked.port, rank);
+        best = tables.better_port(&asked, entry.seen, best);
+        if rank(best) == FREE {
+            return port(best);
         }
     }
-    let candidate = best;
+    let candidate = port(best);
     let spare = spare_ports(is_for_host, tables);
+    if spare[1] == 0 {
+        return candidate;
+    }
     let mut probe = SpareProbe::of(key, entry, spare);
-    for turn in 0..SPARE_TRIES {
-        if spare[1] == 0 || best_rank == FREE || turn >= SPARE_CHOICE && best_rank != TAKEN {
+    for turn in 1..SPARE_TRIES + 1 {
+        asked.port = probe.next().to_be();
+        best = tables.better_port(&asked, entry.seen, best);
+        if rank(best) == FREE || turn >= SPARE_CHOICE && rank(best) != TAKEN {
             break;
         }
-        asked.port = probe.next().to_be();
-        let rank = rank_candidate(&asked, entry.seen, tables);
-        if rank > best_rank {
-            (best, best_rank) = (asked.port, rank);
-        }
     }
-    if best == candidate { best } else { keep(&flow, best, tables) }
+    if port(best) == candidate { candidate } else { keep(&flow, port(best), tables) }
+}
+
+/// One step of [`allocate_port`]: the better of the key's port and `best`, with the rank in the
+/// upper half. The verifier checks it once, and not for each of 133 steps.
+#[inline(always)] // the body of a global function
+pub fn better_port<T: NatTables>(tables: &T, key: &SnatKey, now: u32, best: u64) -> u64 {
+    let rank = u64::from(rank_candidate(key, now, tables));
+    if rank > best >> 32 { rank << 32 | u64::from(key.port) } else { best }
 }
 
 /// The port at which a task's port is published, unless a process of the host has that; else 0.
@@ -259,12 +266,12 @@ fn rank_candidate<T: NatTables>(key: &SnatKey, now: u32, tables: &T) -> u32 {
     if frontend.is_some_and(|frontend| frontend.service != 0) || is_hosts(mark, port, tables) {
         return TAKEN;
     }
-    tables.rank_port(key, now)
+    rank_port(tables, key, now)
 }
 
 /// How well the port in this key suits a new flow: the higher the better, and 0 for not at all.
-#[inline(always)] // one caller per program
-pub fn rank_port<T: NatTables>(tables: &T, key: &SnatKey, now: u32) -> u32 {
+#[inline(always)]
+fn rank_port<T: NatTables>(tables: &T, key: &SnatKey, now: u32) -> u32 {
     // A copy, as above.
     let key = *key;
     let Some(entry) = tables.snat_entry(&key) else {

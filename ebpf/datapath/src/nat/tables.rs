@@ -38,8 +38,8 @@ pub trait NatTables: ConntrackTables + StageTables {
     /// The same for [`allocate_port`](crate::allocate_port).
     fn allocate_port(&self, key: &SnatKey, entry: &SnatEntry) -> u16;
 
-    /// The same for [`rank_port`](crate::rank_port).
-    fn rank_port(&self, key: &SnatKey, now: u32) -> u32;
+    /// The same for [`better_port`](crate::better_port).
+    fn better_port(&self, key: &SnatKey, now: u32, best: u64) -> u64;
 
     /// The port that an egress flow was given, if no hash names it; network order.
     fn snat_port(&self, flow: &SnatFlow) -> Option<u16>;

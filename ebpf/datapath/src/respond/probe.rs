@@ -20,8 +20,8 @@ use crate::{
     Reason, Skb, Verdict,
     abi::{ACCEPTS_ONLY_ENCRYPTED, Address, Config, Node},
     respond::RespondTables,
-    tunnel::encap::HOPS_AND_UDP,
     tunnel::exit::uplink_to,
+    tunnel::outer::HOPS_AND_UDP,
     wire::bytes::{mac_words, put, take},
     wire::checksum,
     wire::ip::{Family, Ip, V4, V6, is_mapped},
@@ -106,8 +106,7 @@ pub(crate) fn answer<F: Family, const FRAME: usize, P: Skb, T: RespondTables>(
     if F::NUMBER == V6::NUMBER && is_mapped(&source) {
         return PASSED;
     }
-    let sender = tables.node_number(&source).and_then(|number| u16::try_from(number).ok());
-    let Some(sender) = sender.and_then(|number| tables.node(number)) else {
+    let Some(sender) = tables.node_at(&source) else {
         return PASSED;
     };
     match (ip.source_port, is_response) {

@@ -10,40 +10,33 @@ use crate::{
     conntrack::candidates::Candidates,
     conntrack::daisy_chain::endpoint_on,
     conntrack::flow::is_udp,
-    handover::{conclude, leave_to},
+    conntrack::track::{kind_of, new_flow},
+    handover::{Decision, conclude, leave_to, or_drop, weight},
     nat::headers::read,
     stages::begin::finish,
-    stages::delivery::pass_on,
-    stages::dnat::{candidates_of, next_hop},
+    stages::search::{candidates_of, pass_on},
     wire::bytes::mac_words,
-    wire::ip::{ETHERTYPE_IPV4, Family, V4, V6},
-    wire::packet::ethertype,
+    wire::ip::Family,
 };
 
 /// Decides on a request that [`begin_tc`](crate::stages::begin) has handed on.
 #[inline(always)] // the program's body: a call would cost and gain nothing
-pub fn affinity_tc<P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
-    let add = Counter { packets: packet.segments_inside().into(), bytes: packet.length().into() };
-    let decided = match ethertype(packet) {
-        ETHERTYPE_IPV4 => decide::<V4, _, _>(packet, tables, add),
-        _ => decide::<V6, _, _>(packet, tables, add),
-    };
-    let sent = decided.unwrap_or_else(|reason| (Verdict::DROP, reason));
+pub fn run<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
+    let add = weight(packet);
+    let decided = decide::<F, _, _>(packet, tables, add);
+    let sent = or_drop(decided);
     conclude(finish(packet, sent, tables, add), tables, add)
 }
 
 #[inline(always)]
-fn decide<F: Family, P: Skb, T: Tables>(
-    packet: &mut P,
-    tables: &T,
-    add: Counter,
-) -> Result<(Verdict, Reason), Reason> {
+fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T, add: Counter) -> Decision {
     let (request, config) = tables.handover().zip(tables.config()).ok_or(Reason::NotReady)?;
     let (ip, error) = read::<F, _, _>(packet, request.network(), tables);
     if error.is_some() {
         return Err(Reason::FlowUnknown);
     }
-    let (flow, mut key) = (request.flow(&ip, 0, tables), request.key(&ip));
+    let flow = new_flow(&ip, kind_of(ip.protocol), request.segment(packet, &ip, tables));
+    let mut key = request.key(&ip);
     let named = endpoint_on(request.vni, request.mac(), tables).map_or(0, Endpoint::backend);
     // Too few for a loop, whose shape Linux 6.1's verifier may refuse.
     const { assert!(PREVIOUS_OWNERS == 2) };
@@ -58,8 +51,7 @@ fn decide<F: Family, P: Skb, T: Tables>(
     let (number, rest) = found.ok_or(Reason::FlowUnknown)?;
     let backend = tables.backend(number).ok_or(Reason::FlowUnknown)?;
     if backend.node != config.node {
-        let hop = next_hop(backend, rest, false, request, tables)?;
-        return Ok(pass_on(packet, hop, request, config));
+        return pass_on(packet, (backend, rest, false), request, config, tables);
     }
     if !rest.is_empty() && (number != named || !request.is_first_hop()) {
         tables.count(Reason::FlowSecond, add);

@@ -6,18 +6,18 @@
 
 use crate::{
     Reason, Skb, Tables, Verdict,
-    abi::{Counter, REFUSES_NEW},
+    abi::REFUSES_NEW,
+    handover::weight,
     respond::{health, probe, tcp_reset},
     wire::ip::{ETHERTYPE_IPV4, Family, V4, V6},
-    wire::packet::ethertype,
     wire::protocol::{Protocol, frontend_index},
 };
 
 /// Decides on a packet that a hook has handed over.
 #[inline(always)] // the program's body: a call would cost and gain nothing
-pub fn answer_tc<P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
-    let add = Counter { packets: packet.segments().into(), bytes: packet.length().into() };
-    let (verdict, reason) = match ethertype(packet) {
+pub fn run<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
+    let add = weight(packet);
+    let (verdict, reason) = match F::ETHERTYPE {
         ETHERTYPE_IPV4 => decide::<V4, { probe::FRAME_IPV4 }, _, _>(packet, tables),
         _ => decide::<V6, { probe::FRAME_IPV6 }, _, _>(packet, tables),
     };

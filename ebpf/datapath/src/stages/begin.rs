@@ -1,32 +1,27 @@
-//! The stage for requests that need a search: for the [client's port](crate::conntrack::alternate_port), or for a
-//! [previous owner](crate::conntrack::daisy_chain).
+//! The stage for requests that need a [search](super::search).
 //!
-//! Those are SYNs, TCP segments whose flow the named task does not have under the client's own
-//! port, and datagrams whose port is another flow's or whose service has session affinity. The
-//! hook has made all its checks and chosen the task.
+//! Those are packets whose flow the named task does not have under the client's own port, new flows
+//! whose port is taken or whose service has session affinity, fragments and ICMP errors.
 
 use crate::{
     Action, Reason, Skb, Tables, Verdict,
     abi::{Caller, Counter, Request},
-    handover::{Within, conclude},
+    handover::{conclude, or_drop, weight},
     nat::headers::read,
-    stages::delivery::{deliver, leave_host},
-    wire::ip::{ETHERTYPE_IPV4, Family, V4, V6},
-    wire::packet::ethertype,
+    stages::search::search_and_deliver,
+    tunnel::exit::leave_host,
+    wire::ip::Family,
 };
 
 /// Decides on a request that a hook has handed over.
 #[inline(always)] // the program's body: a call would cost and gain nothing
-pub fn begin_tc<P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
+pub fn run<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
     let Some(request) = tables.handover() else {
         tables.count(Reason::NotReady, Counter { packets: 1, bytes: packet.length().into() });
         return Verdict::DROP;
     };
-    let add = Counter { packets: packet.segments_inside().into(), bytes: packet.length().into() };
-    let sent = match ethertype(packet) {
-        ETHERTYPE_IPV4 => decide::<V4, _, _>(packet, request, tables, add),
-        _ => decide::<V6, _, _>(packet, request, tables, add),
-    };
+    let add = weight(packet);
+    let sent = decide::<F, _, _>(packet, request, tables, add);
     conclude(finish(packet, sent, tables, add), tables, add)
 }
 
@@ -45,7 +40,7 @@ fn decide<F: Family, P: Skb, T: Tables>(
     let Some(config) = tables.config() else {
         return (Verdict::DROP, Reason::NotReady);
     };
-    deliver(packet, &ip, (request, Within::Stage), config, tables, add)
+    or_drop(search_and_deliver(packet, &ip, request, config, tables, add))
 }
 
 /// Does what hooks do after a delivery. It looks everything up again, because values that are kept

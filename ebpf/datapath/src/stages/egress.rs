@@ -6,23 +6,18 @@
 
 use crate::{
     Reason, Skb, Tables, Verdict,
-    abi::Counter,
-    handover::conclude,
+    handover::{conclude, weight},
     nat::headers::read,
     nat::icmp_echo,
     nat::snat::{self, Exit},
-    wire::ip::{ETHERTYPE_IPV4, Family, ParseError, V4, V6},
-    wire::packet::ethertype,
+    wire::ip::{Family, ParseError},
 };
 
 /// Decides on a packet that `task_tc` has handed over.
 #[inline(always)] // the program's body: a call would cost and gain nothing
-pub fn egress_tc<P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
-    let add = Counter { packets: packet.segments().into(), bytes: packet.length().into() };
-    let (exit, uplink) = match ethertype(packet) {
-        ETHERTYPE_IPV4 => decide::<V4, _, _>(packet, tables),
-        _ => decide::<V6, _, _>(packet, tables),
-    };
+pub fn run<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
+    let add = weight(packet);
+    let (exit, uplink) = decide::<F, _, _>(packet, tables);
     conclude(exit.send(packet, uplink, tables), tables, add)
 }
 

@@ -1,12 +1,17 @@
-//! The programs that hooks enter by tail call.
+//! The programs that hooks enter by tail call, one for each IP family.
+//!
+//! A stage parses the packet again, and counts it in its hook's place.
 
-pub(crate) mod affinity;
-pub(crate) mod answer;
-pub(crate) mod begin;
-pub(crate) mod delivery;
-pub(crate) mod direct;
-pub(crate) mod dnat;
-pub(crate) mod egress;
-pub(crate) mod encrypt;
-pub(crate) mod reject;
-pub(crate) mod request;
+pub mod affinity;
+pub mod answer;
+pub mod begin;
+pub mod direct;
+pub mod egress;
+pub mod encrypt;
+pub mod host;
+pub mod mesh;
+pub mod overlay;
+pub mod reject;
+mod search;
+pub mod task;
+pub mod uplink;

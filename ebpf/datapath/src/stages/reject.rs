@@ -7,28 +7,26 @@
 
 use crate::{
     Reason, Skb, Tables, Verdict,
-    abi::{Counter, Rejection},
+    abi::Rejection,
+    handover::weight,
     respond::icmp_error::{self, Error},
     respond::segment::{self, Header, NO_DATA},
     tunnel::exit::to_client,
-    wire::ip::{ETHERTYPE_IPV4, Family, Ip, V4, V6},
-    wire::packet::{ethertype, macs_in_words, put_macs},
+    wire::ip::{Family, Ip},
+    wire::packet::{macs_in_words, put_macs},
     wire::protocol::{ACK, Protocol, RST, SYN},
 };
 
 /// Decides on a packet that a hook or a stage has handed over.
 #[inline(always)] // the program's body: a call would cost and gain nothing
-pub fn reject_tc<P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
-    let add = Counter { packets: packet.segments().into(), bytes: packet.length().into() };
+pub fn run<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
+    let add = weight(packet);
     let Some(rejection) = tables.rejection() else {
         tables.count(Reason::NotReady, add);
         return Verdict::DROP;
     };
     tables.count(rejection.reason, add);
-    let verdict = match ethertype(packet) {
-        ETHERTYPE_IPV4 => respond::<V4, _, _>(packet, rejection, tables),
-        _ => respond::<V6, _, _>(packet, rejection, tables),
-    };
+    let verdict = respond::<F, _, _>(packet, rejection, tables);
     verdict.unwrap_or(Verdict::DROP)
 }
 

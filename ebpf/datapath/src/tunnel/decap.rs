@@ -1,100 +1,119 @@
-//! VXLAN decapsulation at the uplink, without the kernel's device.
+//! VXLAN decapsulation at the uplink, without the kernel's device. `O` is the outer family.
+//!
+//! The device gets GSO packets that may go on to another host, all GSO packets without
+//! [`DECAP_GSO`], what [follows](super::slow_path) those, IPv6 before Linux 6.3, and what fails the
+//! [source check](super::source_check).
 
 use crate::{
     Skb,
     abi::{DECAP_GSO, NO_PREVIOUS_OWNERS, VNI_RETURN},
+    tunnel::outer::overhead,
     tunnel::slow_path::SlowPath,
     tunnel::{TunnelTables, source_check},
-    wire::bytes::{mac_words, take, take_mac},
-    wire::ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, mapped},
+    wire::bytes::{MacWords, mac_words, take, take_mac},
+    wire::ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, V6},
+    wire::layout::{IP, eth, ipv4, ipv6, ports, tcp, udp, vxlan},
     wire::packet::{Packet, Tunnel, put_frame},
-    wire::protocol::{RST, TCP, UDP},
+    wire::protocol::{Protocol, RST, TCP, UDP},
 };
+use core::hint::cold_path;
 
-/// Bytes that are read of what arrives: up to the inner TCP header's flags.
-const READ: u32 = 98;
+/// The headers from the outer UDP header to the inner Ethernet header.
+pub(crate) type VxlanHeaders = [u8; vxlan::LEN];
 
-/// The same where an inner IPv6 header is between.
-const READ_V6: usize = 118;
-
-/// Takes a packet out of the tunnel that a node sent here; false, with its bytes unchanged, for
-/// all others.
+/// Decapsulates a packet that a node has sent here; false, with its bytes unchanged, for all
+/// others.
 #[inline(always)]
-pub(crate) fn decapsulate<P: Skb, T: TunnelTables>(packet: &mut P, tables: &T) -> bool {
-    let Some(node) = source_check::at_uplink(packet, tables) else {
-        return false;
-    };
-    packet.mark_verified(node);
-    let Some(head) = packet.head::<50>() else {
-        return false;
-    };
-    let slow_path = SlowPath::of(u16::from_be_bytes(take(head, 34)), vni(head));
-    let is_gro = packet.segment_size() != 0;
-    if !is_gro && slow_path.lasts(tables) {
+pub(crate) fn decapsulate<O: Family, P: Skb, T: TunnelTables>(packet: &mut P, tables: &T) -> bool {
+    let Some(node) = source_check::named_node::<O, _, _>(packet, tables) else { return false };
+    // Up to the inner TCP flags.
+    packet.reach(overhead::<O>() + eth::BYTES + V6::HEADER + Protocol::Tcp.header());
+    if !source_check::is_from(packet, node, tables) {
+        cold_path();
+        if vxlan_headers::<O, _>(packet).is_some()
+            && let Some(mac) = source_check::other_mac(packet, node)
+        {
+            packet.mark_verified(mac.claim(tables));
+        }
         return false;
     }
-    // Early releases of Linux 7.3 decapsulate a GSO packet, and crash if a task bridges it.
-    let is_safe = !is_gro || tables.config().is_some_and(|it| it.flags & DECAP_GSO != 0);
-    let is_out = is_safe && take_headers_off(packet, is_gro);
+    packet.mark_verified(node.number);
+    let Some(headers) = vxlan_headers::<O, _>(packet) else { return false };
+    let vni = vni_of(headers);
+    let slow_path = SlowPath::of(u16::from_be_bytes(take(headers, ports::SOURCE)), vni);
+    let (macs, ethertype) = inner_frame(headers);
+    let is_gro = packet.segment_size() != 0;
+    let may_leave = if is_gro {
+        // Early releases of Linux 7.3 decapsulate a GSO packet, and crash if a device then sends
+        // it. Only a kernel's version tells that it has the fix, so the packet must end here.
+        let ends_here = vni != VNI_RETURN && macs[1] == mac_words(&NO_PREVIOUS_OWNERS);
+        !O::IS_IPV6 && ends_here && tables.config().is_some_and(|it| it.flags & DECAP_GSO != 0)
+    } else {
+        !slow_path.lasts(tables)
+    };
+    let is_out = may_leave
+        && may_bypass_device::<O, _>(packet) == Some(true)
+        && packet.pop_outer::<O>(&Tunnel { vni, remote: node.address }, ethertype)
+        && put_frame(packet, macs, ethertype);
     if is_gro && !is_out {
         slow_path.begin(tables);
     }
     is_out
 }
 
-/// False where a node's packet needs the VXLAN device.
+/// The headers of a datagram, if they are valid VXLAN.
 #[inline(always)]
-fn take_headers_off<P: Skb>(packet: &mut P, is_gro: bool) -> bool {
-    packet.reach(READ);
-    if !may_bypass_device(packet) {
-        return false;
-    }
-    let Some(head) = packet.head::<{ READ as usize }>() else {
-        return false;
+pub(crate) fn vxlan_headers<O: Family, P: Packet>(packet: &P) -> Option<&VxlanHeaders> {
+    let headers = packet.bytes(O::TRANSPORT)?;
+    (u32::from_be_bytes(take(headers, vxlan::FLAGS)) == vxlan::VALID).then_some(headers)
+}
+
+#[inline(always)]
+pub(crate) fn vni_of(headers: &VxlanHeaders) -> u32 {
+    u32::from_be_bytes(take(headers, vxlan::VNI)) >> 8
+}
+
+/// Destination and source MAC of the inner frame, and its type.
+#[inline(always)]
+pub(crate) fn inner_frame(headers: &VxlanHeaders) -> ([MacWords; 2], u16) {
+    let mac = |at| take_mac(headers, vxlan::FRAME + at);
+    let ethertype = u16::from_be_bytes(take(headers, vxlan::FRAME + eth::TYPE));
+    ([mac(eth::DESTINATION), mac(eth::SOURCE)], ethertype)
+}
+
+/// Whether a VXLAN packet needs nothing of the device; `None` if it is too short to tell.
+///
+/// The device reassembles, and passes congestion marks on. Its packets wait for a moment, so it
+/// also gets what must not overtake them: inner fragments, and resets.
+#[inline(always)]
+pub(crate) fn may_bypass_device<O: Family, P: Packet>(packet: &P) -> Option<bool> {
+    const CONGESTED: u8 = 3;
+    let is_whole = |header: &[u8; ipv4::LEN]| {
+        u16::from_be_bytes(take(header, ipv4::FRAGMENT)) & ipv4::FRAGMENT_BITS == 0
     };
-    let tunnel = Tunnel { vni: vni(head), remote: mapped(take(head, 26)) };
-    let (macs, ethertype) = ([take_mac(head, 50), take_mac(head, 56)], inner_type(head));
-    // A GSO packet may only go to a task of this node. Whether a kernel has the fix is told by its
-    // version alone, so the programs themselves never send such a packet out of a device.
-    let ends_here = tunnel.vni != VNI_RETURN && macs[1] == mac_words(&NO_PREVIOUS_OWNERS);
-    (ends_here || !is_gro)
-        && packet.pop_outer(&tunnel, ethertype)
-        && put_frame(packet, macs, ethertype)
-}
-
-/// Number of the virtual network of a packet in VXLAN.
-#[inline(always)]
-pub(crate) fn vni<const N: usize>(head: &[u8; N]) -> u32 {
-    u32::from_be_bytes(take(head, 46)) >> 8
-}
-
-/// Type of the frame in VXLAN.
-#[inline(always)]
-pub(crate) fn inner_type<const N: usize>(head: &[u8; N]) -> u16 {
-    u16::from_be_bytes(take(head, 62))
-}
-
-/// Whether a node's packet has nothing that it needs the VXLAN device for.
-#[inline(always)]
-pub(crate) fn may_bypass_device<P: Packet>(packet: &P) -> bool {
-    let Some(head) = packet.head::<{ READ as usize }>() else {
-        return false;
-    };
-    let word = |at| u32::from_be_bytes(take(head, at));
-    // A whole packet without checksum; congestion on the way is for the VXLAN device to tell. What
-    // that device has waits there for a moment. So it gets what must not overtake it: later parts,
-    // whose ports the first one tells, and resets.
-    let is_plain = word(14) >> 16 & 3 != 3
-        && word(18) & 0x3fff == 0
-        && word(38) & 0xffff == 0
-        && word(42) == 0x0800_0000;
-    let may_overtake = match inner_type(head) {
-        ETHERTYPE_IPV4 => word(68) & 0x3fff == 0 && (head[73] != TCP || head[97] & RST == 0),
-        ETHERTYPE_IPV6 if head[70] == UDP => true,
-        ETHERTYPE_IPV6 if head[70] == TCP => {
-            packet.head::<READ_V6>().is_some_and(|head| head[READ_V6 - 1] & RST == 0)
+    let headers: &VxlanHeaders = packet.bytes(O::TRANSPORT)?;
+    let outer = packet.bytes(IP)?;
+    let is_plain = match O::IS_IPV6 {
+        true => outer[ipv6::CLASS] >> 4 & CONGESTED != CONGESTED,
+        false => {
+            is_whole(outer)
+                && outer[ipv4::TOS] & CONGESTED != CONGESTED
+                && take(headers, udp::CHECKSUM) == [0, 0]
         }
-        _ => false,
     };
-    is_plain && may_overtake
+    if !is_plain {
+        return Some(false);
+    }
+    let at = O::TRANSPORT + vxlan::LEN;
+    let inner = packet.bytes(at)?;
+    let is_no_reset =
+        |length| packet.bytes(at + length + tcp::FLAGS).map(|[flags]| flags & RST == 0);
+    match inner_frame(headers).1 {
+        ETHERTYPE_IPV4 if !is_whole(inner) => Some(false),
+        ETHERTYPE_IPV4 if inner[ipv4::PROTOCOL] == TCP => is_no_reset(ipv4::LEN),
+        ETHERTYPE_IPV4 => Some(true),
+        ETHERTYPE_IPV6 if inner[ipv6::NEXT_HEADER] == TCP => is_no_reset(ipv6::LEN),
+        ETHERTYPE_IPV6 => Some(inner[ipv6::NEXT_HEADER] == UDP),
+        _ => Some(false),
+    }
 }

@@ -1,9 +1,14 @@
 //! The last hop of a response: from this node to its client.
 
 use crate::{
-    Skb, Verdict,
-    abi::{Config, SEVERAL_UPLINKS},
+    Action, Reason, Skb, Verdict,
+    abi::{Config, DIRECT_BY_UPLINK, DIRECT_RETURN, Node, SEVERAL_UPLINKS},
+    hash::halves,
+    node::TaskTables,
+    tunnel::{TunnelTables, next_hop},
+    wire::bytes::put,
     wire::ip::Family,
+    wire::layout::eth,
     wire::packet::{ANSWER, LOOPBACK, put_macs},
 };
 
@@ -33,5 +38,79 @@ pub(crate) fn uplink_to<F: Family, P: Skb>(packet: &P, config: &Config) -> u32 {
     match packet.reply_route::<F>(config.vxlan) {
         0 => config.uplink,
         interface => interface,
+    }
+}
+
+/// Spares a response the kernel's route and neighbour lookups, if its [next hop](super::next_hop)
+/// is cached.
+#[inline(always)]
+pub(crate) fn by_cached_hop<F: Family, P: Skb, T: TunnelTables>(
+    packet: &mut P,
+    verdict: Verdict,
+    config: &Config,
+    tables: &T,
+) -> Verdict {
+    let Verdict { action: Action::Neighbour, interface } = verdict else { return verdict };
+    let now = tables.milliseconds();
+    let Some([source, destination]) = F::addresses(packet) else { return verdict };
+    let ([a, b], [c, d]) = (halves(&F::wide(source)), halves(&F::wide(destination)));
+    let addresses = [a, b, c, d];
+    let is_cached = tables.with_next_hop(
+        next_hop::index(&addresses),
+        #[inline(always)]
+        |entry| {
+            let look_up = || packet.neighbour::<F>(config.vxlan, interface);
+            let Some([a, b, c]) = next_hop::macs(entry, (&addresses, interface), now, look_up)
+            else {
+                return false;
+            };
+            let Some(head) = packet.head_mut::<{ eth::TYPE }>() else { return false };
+            put(head, eth::DESTINATION, (u64::from(a) | u64::from(b) << 32).to_le_bytes());
+            put(head, size_of::<u64>(), c.to_le_bytes());
+            true
+        },
+    );
+    if is_cached { Verdict::redirect(interface) } else { verdict }
+}
+
+/// The uplink by which a reply, which has its frontend's address by now, may leave straight to its
+/// client.
+///
+/// * `ingress` - the node that the client asked.
+#[inline(always)]
+pub(crate) fn direct_uplink<F: Family, P: Skb, T: TaskTables>(
+    packet: &P,
+    ingress: &Node,
+    config: &Config,
+    tables: &T,
+) -> Option<u32> {
+    let [frontend, client] = F::addresses(packet)?;
+    // A node's own clients hear from it alone.
+    if client == frontend
+        || F::is_host_local(frontend)
+        || F::wide(client) == ingress.address
+        || tables.is_own(&F::wide(client))
+    {
+        return None;
+    }
+    let uplink = uplink_to::<F, _>(packet, config);
+    let is_direct =
+        config.flags & DIRECT_BY_UPLINK == 0 || tables.uplink(uplink)?.flags & DIRECT_RETURN != 0;
+    is_direct.then_some(uplink)
+}
+
+/// Lets a packet go to a task without the route that it has within this host: older kernels would
+/// take that along, and what nobody listens for would be refused from here. A tunnel's key takes
+/// its place.
+#[inline(always)]
+pub(crate) fn leave_host<P: Skb>(
+    packet: &mut P,
+    (verdict, reason): (Verdict, Reason),
+    config: &Config,
+) -> (Verdict, Reason) {
+    match verdict.action {
+        Action::Peer if packet.set_tunnel(0, &config.address, &config.address) => (verdict, reason),
+        Action::Peer | Action::Drop => (Verdict::DROP, Reason::TcRefused),
+        _ => (verdict, reason),
     }
 }

@@ -3,7 +3,10 @@
 pub(crate) mod decap;
 pub(crate) mod encap;
 pub(crate) mod exit;
+pub mod ip_id;
 pub mod next_hop;
+pub mod other_macs;
+pub mod outer;
 pub(crate) mod slow_path;
 pub(crate) mod source_check;
 mod tables;

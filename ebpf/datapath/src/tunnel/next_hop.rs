@@ -1,4 +1,4 @@
-//! A cache of the next hops towards clients, for responses that leave the ingress node by TC.
+//! A cache of the next hops towards clients, for responses that leave by TC.
 //!
 //! Without it the kernel looks up route and neighbour for each packet. A client's first packet only
 //! claims an entry, so that clients which seldom come pay for no lookup of ours. Entries live for

@@ -4,60 +4,63 @@
 //! came with the way that packets to that node go, and marks the packet as *verified* if they are
 //! one: the same interface, between the same MACs. Only such packets may leave the tunnel before
 //! the host's firewall has seen them. Behind the tunnel, others are taken only from nodes that may
-//! send by [`ANY_WAY`].
+//! send by [`ANY_WAY`]. The firewall's verdict on those is [cached](super::other_macs).
 //!
 //! A packet out of WireGuard needs none of this: its sender's key vouches for it.
 
 use crate::{
     Reason, Skb,
-    abi::{ACCEPTS_ONLY_ENCRYPTED, ANY_WAY, Address, Config, is_encrypted},
+    abi::{ACCEPTS_ONLY_ENCRYPTED, ANY_WAY, Config, Node, is_encrypted},
     tunnel::TunnelTables,
-    wire::bytes::{mac_words, take},
-    wire::ip::{Family as _, V4, V6, mapped},
+    tunnel::other_macs::{self, OtherMac},
+    wire::bytes::{mac_number, mac_words, take},
+    wire::ip::{Family, V6, is_mapped},
+    wire::layout::{IP, ipv4},
     wire::packet::{Packet, Tunnel, macs_in_words},
     wire::protocol::UDP,
 };
 
-/// Number of the node that sent a packet to this node's tunnel, if it came the way that leads
-/// there. Of a packet in several parts, the first speaks for all.
+/// The node that a packet for this node's tunnel names as its source, if it came by the interface
+/// that leads there. The first fragment of an IPv4 packet speaks for all.
 #[inline(always)]
-pub(crate) fn at_uplink<P: Packet, T: TunnelTables>(packet: &P, tables: &T) -> Option<u16> {
-    let head = packet.head::<42>().filter(|head| head[23] == UDP)?;
+pub(crate) fn named_node<'t, O: Family, P: Packet, T: TunnelTables>(
+    packet: &P,
+    tables: &'t T,
+) -> Option<&'t Node> {
+    if O::protocol(packet)? != UDP {
+        return None;
+    }
     let config = tables.config()?;
-    let word = |at| u32::from_be_bytes(take(head, at));
-    let has_ports = head[14] == 0x45 && word(18) & 0x1fff == 0;
-    if !has_ports
-        || word(34) & 0xffff != u32::from(config.vxlan_port)
-        || word(30) != V4::narrow(&config.address)
+    let (_, port, destination) = O::destination_port(packet)?;
+    // By IPv6, an IPv4-mapped source would pass for that IPv4 node.
+    let is_plain = match O::IS_IPV6 {
+        true => !is_mapped(&destination),
+        false => packet.bytes(IP + ipv4::VERSION) == Some(&[ipv4::NO_OPTIONS]),
+    };
+    if port != config.vxlan_port
+        || !is_plain
+        || V6::narrow(&destination) != V6::narrow(&config.address)
     {
         return None;
     }
-    by_its_way(packet, &mapped(take(head, 26)), tables)
+    let [source, _] = O::addresses(packet)?;
+    let node = tables.node_at(&O::wide(source))?;
+    let [to, _] = macs_in_words(packet)?;
+    (node.ifindex == packet.interface() && to == mac_words(&node.source)).then_some(node)
 }
 
-/// Verifies such a packet with an outer IPv6 header, which is left to the VXLAN device.
-#[inline(never)] // only for datagrams that nothing else takes
-pub(crate) fn verify_ipv6<P: Skb, T: TunnelTables>(packet: &mut P, tables: &T) {
-    let (Some(head), Some(config)) = (packet.head::<58>(), tables.config()) else {
-        return;
-    };
-    if take(head, 56) == config.vxlan_port.to_be_bytes()
-        && V6::narrow(&take(head, 38)) == V6::narrow(&config.address)
-        && let Some(node) = by_its_way(packet, &take(head, 22), tables)
-    {
-        packet.mark_verified(node);
-    }
-}
-
-/// Number of the node with this address, if the packet came the way that leads there.
+/// Whether that packet's source MAC is the node's next hop, or one that the firewall has passed.
 #[inline(always)]
-fn by_its_way<P: Packet, T: TunnelTables>(packet: &P, remote: &Address, tables: &T) -> Option<u16> {
-    let macs = macs_in_words(packet)?;
-    let number = u16::try_from(tables.node_number(remote)?).ok()?;
-    let node = tables.node(number)?;
-    let is_its_way = node.ifindex == packet.interface()
-        && [mac_words(&node.source), mac_words(&node.next_hop)] == macs;
-    is_its_way.then_some(number)
+pub(crate) fn is_from<P: Packet, T: TunnelTables>(packet: &P, node: &Node, tables: &T) -> bool {
+    macs_in_words(packet).is_some_and(|[_, from]| from == mac_words(&node.next_hop))
+        || other_mac(packet, node).is_some_and(|mac| mac.is_admitted(tables))
+}
+
+/// The packet's source MAC, if the node may have others than its next hop.
+#[inline(always)]
+pub(crate) fn other_mac<P: Packet>(packet: &P, node: &Node) -> Option<OtherMac> {
+    let [_, from] = macs_in_words(packet)?;
+    (node.flags & ANY_WAY != 0).then_some(OtherMac { node: node.number, mac: mac_number(from) })
 }
 
 /// Number of the node that a packet out of a tunnel is from.
@@ -78,14 +81,16 @@ pub(crate) fn behind_tunnel<P: Skb, T: TunnelTables>(
         return Err(Reason::MeshNotEncrypted);
     }
     let verified = packet.verified_node();
-    // Another program may have left a number of its own there.
-    if tables.node(verified).is_some_and(|node| node.address == tunnel.remote) {
+    // On the way to the device, another program may have left a number of its own there.
+    if packet.is_decapsulated()
+        || tables.node(verified).is_some_and(|node| node.address == tunnel.remote)
+    {
         return Ok(verified);
     }
-    let number = tables.node_number(&tunnel.remote).and_then(|number| u16::try_from(number).ok());
-    let number = number.ok_or(Reason::MeshStranger)?;
-    match tables.node(number) {
-        Some(node) if node.flags & ANY_WAY != 0 => Ok(number),
-        _ => Err(Reason::MeshWrongWay),
+    let node = tables.node_at(&tunnel.remote).ok_or(Reason::MeshStranger)?;
+    if node.flags & ANY_WAY == 0 {
+        return Err(Reason::MeshWrongWay);
     }
+    other_macs::admit(node.number, verified, tables);
+    Ok(node.number)
 }

@@ -1,14 +1,15 @@
 //! The tables of the tunnel between nodes.
 
 use crate::{
-    abi::Address,
+    abi::{Address, NextHop, Node},
     node::{Clock, NodeTables},
+    word::Word,
 };
 
 /// Senders, and the state of the tunnel.
 pub trait TunnelTables: NodeTables + Clock {
-    /// Number of the node that has this data-path address.
-    fn node_number(&self, address: &Address) -> Option<u32>;
+    /// The node that has this data-path address.
+    fn node_at(&self, address: &Address) -> Option<&Node>;
 
     /// The [millisecond](Self::milliseconds) until which the flows of this index take the VXLAN
     /// device; 0 where they do not.
@@ -16,4 +17,13 @@ pub trait TunnelTables: NodeTables + Clock {
 
     /// Writes that.
     fn note_slow_path(&self, index: u32, until: u32);
+
+    /// [`take`](super::ip_id::take_ids)s outer IP IDs from this CPU's counter of an index.
+    fn ip_id(&self, index: u32, segments: u32) -> u16;
+
+    /// An entry of `OTHER_MACS`; see [`other_macs`](super::other_macs).
+    fn other_mac(&self, index: u32) -> Option<&[impl Word<u64>; 2]>;
+
+    /// Lends out this CPU's entry of `NEXT_HOPS`; false without one.
+    fn with_next_hop(&self, index: u32, visit: impl FnOnce(&mut NextHop) -> bool) -> bool;
 }

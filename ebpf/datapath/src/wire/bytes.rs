@@ -38,3 +38,10 @@ pub(crate) fn take<const N: usize, const M: usize>(from: &[u8; N], offset: usize
     word.copy_from_slice(&from[offset..offset + M]);
     word
 }
+
+/// A MAC as a little-endian number.
+#[inline(always)]
+#[must_use]
+pub const fn mac_number((start, end): MacWords) -> u64 {
+    u32::from_le(start) as u64 | (u16::from_le(end) as u64) << 32
+}

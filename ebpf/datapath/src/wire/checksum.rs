@@ -35,6 +35,13 @@ pub const fn grow(checksum: u16, difference: u32) -> u16 {
     !fold(!checksum as u32 + fold(difference) as u32)
 }
 
+/// Whether a [`difference`] is neither of the two zeros.
+#[inline(always)]
+#[must_use]
+pub const fn changes(difference: u32) -> bool {
+    !matches!(fold(difference), 0 | 0xffff)
+}
+
 /// Checksum of an IPv4 header without options, given in words of 32 bits, its own field zero.
 #[inline(always)]
 #[must_use]

@@ -1,6 +1,6 @@
 //! Packet formats: parsing, writing and checksums. Nothing here reads a table.
 
-pub(crate) mod bytes;
+pub mod bytes;
 pub mod checksum;
 pub mod ip;
 pub mod layout;

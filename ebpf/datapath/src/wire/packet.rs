@@ -57,9 +57,6 @@ pub trait Packet {
 
     /// Index of the interface it came in by.
     fn interface(&self) -> u32;
-
-    /// A number that packets of the same moment hardly share.
-    fn draw(&self) -> u16;
 }
 
 /// What the kernel's routes ask of a packet.
@@ -95,7 +92,7 @@ pub trait Frame: Packet {
 /// The frame's type; 0 of a packet too short for one. No `Option`, which programs take apart by
 /// reading what was never written.
 #[inline(always)]
-pub(crate) fn ethertype<P: Packet>(packet: &P) -> u16 {
+pub fn ethertype<P: Packet>(packet: &P) -> u16 {
     packet.head::<{ eth::LEN }>().map_or(0, |head| u16::from_be_bytes(take(head, eth::TYPE)))
 }
 

@@ -5,9 +5,11 @@ use shoal_datapath::{
     abi::{CLIENTS_MAX, FlowKey},
     lb::affinity::{self, ClientTables},
     node::Clock as _,
+    word::Word as _,
 };
 
 use super::Maps;
+use crate::atomic::word_at;
 
 #[btf_map]
 static CLIENTS: Array<u64, { CLIENTS_MAX as usize }> = Array::new();
@@ -32,9 +34,6 @@ impl ClientTables for Maps {
 
     #[inline(always)]
     fn note_client(&self, index: u32, entry: u64) {
-        if let Some(held) = CLIENTS.get_ptr_mut(index) {
-            // SAFETY: an array's memory stays, and a word is written whole.
-            unsafe { *held = entry };
-        }
+        word_at(&CLIENTS, index).inspect(|word| word.set(entry));
     }
 }

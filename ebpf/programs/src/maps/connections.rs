@@ -3,7 +3,6 @@
 use aya_ebpf::{
     bindings::{BPF_F_NO_PREALLOC, BPF_RB_NO_WAKEUP},
     btf_maps::{Array, HashMap, PerCpuHashMap, RingBuf},
-    helpers::bpf_ktime_get_ns,
     macros::btf_map,
 };
 use shoal_datapath::{
@@ -13,13 +12,11 @@ use shoal_datapath::{
     },
     conntrack::events::ConnectionTables,
     node::Clock as _,
+    word::Word as _,
 };
 
-use super::{
-    Maps, NOW,
-    flows::{copy, value},
-};
-use crate::{opaque::opaque, skb::TEST};
+use super::Maps;
+use crate::{atomic::word_at, clock::precise_ns, opaque::opaque};
 
 const TASKS: usize = ENDPOINTS_MAX as usize;
 
@@ -44,16 +41,7 @@ fn counters(task: TaskKey) -> Option<&'static mut Connections> {
 #[inline(always)]
 fn log_state() -> Option<&'static mut FlowLogState> {
     // SAFETY: an array's memory stays, and each field is a word that is written whole.
-    unsafe { value::<_, FlowLogState>(&FLOW_LOG_STATE, 0).as_mut() }
-}
-
-#[inline(always)]
-fn nanoseconds() -> u64 {
-    if TEST.load() == 1 {
-        return u64::from(NOW.load()) * 1_000_000_000;
-    }
-    // SAFETY: the helper takes nothing.
-    unsafe { bpf_ktime_get_ns() }
+    FLOW_LOG_STATE.get_ptr_mut(0).map(|state| unsafe { &mut *state })
 }
 
 /// Adds one to a counter of a list. The index is opaque, or the compiler would drop the check of
@@ -68,7 +56,7 @@ fn increment(counters: &mut [u64], index: u64) {
 impl ConnectionTables for Maps {
     #[inline(always)]
     fn microseconds(&self) -> u32 {
-        (nanoseconds() / 1_000) as u32
+        (precise_ns() / 1_000) as u32
     }
 
     #[inline(always)]
@@ -78,10 +66,7 @@ impl ConnectionTables for Maps {
 
     #[inline(always)]
     fn note_handshake(&self, index: u32, entry: u64) {
-        if let Some(held) = HANDSHAKES.get_ptr_mut(index) {
-            // SAFETY: an array's memory stays, and a word is written whole.
-            unsafe { *held = entry };
-        }
+        word_at(&HANDSHAKES, index).inspect(|word| word.set(entry));
     }
 
     #[inline(always)]
@@ -121,9 +106,9 @@ impl ConnectionTables for Maps {
         unsafe {
             (*record).event = event as u32;
             (*record).handshake_micros = handshake_micros;
-            copy(key, &raw mut (*record).key);
-            copy(flow, &raw mut (*record).flow);
-            (*record).time_ns = nanoseconds();
+            (*record).key = *key;
+            (*record).flow = *flow;
+            (*record).time_ns = precise_ns();
         }
         // The daemon polls: a wakeup would cost more than all the rest.
         entry.submit(BPF_RB_NO_WAKEUP.into());

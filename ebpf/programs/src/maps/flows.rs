@@ -1,223 +1,200 @@
-//! The maps of the [flow table](shoal_datapath::conntrack::table).
+//! The operations of the flow table as [global functions](super::global_functions).
 //!
-//! All of it is in global functions, which the verifier checks once and which return numbers. So a
-//! flow that was found is copied to per-CPU memory, where the caller reads it. So are the keys for
-//! the overflow maps: Linux before 6.2 looks nothing up by a key in another function's frame.
+//! Each is one attempt in the sets or in the overflow maps, so that their frames are never nested.
+//!
+//! # Safety
+//! Their pointers are references; only the verifier thinks that they may be null. Each takes its
+//! [`Scratch`] entry, which no caller holds then.
 
-use core::{arch::asm, cell::UnsafeCell, ptr};
+use core::hint::cold_path;
 
-use aya_ebpf::{
-    bindings::BPF_F_MMAPABLE,
-    btf_maps::{Array, LruHashMap, PerCpuArray},
-    helpers::{bpf_ktime_get_coarse_ns, bpf_map_lookup_elem},
-    macros::btf_map,
-};
 use shoal_datapath::{
-    Side,
-    abi::{Flow, FlowEntry, FlowKey, FlowSet, FlowShape, OVERFLOW_MIN, WAYS},
-    conntrack::table::{Access, Header, Location, Place, Set, Tick, Way, is_weak, keep_overflow},
+    ClientPort,
+    abi::{Flow, FlowKey},
+    conntrack::{
+        ConntrackTables,
+        state::{Events, Segment},
+        table::{ATTEMPTS, Change, Lookup, Storage as _, Written},
+    },
 };
 
-use super::NOW;
-use crate::{opaque::opaque, skb::TEST};
+use super::{Maps, clients, flow_storage::Scratch, global_functions};
+use crate::opaque::{opaque, opaque_ref};
 
-/// Mappable, for the daemon and because the kernel then aligns it to pages.
-#[btf_map]
-static FLOW_SETS: Array<FlowSet, 1, { BPF_F_MMAPABLE as usize }> = Array::new();
-#[btf_map]
-static FLOW_SHAPE: Array<FlowShape, 1> = Array::new();
-#[btf_map]
-static FLOWS: LruHashMap<FlowKey, Flow, { OVERFLOW_MIN as usize }> = LruHashMap::new();
-#[btf_map(name = "BEGINNINGS")]
-static FLOWS_UNCONFIRMED: LruHashMap<FlowKey, Flow, { OVERFLOW_MIN as usize }> = LruHashMap::new();
+// [`Written`] as numbers, in the lowest bits of a result.
+const DONE: u32 = Written::Done as u32;
+const CONTENDED: u32 = Written::Contended as u32;
+const OVERFLOW: u32 = Written::Overflow as u32;
+const REFUSED: u32 = Written::Refused as u32;
+const WRITTEN_BITS: u32 = 2;
+/// In place of [`DONE`]: the overflow maps may have an older copy.
+const SHADOWS: u32 = 1 << WRITTEN_BITS;
 
-/// Per-CPU memory, by [`Scratch`].
-#[btf_map]
-static FLOW_SCRATCH: PerCpuArray<FlowEntry, 2> = PerCpuArray::new();
-
-/// An entry of `FLOW_SCRATCH`.
-#[derive(Clone, Copy)]
-pub enum Scratch {
-    /// The flow that was found last, or that goes to the overflow maps.
-    Flow,
-    /// The key of a search for a client's port, for which the stack has no room.
-    Search,
-}
-
-impl Scratch {
+impl ConntrackTables for Maps {
     #[inline(always)]
-    fn entry(self) -> Option<&'static mut FlowEntry> {
-        // SAFETY: this CPU's value. No program of ours interrupts another.
-        unsafe { value::<_, FlowEntry>(&FLOW_SCRATCH, self as usize).as_mut() }
+    fn flow(&self, key: &FlowKey) -> Option<&Flow> {
+        // SAFETY: see the header.
+        unsafe {
+            let found = find_flow(key);
+            let is_found = found == Lookup::Found as u32
+                || found == Lookup::Unsure as u32 && find_overflowed(key);
+            if is_found { Some(&Scratch::Found.entry()?.flow) } else { None }
+        }
     }
 
-    /// The entry, with a copy of this key.
     #[inline(always)]
-    pub fn with(self, key: &FlowKey) -> Option<&'static mut FlowEntry> {
-        let entry = self.entry()?;
-        copy(key, &mut entry.key);
-        Some(entry)
+    fn probe(&self, key: &FlowKey, into: &mut Flow) -> Lookup {
+        let Some((access, shape)) = self.access(key) else { return Lookup::Unsure };
+        access.probe(shape, into)
     }
-}
 
-/// An array's first or second value, or null. The key is a constant, which takes no stack space.
-#[inline(always)]
-pub fn value<Map, Value>(map: &'static Map, index: usize) -> *mut Value {
-    // The BTF names it, and a mangled name depends on the checkout's path.
-    #[unsafe(no_mangle)]
-    static ARRAY_KEYS: [u32; 2] = [0, 1];
-    let (map, key) = (ptr::from_ref(map).cast_mut(), ptr::from_ref(&ARRAY_KEYS[index]));
-    // SAFETY: it is a map, whose keys have four bytes.
-    unsafe { bpf_map_lookup_elem(map.cast(), key.cast()) }.cast()
-}
-
-/// Volatile, or the copy would go through the stack or be made byte by byte.
-#[inline(always)]
-pub fn copy<T>(from: *const T, to: *mut T) {
-    const { assert!(align_of::<T>() == 8) };
-    for at in 0..size_of::<T>() / 8 {
-        // SAFETY: all callers pass references, or pointers into maps.
-        unsafe { to.cast::<u64>().add(at).write_volatile(from.cast::<u64>().add(at).read()) };
+    #[inline(always)]
+    fn may_have_alternate(&self, key: &FlowKey) -> bool {
+        // SAFETY: it is a reference.
+        unsafe { may_be_elsewhere(key) }
     }
-}
 
-/// What [`find_flow`] returns.
-const MISSING: u32 = 0;
-const FOUND: u32 = 1;
-const OVERFLOW: u32 = 2;
+    #[inline(always)]
+    fn note_alternate(&self, key: &FlowKey) {
+        // SAFETY: it is a reference.
+        unsafe { note_elsewhere(key) };
+    }
 
-/// See [`Tables::flow`](shoal_datapath::Tables::flow).
-#[inline(always)]
-pub fn get(key: &FlowKey) -> Option<&'static Flow> {
-    // SAFETY: it is a reference.
-    let is_found = unsafe {
-        match find_flow(key) {
-            MISSING => false,
-            FOUND => true,
-            _ => find_overflowed(key),
+    #[inline(always)]
+    fn find_client_port(&self, key: &FlowKey, flow: &Flow, begins: bool) -> ClientPort {
+        // SAFETY: they are references.
+        ClientPort(unsafe { global_functions::find_client_port(key, flow, begins) })
+    }
+
+    #[inline(always)]
+    fn remember(&self, key: &FlowKey, flow: &Flow) -> bool {
+        // SAFETY: they are references.
+        unsafe {
+            for _ in 0..ATTEMPTS {
+                match store_flow(key, flow) {
+                    DONE => return true,
+                    REFUSED => return false,
+                    SHADOWS => return store_overflowed(key, flow, true),
+                    OVERFLOW if !make_room(key, flow) => break,
+                    _ => cold_path(),
+                }
+            }
+            store_overflowed(key, flow, false)
         }
-    };
-    if is_found { Some(&Scratch::Flow.entry()?.flow) } else { None }
-}
+    }
 
-/// See [`Tables::remember`](shoal_datapath::Tables::remember).
-#[inline(always)]
-pub fn put(key: &FlowKey, flow: &Flow) -> bool {
-    // SAFETY: they are references.
-    unsafe {
-        let mut stored = store_flow(key, flow);
-        if stored == OVERFLOW && make_room(key, flow) {
-            stored = store_flow(key, flow);
+    #[inline(always)]
+    fn advance(&self, key: &FlowKey, known: &mut Flow, segment: Segment) -> Events {
+        let (word, written) = (segment.to_bits(), |result| result % (1 << WRITTEN_BITS));
+        // SAFETY: see the header.
+        unsafe {
+            let mut result = CONTENDED;
+            for _ in 0..ATTEMPTS {
+                result = advance_flow(key, known, word);
+                if result == OVERFLOW {
+                    cold_path();
+                    result = advance_overflowed(key, known, word);
+                }
+                if result != CONTENDED {
+                    break;
+                }
+            }
+            if !segment.is_from_task && written(result) == OVERFLOW {
+                cold_path();
+                self.remember(key, known);
+            }
+            Events(result >> WRITTEN_BITS)
         }
-        stored == FOUND || store_overflowed(key, flow, stored != OVERFLOW)
+    }
+
+    #[inline(always)]
+    fn try_advance(&self, key: &FlowKey, known: &mut Flow, segment: Segment) -> Option<Events> {
+        // SAFETY: they are references.
+        let result = unsafe { advance_flow(key, known, segment.to_bits()) };
+        (result % (1 << WRITTEN_BITS) == DONE).then_some(Events(result >> WRITTEN_BITS))
+    }
+
+    #[inline(always)]
+    fn try_remember(&self, key: &FlowKey, flow: &Flow) -> bool {
+        // SAFETY: they are references.
+        matches!(unsafe { store_flow(key, flow) }, DONE | SHADOWS)
+    }
+
+    #[inline(always)]
+    fn observe(&self, key: &FlowKey, flow: &Flow, events: Events) {
+        // SAFETY: they are references.
+        unsafe { global_functions::observe(key, flow, events.0) };
+    }
+
+    #[inline(always)]
+    fn visit(&self, key: &FlowKey, minutes: u16, admits: bool) -> bool {
+        // SAFETY: it is a reference.
+        unsafe { clients::visit_client(key, minutes, admits) }
     }
 }
 
-/// Each end has a byte of its own, and whoever writes it means what it says.
-///
-/// # Safety
-/// `flow` is a map's value.
+/// What a segment does to a flow, with the events shifted into place for a result.
 #[inline(always)]
-unsafe fn put_end(flow: *mut Flow, side: Side, how: u8) -> &'static Flow {
-    // SAFETY: as the caller promises.
-    unsafe {
-        match side {
-            Side::Client => (*flow).client_end = how,
-            Side::Task => (*flow).task_end = how,
-        }
-        &*flow
-    }
+fn transition(key: &FlowKey, known: &Flow, segment: u64) -> (Change, u32) {
+    let (next, events) = known.after(key, Segment::from_bits(segment));
+    let old = opaque_ref(known);
+    let Change { old, new } =
+        Change::between(old, &Flow { node: next.node, ..*old }.with_state(next.state()));
+    (Change { old, new: opaque(new) }, opaque((events.0 << WRITTEN_BITS).into()) as u32)
 }
 
-/// See [`Access::touch`].
-///
-/// # Safety
-/// `key` is a reference or null.
+/// Copies a flow of the sets to [`Scratch::Found`], and returns a [`Lookup`].
 #[unsafe(no_mangle)]
 #[inline(never)]
 unsafe extern "C" fn find_flow(key: *const FlowKey) -> u32 {
-    // SAFETY: as the caller promises.
-    let Some((access, shape)) = (unsafe { key.as_ref() }).and_then(access) else {
-        return OVERFLOW;
-    };
-    match access.touch(shape) {
-        Location::Way(way) => {
-            let entry = access.set.entry(way);
-            let Some(found) = Scratch::Flow.entry() else { return MISSING };
-            // SAFETY: it points into the set.
-            copy(unsafe { &raw const (*entry).flow }, &mut found.flow);
-            FOUND
-        }
-        Location::Overflow => OVERFLOW,
-        Location::Missing => MISSING,
-    }
+    // SAFETY: see the header.
+    let Some(key) = (unsafe { key.as_ref() }) else { return Lookup::Missing as u32 };
+    // SAFETY: see the header.
+    let Some(entry) = (unsafe { Scratch::Found.entry() }) else { return Lookup::Missing as u32 };
+    let Some((access, shape)) = Maps.access(key) else { return Lookup::Unsure as u32 };
+    access.touch(shape, &mut entry.flow) as u32
 }
 
-/// The same in the overflow maps. Apart, because the stack has room for two small frames only if
-/// they are not nested.
-///
-/// # Safety
-/// As above.
+/// The same in the overflow maps.
 #[unsafe(no_mangle)]
 #[inline(never)]
 unsafe extern "C" fn find_overflowed(key: *const FlowKey) -> bool {
-    // SAFETY: as the caller promises.
-    let Some(found) = (unsafe { key.as_ref() }).and_then(|key| Scratch::Flow.with(key)) else {
-        return false;
-    };
-    let key = &found.key;
-    let Some(flow) = FLOWS.get_ptr(key).or_else(|| FLOWS_UNCONFIRMED.get_ptr(key)) else {
-        return false;
-    };
-    copy(flow, &mut found.flow);
-    if let Some((Access { set, now, .. }, _)) = access(key) {
-        keep_overflow(set, now);
-    }
-    true
+    // SAFETY: see the header.
+    let Some(key) = (unsafe { key.as_ref() }) else { return false };
+    // SAFETY: see the header.
+    let Some(entry) = (unsafe { Scratch::Found.with(key) }) else { return false };
+    Maps.find_overflowed(entry)
 }
 
-/// See [`Access::store`]. Returns [`FOUND`] if the flow is in its set, plus [`OVERFLOW`] if the
-/// overflow maps need a look.
-///
-/// # Safety
-/// `key` and `flow` are references or null.
+/// Stores a flow in its set, and returns a [`Written`] or [`SHADOWS`].
 #[unsafe(no_mangle)]
 #[inline(never)]
 unsafe extern "C" fn store_flow(key: *const FlowKey, flow: *const Flow) -> u32 {
-    // SAFETY: as the caller promises.
-    let (key, flow) = unsafe { (key.as_ref(), flow.as_ref()) };
-    let (Some(flow), Some((access, _))) = (flow, key.and_then(access)) else {
-        return OVERFLOW;
+    // SAFETY: see the header.
+    let (Some(key), Some(flow)) = (unsafe { (key.as_ref(), flow.as_ref()) }) else {
+        return REFUSED;
     };
-    if access.store(flow) == Location::Overflow {
-        return OVERFLOW;
+    // SAFETY: see the header.
+    let Some(entry) = (unsafe { Scratch::Write.entry() }) else { return REFUSED };
+    let Some((access, shape)) = Maps.access(key) else { return OVERFLOW };
+    match access.store(flow, &mut entry.flow) {
+        Written::Done if access.elsewhere(shape) == Lookup::Unsure => SHADOWS,
+        written => written as u32,
     }
-    // Looked up again, which takes no stack space.
-    let may_have_older = shape().is_some_and(|shape| access.elsewhere(shape) == Location::Overflow);
-    if may_have_older { FOUND + OVERFLOW } else { FOUND }
 }
 
-/// See [`Access::make_room`].
-///
-/// # Safety
-/// As above.
+/// Moves an entry of a full set to the overflow maps.
 #[unsafe(no_mangle)]
 #[inline(never)]
 unsafe extern "C" fn make_room(key: *const FlowKey, flow: *const Flow) -> bool {
-    // SAFETY: as the caller promises.
-    let (key, flow) = unsafe { (key.as_ref(), flow.as_ref()) };
-    let (Some(flow), Some((access, _))) = (flow, key.and_then(access)) else { return false };
-    access.make_room(flow, |way| {
-        // SAFETY: it points into the set.
-        let FlowEntry { key, flow } = unsafe { &*access.set.entry(way) };
-        spill(key, flow)
-    })
+    // SAFETY: see the header.
+    let (Some(key), Some(flow)) = (unsafe { (key.as_ref(), flow.as_ref()) }) else { return false };
+    // SAFETY: see the header.
+    let Some(entry) = (unsafe { Scratch::Write.entry() }) else { return false };
+    Maps.make_room(key, flow, entry)
 }
 
 /// The overflow maps' part of storing a flow.
-///
-/// # Safety
-/// As above.
 #[unsafe(no_mangle)]
 #[inline(never)]
 unsafe extern "C" fn store_overflowed(
@@ -225,196 +202,68 @@ unsafe extern "C" fn store_overflowed(
     flow: *const Flow,
     is_in_set: bool,
 ) -> bool {
-    // SAFETY: as the caller promises.
+    // SAFETY: see the header.
     let (Some(key), Some(flow)) = (unsafe { (key.as_ref(), flow.as_ref()) }) else { return false };
-    let Some(FlowEntry { key, flow: own }) = Scratch::Flow.with(key) else { return is_in_set };
-    copy(flow, own);
-    if is_in_set {
-        // An older copy would come back when this one is evicted.
-        let _ = (FLOWS.remove(&*key), FLOWS_UNCONFIRMED.remove(&*key));
-        true
-    } else {
-        spill(key, own)
-    }
+    // SAFETY: see the header.
+    let Some(entry) = (unsafe { Scratch::Write.with(key) }) else { return false };
+    entry.flow = *flow;
+    Maps.store_overflowed(entry, is_in_set)
 }
 
-/// See [`Tables::end`](shoal_datapath::Tables::end).
-///
-/// # Safety
-/// `key` is a reference or null.
+/// Applies a segment to a flow of the sets, and returns a [`Written`] below its events.
 #[unsafe(no_mangle)]
 #[inline(never)]
-pub unsafe extern "C" fn end_flow(key: *const FlowKey, is_client: bool, how: u8) -> bool {
-    // SAFETY: as the caller promises.
-    let Some(key) = (unsafe { key.as_ref() }) else { return false };
-    let side = if is_client { Side::Client } else { Side::Task };
-    match access(key).map(|(access, shape)| access.end(shape, side, how)) {
-        Some(Location::Way(_)) => return true,
-        Some(Location::Missing) => return false,
-        Some(Location::Overflow) | None => {}
-    }
-    let Some(FlowEntry { key, .. }) = Scratch::Flow.with(key) else { return false };
-    let confirmed = FLOWS.get_ptr_mut(&*key);
-    let Some(flow) = confirmed.or_else(|| FLOWS_UNCONFIRMED.get_ptr_mut(&*key)) else {
-        return false;
+unsafe extern "C" fn advance_flow(key: *const FlowKey, known: *mut Flow, segment: u64) -> u32 {
+    // SAFETY: see the header.
+    let (Some(key), Some(known)) = (unsafe { (key.as_ref(), known.as_mut()) }) else {
+        return REFUSED;
     };
-    // SAFETY: the memory stays; see the header of `maps` for what it may say.
-    let flow = unsafe { put_end(flow, side, how) };
-    confirmed.is_none() || !is_weak(key, flow) || demote(key, flow)
+    let (change, events) = transition(key, known, segment);
+    let Some((access, _)) = Maps.access(opaque_ref(key)) else { return OVERFLOW };
+    match access.update(change, known) {
+        Written::Done => events | DONE,
+        written => written as u32,
+    }
 }
 
-/// Whether a flow of the key's set may be elsewhere: overflowed, or under an alternate port.
-///
-/// # Safety
-/// `key` is a reference or null.
+/// The same in the overflow maps.
 #[unsafe(no_mangle)]
 #[inline(never)]
-pub unsafe extern "C" fn may_be_elsewhere(key: *const FlowKey) -> bool {
-    // SAFETY: as the caller promises.
-    let access = unsafe { key.as_ref() }.and_then(access);
-    access.is_none_or(|(access, shape)| access.elsewhere(shape) == Location::Overflow)
+unsafe extern "C" fn advance_overflowed(
+    key: *const FlowKey,
+    known: *mut Flow,
+    segment: u64,
+) -> u32 {
+    // SAFETY: see the header.
+    let (Some(key), Some(known)) = (unsafe { (key.as_ref(), known.as_mut()) }) else {
+        return REFUSED;
+    };
+    let (change, events) = transition(key, known, segment);
+    // SAFETY: see the header.
+    let Some(entry) = (unsafe { Scratch::Write.with(opaque_ref(key)) }) else { return REFUSED };
+    let written = Maps.update_overflowed(change, entry);
+    if written == Written::Refused {
+        return REFUSED;
+    }
+    *known = entry.flow;
+    if written == Written::Contended { CONTENDED } else { events | written as u32 }
+}
+
+/// Whether a flow of the key's set may be overflowed, or under an alternate port.
+#[unsafe(no_mangle)]
+#[inline(never)]
+unsafe extern "C" fn may_be_elsewhere(key: *const FlowKey) -> bool {
+    // SAFETY: see the header.
+    let Some(key) = (unsafe { key.as_ref() }) else { return false };
+    Maps.access(key).is_none_or(|(access, shape)| access.elsewhere(shape) == Lookup::Unsure)
 }
 
 /// Notes that one is.
-///
-/// # Safety
-/// As above.
 #[unsafe(no_mangle)]
 #[inline(never)]
-pub unsafe extern "C" fn note_elsewhere(key: *const FlowKey) -> bool {
-    // SAFETY: as the caller promises.
-    let access = unsafe { key.as_ref() }.and_then(access);
-    access.map(|(access, _)| keep_overflow(access.set, access.now)).is_some()
-}
-
-/// Puts a flow into the overflow map that it belongs in.
-#[inline(always)]
-fn spill(key: &FlowKey, flow: &Flow) -> bool {
-    if is_weak(key, flow) { demote(key, flow) } else { FLOWS.insert(key, flow, 0).is_ok() }
-}
-
-/// Puts a flow among the weak ones of the overflow maps, where it evicts no idle connection.
-#[inline(always)]
-fn demote(key: &FlowKey, flow: &Flow) -> bool {
-    let is_stored = FLOWS_UNCONFIRMED.insert(key, flow, 0).is_ok();
-    if is_stored {
-        let _ = FLOWS.remove(key);
-    }
-    is_stored
-}
-
-#[inline(always)]
-fn access(key: &FlowKey) -> Option<(Access<'_, KernelSet>, &'static FlowShape)> {
-    let now = now();
-    let shape = shape()?;
-    let place = Place::of(key, shape);
-    Some((Access { set: KernelSet::at(place.set(shape)?)?, key, place, now }, shape))
-}
-
-#[inline(always)]
-fn shape() -> Option<&'static FlowShape> {
-    // SAFETY: an array's memory stays.
-    unsafe { value::<_, FlowShape>(&FLOW_SHAPE, 0).as_ref() }
-}
-
-#[inline(always)]
-fn now() -> Tick {
-    if TEST.load() == 1 {
-        return Tick::of(u64::from(NOW.load()) * 1_000_000_000);
-    }
-    // SAFETY: the helper takes nothing.
-    Tick::of(unsafe { bpf_ktime_get_coarse_ns() })
-}
-
-/// A value of `FLOW_SETS`.
-#[repr(transparent)]
-struct KernelSet(UnsafeCell<FlowSet>);
-
-impl KernelSet {
-    #[inline(always)]
-    fn at(index: u32) -> Option<&'static Self> {
-        // SAFETY: the same layout, and an array's memory stays.
-        FLOW_SETS.get_ptr_mut(index).map(|set| unsafe { &*set.cast() })
-    }
-
-    /// The set as 16 of `T`. The mask shows the verifier that the way is inside.
-    #[inline(always)]
-    fn nth<T>(&self, way: Way) -> *mut T {
-        const { assert!(WAYS == 15 && 16 * size_of::<T>() <= size_of::<FlowSet>()) };
-        self.0.get().cast::<T>().wrapping_add(way.0 as usize & 15)
-    }
-
-    #[inline(always)]
-    fn entry(&self, way: Way) -> *mut FlowEntry {
-        self.nth(way)
-    }
-}
-
-// SAFETY, of each block: `nth` points into the set. Other CPUs may write meanwhile: headers are
-// read and written whole, and entries are written only under the protocol of `flow_table`.
-impl Set for KernelSet {
-    #[inline(always)]
-    fn header(&self, way: Way) -> Header {
-        Header(unsafe { self.nth::<u32>(way).read_volatile() })
-    }
-
-    /// Rust has no compare-and-swap for this target.
-    #[inline(always)]
-    fn replace(&self, way: Way, old: Header, new: Header) -> bool {
-        let mut seen = u64::from(old.0);
-        unsafe {
-            asm!(
-                "w0 = cmpxchg32_32(r1 + 0, w0, w2)",
-                inout("r0") seen,
-                in("r1") self.nth::<u32>(way),
-                in("r2") u64::from(new.0),
-                options(nostack),
-            );
-        }
-        seen as u32 == old.0
-    }
-
-    /// Volatile, or the compiler would keep a copy of the key on the stack.
-    #[inline(always)]
-    fn holds(&self, way: Way, key: &FlowKey) -> bool {
-        let held = unsafe { &raw const (*self.entry(way)).key }.cast::<u64>();
-        let asked = (&raw const *key).cast::<u64>();
-        let differs = |at| unsafe { held.add(at).read_volatile() ^ asked.add(at).read_volatile() };
-        (0..size_of::<FlowKey>() / 8).all(|at| differs(at) == 0)
-    }
-
-    #[inline(always)]
-    fn flow(&self, way: Way) -> Flow {
-        unsafe { (*self.entry(way)).flow }
-    }
-
-    #[inline(always)]
-    fn put_key(&self, way: Way, key: &FlowKey) {
-        copy(key, unsafe { &raw mut (*self.entry(way)).key });
-    }
-
-    #[inline(always)]
-    fn put_flow(&self, way: Way, flow: &Flow) {
-        copy(flow, unsafe { &raw mut (*self.entry(way)).flow });
-    }
-
-    #[inline(always)]
-    fn put_end(&self, way: Way, side: Side, how: u8) {
-        unsafe { put_end(&raw mut (*self.entry(way)).flow, side, how) };
-    }
-
-    #[inline(always)]
-    fn overflow_until(&self) -> u32 {
-        unsafe { (*self.0.get()).overflow_until }
-    }
-
-    #[inline(always)]
-    fn put_overflow_until(&self, tick: u32) {
-        unsafe { (*self.0.get()).overflow_until = tick };
-    }
-
-    #[inline(always)]
-    fn opaque(value: u64) -> u64 {
-        opaque(value)
-    }
+unsafe extern "C" fn note_elsewhere(key: *const FlowKey) -> bool {
+    // SAFETY: see the header.
+    let Some(key) = (unsafe { key.as_ref() }) else { return false };
+    Maps.note_elsewhere(key);
+    true
 }

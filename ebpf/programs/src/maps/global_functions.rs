@@ -6,32 +6,11 @@
 //! frame counts on its callers' stack.
 
 use shoal_datapath::{
-    Candidates,
     abi::{Flow, FlowKey, SnatEntry, SnatKey},
-    conntrack::events::{self, Transition},
+    conntrack::{events, state::Events},
 };
 
-use super::{Maps, flows::Scratch};
-
-/// See [`find_owner`](shoal_datapath::find_owner). Takes and gives a [`Candidates`]'s word.
-///
-/// # Safety
-/// `key` and `flow` are references or null.
-#[unsafe(no_mangle)]
-#[inline(never)]
-pub unsafe extern "C" fn find_owner(
-    key: *mut FlowKey,
-    flow: *const Flow,
-    candidates: u64,
-    open_only: bool,
-    is_ipv6: bool,
-) -> u64 {
-    // SAFETY: as the caller promises.
-    let (Some(key), Some(flow)) = (unsafe { (key.as_mut(), flow.as_ref()) }) else {
-        return 0;
-    };
-    shoal_datapath::find_owner(&Maps, key, flow, Candidates(candidates), open_only, is_ipv6).0
-}
+use super::{Maps, flow_storage::Scratch};
 
 /// See [`find_client_port`](shoal_datapath::find_client_port).
 ///
@@ -48,22 +27,24 @@ pub unsafe extern "C" fn find_client_port(
     let (Some(key), Some(flow)) = (unsafe { (key.as_ref(), flow.as_ref()) }) else {
         return 0;
     };
-    let Some(asked) = Scratch::Search.with(key) else { return 0 };
+    // SAFETY: the search is not nested, and writes no flow.
+    let Some(asked) = (unsafe { Scratch::Search.with(key) }) else { return 0 };
     shoal_datapath::find_client_port(&Maps, &mut asked.key, flow, begins).0
 }
 
-/// See [`observe`](connection::observe). Takes a [`Transition`]'s word.
+/// See [`observe`](events::observe). Takes the word of [`Events`].
 ///
 /// # Safety
 /// As above.
 #[unsafe(no_mangle)]
 #[inline(never)]
-pub unsafe extern "C" fn observe(key: *const FlowKey, flow: *const Flow, transition: u32) -> bool {
+pub unsafe extern "C" fn observe(key: *const FlowKey, flow: *const Flow, events: u32) -> bool {
     // SAFETY: as the caller promises.
     let (Some(key), Some(flow)) = (unsafe { (key.as_ref(), flow.as_ref()) }) else {
         return false;
     };
-    connection::observe(&Maps, key, flow, Transition(transition))
+    events::observe(&Maps, key, flow, Events(events));
+    true
 }
 
 /// See [`find_port`](shoal_datapath::find_port).
@@ -98,13 +79,13 @@ pub unsafe extern "C" fn allocate_port(key: *const SnatKey, entry: *const SnatEn
     shoal_datapath::allocate_port(&Maps, key, entry)
 }
 
-/// See [`rank_port`](shoal_datapath::rank_port).
+/// See [`better_port`](shoal_datapath::better_port).
 ///
 /// # Safety
 /// `key` is a reference or null.
 #[unsafe(no_mangle)]
 #[inline(never)]
-pub unsafe extern "C" fn rank_port(key: *const SnatKey, now: u32) -> u32 {
+pub unsafe extern "C" fn better_port(key: *const SnatKey, now: u32, best: u64) -> u64 {
     // SAFETY: as the caller promises.
-    unsafe { key.as_ref() }.map_or(0, |key| shoal_datapath::rank_port(&Maps, key, now))
+    unsafe { key.as_ref() }.map_or(0, |key| shoal_datapath::better_port(&Maps, key, now, best))
 }

@@ -7,7 +7,6 @@
 use aya_ebpf::{
     bindings::BPF_F_NO_PREALLOC,
     btf_maps::{Array, HashMap, LpmTrie},
-    helpers::bpf_ktime_get_coarse_ns,
     macros::btf_map,
 };
 use shoal_datapath::{
@@ -18,10 +17,11 @@ use shoal_datapath::{
     lb::LbTables as _,
     lb::rate_limit::{self, Admission, RateTables},
     lb::screening::{self, Arrival, Miss, Origin, ScreeningTables},
+    word::Word as _,
 };
 
-use super::{Maps, NOW};
-use crate::skb::TEST;
+use super::Maps;
+use crate::{atomic::word_at, clock, routes::words};
 
 const LAZY: usize = BPF_F_NO_PREALLOC as usize;
 
@@ -38,13 +38,6 @@ static RATE_CELLS: Array<u64, { RATE_SEED as usize + 1 }> = Array::new();
 
 /// Beside a frontend in one word: there is one.
 const FOUND: u64 = 1 << 63;
-
-#[inline(always)]
-fn words(address: &Address) -> [u64; 2] {
-    const { assert!(cfg!(target_endian = "little")) };
-    let bits = u128::from_ne_bytes(*address);
-    [bits as u64, (bits >> 64) as u64]
-}
 
 #[inline(always)]
 fn address(first: u64, second: u64) -> Address {
@@ -117,8 +110,7 @@ pub fn on_address(index: u32, address: &Address) -> Frontend {
     unpack(frontend_on(index, first, second) | FOUND).unwrap_or_default()
 }
 
-/// Gives the word of a port's frontend on an address. Called also where no port has one address:
-/// with a branch around the call, the traced `mesh_tc` is too complex for Linux 6.1's verifier.
+/// Gives the word of a port's frontend on an address.
 #[unsafe(no_mangle)]
 #[inline(never)]
 pub extern "C" fn frontend_on(index: u32, first: u64, second: u64) -> u64 {
@@ -164,11 +156,7 @@ impl ScreeningTables for Maps {
 impl RateTables for Maps {
     #[inline(always)]
     fn nanoseconds(&self) -> u64 {
-        if TEST.load() == 1 {
-            return u64::from(NOW.load()) * 1_000_000_000;
-        }
-        // SAFETY: the helper takes nothing.
-        unsafe { bpf_ktime_get_coarse_ns() }
+        clock::coarse_ms() * 1_000_000
     }
 
     #[inline(always)]
@@ -192,9 +180,6 @@ impl RateTables for Maps {
 
     #[inline(always)]
     fn charge_cell(&self, index: u32, until: u64) {
-        if let Some(cell) = RATE_CELLS.get_ptr_mut(index) {
-            // SAFETY: an array's memory stays, and a word is written whole.
-            unsafe { *cell = until };
-        }
+        word_at(&RATE_CELLS, index).inspect(|word| word.set(until));
     }
 }

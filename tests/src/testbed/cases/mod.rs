@@ -21,6 +21,7 @@ mod locality;
 mod malformed;
 mod mesh_tc;
 mod names;
+mod other_macs;
 mod overlay;
 mod previous_owners;
 mod probes;
@@ -75,7 +76,8 @@ pub fn all() -> Vec<Case> {
     let twins: Vec<Case> = cases.iter().filter_map(twin::of).collect();
     let cases = [cases, twins].concat();
     let encrypted = [encryption::derived(&cases), encryption::cases()].concat();
-    [cases, encrypted, names::cases(), l3::cases(), ipv6_underlay::cases()].concat()
+    [cases, encrypted, names::cases(), l3::cases(), ipv6_underlay::cases(), other_macs::cases()]
+        .concat()
 }
 
 /// A process of this host has a TCP port that a service publishes, at the addresses of these bits.

@@ -169,11 +169,8 @@ fn arriving() -> Vec<Case> {
             "a request with IPv6 inside leaves its tunnel",
             inner_v6.clone().tcp(40_000, 9090),
         ),
+        unwrapped_v6("and so does one by IPv4", inner.clone().udp(40_000, 9053)),
         unwrapped_v6("a short datagram leaves its tunnel", inner_v6.clone().udp(40_000, 9053)),
-        doubted(
-            "a packet from another MAC than its node's next hop is left to the VXLAN device",
-            &{ sent(from_there([UPLINK_MAC, ROUTER_MAC]), &inner) },
-        ),
         doubted(
             "a packet by another interface than its node's is left to the VXLAN device",
             &plain,
@@ -238,8 +235,8 @@ fn arriving() -> Vec<Case> {
             sent(from_there([UPLINK_MAC, THERE_MAC]).fragment(0x0010), &inner)
         }),
         left("a packet too short to leave its tunnel here is verified", &{
-            let inner = frame(TASK_MAC, NO_PREVIOUS_OWNERS).ipv4(CLIENT, THERE).udp(40_000, 9053);
-            sent(from_there([UPLINK_MAC, THERE_MAC]), &inner)
+            let inner = frame(TASK_MAC, NO_PREVIOUS_OWNERS).ipv4(CLIENT, THERE).tcp(40_000, 9090);
+            sent(from_there([UPLINK_MAC, THERE_MAC]), &inner.cut_to(47))
         }),
     ]
 }

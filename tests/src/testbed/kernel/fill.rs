@@ -9,13 +9,13 @@ use aya::maps::{Array, ArrayOfMaps, MapData, PerCpuArray, PerCpuValues};
 use aya::util::nr_cpus;
 use shoal_datapath::Reason;
 use shoal_datapath::abi::{
-    BIG_RING_SIZE, BoundKey, Client, Config, Counter, EndpointKey, Frontend, Mac, RING_SIZE, Ring,
-    Slot, maps, node_hint,
+    BIG_RING_SIZE, BoundKey, CachedEndpoint, Client, Config, Counter, EndpointKey, Frontend, Mac,
+    RING_SIZE, Ring, Slot, maps, node_hint,
 };
 use shoal_datapath::wire::protocol::frontend_index;
 
 use super::{Loaded, services};
-use crate::testbed::world::{World, bytes};
+use crate::testbed::world::{ASKER_MAC, World, bytes};
 use crate::testbed::{clients, connections, flow_maps, rates};
 
 impl Loaded {
@@ -57,6 +57,13 @@ impl Loaded {
         let key = |mac: &Mac| EndpointKey { mac: *mac, pad: [0; 2] };
         let endpoints = world.endpoints.iter().map(|(mac, endpoint)| (key(mac), *endpoint));
         self.fill_hash(maps::ENDPOINTS, endpoints)?;
+        // One task is left out, as if another had its entry.
+        let cached = |world: &World| {
+            let endpoints = world.endpoints.iter().filter(|(mac, _)| **mac != ASKER_MAC);
+            endpoints.map(|(mac, endpoint)| CachedEndpoint::of(*mac, *endpoint)).collect()
+        };
+        self.fill_array(maps::ENDPOINT_CACHE, &cached(&old), &cached(world))?;
+        self.fill_array(maps::OTHER_MACS, &old.other_macs, &world.other_macs)?;
         self.fill_hash(maps::PEERS, world.peers.iter().map(|(key, peer)| (*key, *peer)))?;
         flow_maps::fill(&mut self.ebpf, &world.flows, self.placement)?;
         let fragments = world.fragments.iter().map(|(key, ports)| (*key, *ports));

@@ -9,13 +9,13 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use aya::maps::{Array, HashMap, MapData, ProgramArray, RingBuf};
-use aya::programs::{Program, SchedClassifier, Xdp};
+use aya::programs::{Program, ProgramInfo, SchedClassifier, Xdp};
 use aya::util::KernelVersion;
 use aya::{Ebpf, EbpfLoader};
 use aya_log::EbpfLogger;
 use log::{Log, Metadata, Record};
 use parking_lot::Mutex;
-use shoal_datapath::abi::{FLOWS_PER_SET, Stage, maps, programs};
+use shoal_datapath::abi::{FLOWS_PER_SET, Stage, maps, programs, tail_calls};
 use shoal_datapath::trace::{self, Event, Filter};
 use shoal_datapath::{Reason, Verdict};
 
@@ -73,8 +73,8 @@ pub struct Loaded {
     world: Option<World>,
     /// Where flows are put.
     pub placement: Placement,
-    /// The stages that hooks find.
-    stages: Vec<Stage>,
+    /// The indexes of `STAGES` that have been filled.
+    stages: Vec<u32>,
     flow_log: RingBuf<MapData>,
     /// What the programs tell, if they do.
     events: Option<RingBuf<MapData>>,
@@ -180,30 +180,32 @@ impl Loaded {
         xdp(&mut self.ebpf, programs::INGRESS_XDP)
     }
 
-    /// A TC program, loaded with the stages that its cases need.
+    /// A TC hook, loaded with all that it may call.
     ///
     /// # Errors
     /// The verifier's, with its log.
     pub fn tc(&mut self, hook: Hook) -> Result<&mut SchedClassifier> {
         ensure!(hook != Hook::IngressXdp, "XDP is no TC program");
-        for stage in stages_of(hook) {
-            self.stage(*stage)?;
+        for (index, name) in tail_calls() {
+            if !self.stages.contains(&index) {
+                let program = tc(&mut self.ebpf, name)?.fd()?.try_clone()?;
+                let map = self.ebpf.map_mut(maps::STAGES).context("no stages")?;
+                ProgramArray::try_from(map)?.set(index, &program, 0)?;
+                self.stages.push(index);
+            }
         }
         tc(&mut self.ebpf, hook.program())
     }
 
-    /// A stage, loaded and where hooks find it.
+    /// Loads one program, and returns what the kernel says of it.
     ///
     /// # Errors
     /// The verifier's, with its log.
-    pub fn stage(&mut self, stage: Stage) -> Result<&mut SchedClassifier> {
-        if !self.stages.contains(&stage) {
-            let program = tc(&mut self.ebpf, stage.program())?.fd()?.try_clone()?;
-            let map = self.ebpf.map_mut(maps::STAGES).context("no stages")?;
-            ProgramArray::try_from(map)?.set(stage as u32, &program, 0)?;
-            self.stages.push(stage);
-        }
-        tc(&mut self.ebpf, stage.program())
+    pub fn info(&mut self, name: &str) -> Result<ProgramInfo> {
+        Ok(match name {
+            programs::INGRESS_XDP => self.xdp()?.info()?,
+            _ => tc(&mut self.ebpf, name)?.info()?,
+        })
     }
 
     /// Takes a stage that was loaded away from the hooks, for good.
@@ -212,7 +214,8 @@ impl Loaded {
     /// It was not there.
     pub fn lose(&mut self, stage: Stage) -> Result<()> {
         let map = self.ebpf.map_mut(maps::STAGES).context("no stages")?;
-        Ok(ProgramArray::try_from(map)?.clear_index(&(stage as u32))?)
+        let mut map = ProgramArray::try_from(map)?;
+        Ok(stage.programs().iter().try_for_each(|(index, _)| map.clear_index(index))?)
     }
 
     fn array<V: aya::Pod>(&mut self, name: &str) -> Result<Array<&mut MapData, V>> {
@@ -226,21 +229,6 @@ impl Loaded {
     ) -> Result<HashMap<&mut MapData, K, V>> {
         let map = self.ebpf.map_mut(name).with_context(|| format!("no map {name}"))?;
         Ok(HashMap::try_from(map)?)
-    }
-}
-
-/// The stages that a hook calls in tests. Only those are loaded: an emulated verifier is slow.
-pub const fn stages_of(hook: Hook) -> &'static [Stage] {
-    match hook {
-        Hook::IngressTc | Hook::HostTc => {
-            &[Stage::Answer, Stage::Begin, Stage::Affinity, Stage::Reject, Stage::Encrypt]
-        }
-        Hook::MeshTc | Hook::OverlayTc => {
-            &[Stage::Begin, Stage::Affinity, Stage::Direct, Stage::Reject, Stage::Encrypt]
-        }
-        Hook::TaskTc => &[Stage::Egress, Stage::Reject, Stage::Encrypt],
-        Hook::L3Tc => &[Stage::Uplink, Stage::Begin],
-        Hook::IngressXdp | Hook::NamesTc | Hook::DecryptedTc => &[],
     }
 }
 
@@ -289,14 +277,15 @@ pub fn takes(case: &Case) -> bool {
     case.hook == Hook::IngressXdp || !(short || case.packet.len() > PAGE / 2)
 }
 
-/// What this kernel makes of a case: before 6.3, IPv6 comes out of a tunnel by the VXLAN device
-/// only.
+/// What this kernel makes of a case: before 6.3, only the VXLAN device decapsulates a packet with
+/// IPv6 inside or outside.
 #[must_use]
 pub fn here(mut case: Case) -> Case {
     let is_old = KernelVersion::current().is_ok_and(|here| here < KernelVersion::new(6, 3, 0));
     let is_old = is_old && case.hook != Hook::DecryptedTc;
     let expected = &mut case.expected;
-    if is_old && expected.verdict == Verdict::INSIDE && expected.packet[12..14] == [0x86, 0xdd] {
+    let has_ipv6 = [&case.packet, &expected.packet].iter().any(|it| it.get(12) == Some(&0x86));
+    if is_old && expected.verdict == Verdict::INSIDE && has_ipv6 {
         expected.verdict = Verdict::PASS;
         expected.packet.clone_from(&case.packet);
         expected.tunnel = None;

@@ -9,6 +9,7 @@ use shoal_datapath::abi::{Counter, FragmentKey, Mark, SLOW_PATHS_MAX, SnatEntry,
 
 use super::Loaded;
 use super::test_run::Run;
+use crate::testbed::world::OTHER_MACS;
 use crate::testbed::{Case, Outcome, clients, connections, flow_maps, rates};
 
 impl Loaded {
@@ -68,6 +69,7 @@ impl Loaded {
             snat,
             snat_ports: self.hash(maps::SNAT_PORTS)?.iter().collect::<Result<_, _>>()?,
             marks: self.take_marks(case)?,
+            other_macs: self.take_entries(maps::OTHER_MACS, OTHER_MACS)?,
             probes: self.take_probes(case)?,
             charged: rates::read(&self.ebpf, &case.world)?,
             kept: clients::read(&self.ebpf, &case.world)?,
@@ -94,6 +96,23 @@ impl Loaded {
         Ok(marks)
     }
 
+    /// Reads and clears those of these entries of an array that are not zero.
+    fn take_entries<V: aya::Pod + Default + PartialEq>(
+        &mut self,
+        name: &str,
+        indexes: impl Iterator<Item = u32>,
+    ) -> Result<BTreeMap<u32, V>> {
+        let (mut map, mut entries) = (self.array::<V>(name)?, BTreeMap::new());
+        for index in indexes {
+            let value = map.get(&index, 0)?;
+            if value != V::default() {
+                entries.insert(index, value);
+                map.set(index, V::default(), 0)?;
+            }
+        }
+        Ok(entries)
+    }
+
     /// Reads and clears the rounds of a case's nodes.
     fn take_probes(&mut self, case: &Case) -> Result<BTreeMap<u16, u64>> {
         let mut map = self.array::<u64>(maps::PROBES)?;
@@ -110,19 +129,11 @@ impl Loaded {
 
     /// Reads and clears the slow paths that a case can have touched: all would take too long.
     fn take_slow_paths(&mut self, case: &Case) -> Result<BTreeMap<u32, u32>> {
-        let port = case.packet.get(34..36).map(|port| u16::from_be_bytes([port[0], port[1]]));
+        let udp = if case.packet.get(12) == Some(&0x86) { 54 } else { 34 };
+        let port = case.packet.get(udp..udp + 2).map(|port| u16::from_be_bytes([port[0], port[1]]));
         let own = port.map(|port| u32::from(port) * 2 % SLOW_PATHS_MAX);
         // That of a reply, and that of all others.
         let own = own.into_iter().flat_map(|index| [index, index + 1]);
-        let mut map = self.array::<u32>(maps::SLOW_PATHS)?;
-        let mut slow_paths = BTreeMap::new();
-        for index in case.world.slow_paths.keys().copied().chain(own) {
-            let until = map.get(&index, 0)?;
-            if until != 0 {
-                slow_paths.insert(index, until);
-                map.set(index, 0, 0)?;
-            }
-        }
-        Ok(slow_paths)
+        self.take_entries(maps::SLOW_PATHS, case.world.slow_paths.keys().copied().chain(own))
     }
 }

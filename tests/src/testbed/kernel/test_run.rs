@@ -71,10 +71,11 @@ impl Context {
             new.set(CONTROL + 4, from.to_bits());
         }
         new.set(CONTROL + 12, context.route);
-        let tag = context.vlan.map_or(0, |vlan| u32::from(vlan) << 16 | 2);
+        let tag = context.vlan.map_or(0, |vlan| u32::from(vlan) << 20 | 2);
         new.set(
             CONTROL + 16,
             tag | u32::from(context.verified) << 4
+                | u32::from(context.decapsulated) << 19
                 | u32::from(context.decrypted) << 3
                 | u32::from(context.other_host),
         );
@@ -126,7 +127,7 @@ pub(super) fn run_tc(program: &SchedClassifier, case: &Case) -> Result<Run> {
         .then(|| (after.control(0), Ipv4Addr::from_bits(after.control(1))))
         .filter(|(vni, _)| *vni != 0);
     output.truncate(usize::try_from(result.data_size_out)?);
-    let verified = u16::try_from(after.control(4) >> 4 & 0xfff)?;
+    let verified = u16::try_from(after.control(4) >> 4 & 0x7fff)?;
     let decap_refused = after.control(4) & 4 != 0;
     Ok(Run { verdict, packet: output, tunnel, verified, decap_refused })
 }

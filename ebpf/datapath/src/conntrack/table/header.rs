@@ -1,8 +1,10 @@
 //! The header word of an entry: when it expires, how much it is worth, and a tag of its key.
 
 use crate::{
-    abi::{Flow, FlowKey, OPEN, UNCONFIRMED},
-    conntrack::flow::{has_ended, is_udp, task_end},
+    abi::{FlowKey, OPEN, UNCONFIRMED},
+    conntrack::flow::is_udp,
+    conntrack::state::FlowState,
+    wire::ip::Side,
 };
 
 /// The table's clock: the monotonic clock in units of 2^32 ns, about 4.3 s.
@@ -43,12 +45,12 @@ pub(super) enum Class {
 
 impl Class {
     #[inline(always)]
-    pub(super) fn of(key: &FlowKey, flow: &Flow) -> Self {
-        if has_ended(flow) {
+    pub(super) fn of(key: &FlowKey, state: FlowState) -> Self {
+        if state.has_ended() {
             Self::Ended
-        } else if flow.client_end & UNCONFIRMED != 0 {
+        } else if state.has(UNCONFIRMED) {
             Self::Unconfirmed
-        } else if is_udp(key) || task_end(flow) != OPEN {
+        } else if is_udp(key) || state.end(Side::Task) != OPEN {
             Self::Brief
         } else {
             Self::Tcp
@@ -95,6 +97,7 @@ impl Header {
     }
 
     /// Whether its flow is confirmed, and has neither ended nor expired.
+    #[cfg(not(target_arch = "bpf"))]
     pub(super) const fn is_open(self, now: Tick) -> bool {
         self.tag() != 0 && self.class() >= Class::Brief as u32 && self.remaining(now) <= LONGEST
     }

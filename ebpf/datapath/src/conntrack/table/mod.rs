@@ -7,60 +7,76 @@
 //! evicted: where a set is full of those, one goes to the *overflow maps*, two LRU hash maps. The
 //! set notes that, so that misses in all other sets need no hash lookup.
 //!
-//! A writer first makes an entry unevictable by compare-and-swap of its header, then writes it,
-//! then gives the header its final value. An entry that gets another key is hidden meanwhile.
+//! * A writer of a whole entry *hides* it by compare-and-swap of its header, which excludes other
+//!   writers, and publishes it the same way. If the key is then in another way too, it withdraws.
+//! * All that changes during a flow's life is in one word, which is updated by compare-and-swap.
+//! * A reader checks that the header is the same before and after its copy.
 //!
-//! This module decides. Memory and overflow maps belong to whoever implements [`Set`].
+//! This module decides. Memory and overflow maps belong to whoever implements [`Storage`].
 
+mod entry;
 mod header;
+mod overflow;
 #[cfg(not(target_arch = "bpf"))]
 mod shared;
 mod victim;
 mod ways;
 
+pub use self::entry::Change;
+use self::entry::{STATE, key_words, load, state_in};
 use self::header::Class;
 pub use self::header::{Header, Tick};
+pub use self::overflow::{OverflowMap, Storage};
 #[cfg(not(target_arch = "bpf"))]
 pub use self::shared::SharedSet;
 pub use self::ways::Way;
 use self::ways::{Ways, is_less};
 use crate::{
     abi::{Flow, FlowKey, FlowShape, WAYS},
-    hash::{halves, round},
-    wire::ip::Side,
+    conntrack::flow::{is_same, is_udp},
+    hash::round,
+    word::Word,
 };
 
-/// How often a writer tries when another CPU changes the same header at the same moment.
-const ATTEMPTS: u32 = 3;
+/// How often a write is tried that ends in [`Written::Contended`].
+pub const ATTEMPTS: u32 = 4;
+/// How many entries with its tag a lookup compares. One set in 10^13 has more.
+const SAME_TAG_MAX: u32 = 5;
 
 /// The memory of one [`FlowSet`](crate::abi::FlowSet), which other CPUs use at the same time.
 pub trait Set {
+    /// Its 64-bit words.
+    type Word: Word<u64>;
+
+    /// The word of a header.
+    fn header_word(&self, way: Way) -> &impl Word<u32>;
+
+    /// The words of an entry's value, and of its key.
+    fn entry(&self, way: Way) -> (&[Self::Word; 3], &[Self::Word; 5]);
+
+    /// See [`FlowSet::overflow_until`](crate::abi::FlowSet::overflow_until).
+    fn overflow_until(&self) -> &impl Word<u32>;
+
     /// Reads a header.
-    fn header(&self, way: Way) -> Header;
+    #[inline(always)]
+    fn header(&self, way: Way) -> Header {
+        Header(self.header_word(way).get())
+    }
 
-    /// Compare-and-swap of a header, with a full memory barrier; false if it was not `old`.
-    fn replace(&self, way: Way, old: Header, new: Header) -> bool;
+    /// Compare-and-swap of a header.
+    #[inline(always)]
+    fn replace(&self, way: Way, old: Header, new: Header) -> bool {
+        self.header_word(way).replace(old.0, new.0)
+    }
 
-    /// Whether an entry has this key.
-    fn holds(&self, way: Way, key: &FlowKey) -> bool;
+    /// The same way, for loads that the CPU must not make before those that gave `loaded`.
+    fn after(way: Way, loaded: u64) -> Way;
 
-    /// An entry's value.
-    fn flow(&self, way: Way) -> Flow;
-
-    /// Writes an entry's key.
-    fn put_key(&self, way: Way, key: &FlowKey);
-
-    /// Writes an entry's value.
-    fn put_flow(&self, way: Way, flow: &Flow);
-
-    /// Writes the byte of one end of an entry's value, and no other.
-    fn put_end(&self, way: Way, side: Side, how: u8);
-
-    /// Reads [`FlowSet::overflow_until`](crate::abi::FlowSet::overflow_until).
-    fn overflow_until(&self) -> u32;
-
-    /// Writes it.
-    fn put_overflow_until(&self, tick: u32);
+    /// The same reference, so that the optimiser reads it again and keeps no copy on the stack.
+    #[inline(always)]
+    fn reread<T>(value: &T) -> &T {
+        value
+    }
 
     /// The same value, which the optimiser cannot see through.
     #[inline(always)]
@@ -68,14 +84,6 @@ pub trait Set {
     fn opaque(value: u64) -> u64 {
         value
     }
-}
-
-/// A key as it lies in memory.
-#[inline(always)]
-fn words(key: &FlowKey) -> [u64; 5] {
-    let ([a, b], [c, d]) = (halves(&key.client), halves(&key.task));
-    let ports = u64::from(key.client_port) | u64::from(key.task_port) << 16;
-    [a, b, c, d, ports | u64::from(key.protocol) << 32]
 }
 
 /// The hash of a key.
@@ -89,7 +97,7 @@ impl Place {
     #[must_use]
     pub fn of(key: &FlowKey, shape: &FlowShape) -> Self {
         let mut sum = 0_u64;
-        for (word, [a, b]) in words(key).into_iter().zip(&shape.seeds) {
+        for (word, [a, b]) in key_words(key).into_iter().zip(&shape.seeds) {
             let product =
                 a.wrapping_add(word >> 32).wrapping_mul(b.wrapping_add(word & 0xffff_ffff));
             sum = sum.wrapping_add(product);
@@ -116,15 +124,28 @@ impl Place {
     }
 }
 
-/// Where a flow is, or has been put.
+/// The result of a lookup in a set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Location {
-    /// In this way of its set.
-    Way(Way),
-    /// In the overflow maps, if anywhere.
-    Overflow,
-    /// Nowhere.
+pub enum Lookup {
+    /// The flow is nowhere, not even under an alternate port.
     Missing,
+    /// It was copied.
+    Found,
+    /// A longer search may find it.
+    Unsure,
+}
+
+/// The result of one attempt to write a flow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Written {
+    /// It is written.
+    Done,
+    /// Another CPU wrote at the same moment: try again.
+    Contended,
+    /// It is, or belongs, in the overflow maps.
+    Overflow,
+    /// Another open connection has the key, or the flow to be changed is gone.
+    Refused,
 }
 
 /// One key in its set, at one moment.
@@ -141,44 +162,81 @@ pub struct Access<'a, S> {
 }
 
 impl<S: Set> Access<'_, S> {
-    /// Looks the flow up for a packet, which renews it.
+    /// Looks the flow up for a packet, which renews it. It reads only one entry.
     #[inline(always)]
-    pub fn touch(&self, shape: &FlowShape) -> Location {
-        let Some((way, header)) = self.find() else { return self.elsewhere(shape) };
-        let renewed = header.renewed(self.now);
-        if renewed != header {
-            // Whoever changed it meanwhile has renewed or evicted it.
-            self.set.replace(way, header, renewed);
+    pub fn probe(&self, shape: &FlowShape, into: &mut Flow) -> Lookup {
+        let mut way = self.fetch_home();
+        if self.set.header(way).tag() != self.place.tag() {
+            let Some(other) = self.tagged().pop::<S>() else { return self.elsewhere(shape) };
+            way = other;
         }
-        Location::Way(way)
+        let Some(header) = self.read(way, into) else { return Lookup::Unsure };
+        self.renew(way, header)
     }
 
-    /// Stores the flow, in place of what its key had. Never [`Location::Missing`]. After
-    /// [`Location::Overflow`], the caller stores it there.
+    /// The same in the whole set: after [`Lookup::Unsure`], only the overflow maps are left.
     #[inline(always)]
-    pub fn store(&self, flow: &Flow) -> Location {
+    pub fn touch(&self, shape: &FlowShape, into: &mut Flow) -> Lookup {
+        match self.find(into) {
+            Some((way, header)) => self.renew(way, header),
+            None => self.elsewhere(shape),
+        }
+    }
+
+    /// Copies the flow without a write, and gives its way and header.
+    #[inline(always)]
+    pub fn find(&self, into: &mut Flow) -> Option<(Way, Header)> {
+        self.fetch_home();
+        let way = self.locate(self.tagged())?;
+        // Again if another CPU has just renewed or classified it.
         for _ in 0..ATTEMPTS {
-            let attempt = self.anew();
-            if let Some((way, header)) = attempt.find() {
-                if attempt.lock(way, header) {
-                    self.set.put_flow(way, flow);
-                    return attempt.unlock(way, attempt.locked(), flow);
-                }
-            } else if let Some((way, header)) =
-                victim::choose(self.set, attempt.home(), attempt.now)
-            {
-                let hidden = Header::new(Class::Tcp, 0, attempt.now);
-                if self.set.replace(way, header, hidden) {
-                    self.set.put_flow(way, flow);
-                    self.set.put_key(way, self.key);
-                    return attempt.unlock(way, hidden, flow);
-                }
-            } else {
-                break;
+            let way = Way::opaque::<S>(way.0);
+            if let Some(header) = self.read(way, into) {
+                return Some((way, header));
             }
         }
-        keep_overflow(self.set, self.now);
-        Location::Overflow
+        None
+    }
+
+    /// Stores the flow, unless another open connection has its key.
+    ///
+    /// * `there` - scratch memory.
+    #[inline(always)]
+    pub fn store(&self, flow: &Flow, there: &mut Flow) -> Written {
+        let chosen = if let Some(way) = self.locate(self.tagged()) {
+            let Some(header) = self.read(way, there) else { return Written::Contended };
+            let there = S::reread(there);
+            if is_same(there, flow) {
+                return self.commit(way, header, Change::between(there, flow));
+            }
+            if !there.state().has_ended() && !is_udp(S::reread(self.key)) {
+                return Written::Refused;
+            }
+            Some((way, header))
+        } else {
+            victim::choose(self.set, self.home(), self.now)
+        };
+        let Some((way, header)) = chosen else { return Written::Overflow };
+        let hidden = Header::new(Class::Tcp, 0, self.now);
+        if !self.set.replace(way, header, hidden) {
+            return Written::Contended;
+        }
+        entry::write(self.set, way, S::reread(self.key), S::reread(flow));
+        let published = self.header_of(Class::of(S::reread(self.key), S::reread(flow).state()));
+        self.set.replace(way, hidden, published);
+        // Of two CPUs that store one key at once, at least one sees the other's entry here.
+        if self.locate(self.tagged().without(way)).is_none() {
+            return Written::Done;
+        }
+        self.set.replace(way, published, Header::FREE);
+        Written::Contended
+    }
+
+    /// Applies a change. If the flow was not as it expects, `known` has a new copy.
+    #[inline(always)]
+    pub fn update(&self, change: Change, known: &mut Flow) -> Written {
+        let Some(way) = self.locate(self.tagged()) else { return Written::Overflow };
+        self.read(way, known).map_or(Written::Contended, |header| self.commit(way, header, change))
     }
 
     /// After [`Self::store`] has overflowed, frees a way for an open connection by moving the entry
@@ -187,59 +245,105 @@ impl<S: Set> Access<'_, S> {
     ///
     /// * `spill` - copies an entry to the overflow maps; false if that fails.
     #[inline(always)]
-    pub fn make_room(&self, flow: &Flow, spill: impl FnOnce(Way) -> bool) -> bool {
+    pub fn make_room(&self, flow: &Flow, spill: impl FnOnce(&S, Way) -> bool) -> bool {
         if is_weak(self.key, flow) {
             return false;
         }
         let way = victim::first_to_expire(self.set, self.now);
         let header = self.set.header(way);
-        header.tag() != 0 && spill(way) && self.set.replace(way, header, Header::FREE)
-    }
-
-    /// Notes how one end ended the flow. After [`Location::Overflow`], the caller does so there.
-    #[inline(always)]
-    pub fn end(&self, shape: &FlowShape, side: Side, how: u8) -> Location {
-        for _ in 0..ATTEMPTS {
-            let attempt = self.anew();
-            let Some((way, header)) = attempt.find() else { break };
-            if attempt.lock(way, header) {
-                self.set.put_end(way, side, how);
-                return attempt.unlock(way, attempt.locked(), &self.set.flow(way));
-            }
-        }
-        self.elsewhere(shape)
+        header.tag() != 0 && spill(self.set, way) && self.set.replace(way, header, Header::FREE)
     }
 
     /// Where the flow is if its set does not have it.
     #[inline(always)]
-    pub fn elsewhere(&self, shape: &FlowShape) -> Location {
+    pub fn elsewhere(&self, shape: &FlowShape) -> Lookup {
         let is_possible =
-            self.now.0 < self.set.overflow_until() || self.now.0 < shape.overflow_until;
-        if is_possible { Location::Overflow } else { Location::Missing }
+            self.now.0 < self.set.overflow_until().get() || self.now.0 < shape.overflow_until;
+        if is_possible { Lookup::Unsure } else { Lookup::Missing }
     }
 
-    /// The flow's way and its header, without a write.
+    /// Replaces the state word of the flow's entry, and gives the entry its class.
     #[inline(always)]
-    pub fn find(&self) -> Option<(Way, Header)> {
-        let (home, tag) = (self.home(), self.place.tag());
-        // The key before the tag, so that both cache lines are on their way at once. A new flow is
-        // most likely written there, too.
-        let header = self.set.header(home);
-        if self.set.holds(home, self.key) && header.tag() == tag {
-            return Some((home, header));
+    fn commit(&self, way: Way, header: Header, Change { old, new }: Change) -> Written {
+        // In the highest class, the entry does not become another flow's meanwhile.
+        let pinned = self.header_of(Class::Tcp);
+        if header != pinned && !self.set.replace(way, header, pinned) {
+            return Written::Contended;
         }
-        let mut ways = Ways::NONE;
-        for way in Way::all() {
-            ways.0 = ways.0 << 1 | u32::from(is_less::<S>(self.set.header(way).tag() ^ tag, 1));
-        }
-        for _ in 0..WAYS {
+        let is_done = self.set.entry(way).0[STATE].replace(old, new);
+        // Again if the flow's other direction has classified an older state.
+        let _ = self.classify(way) || self.classify(way);
+        if is_done { Written::Done } else { Written::Contended }
+    }
+
+    #[inline(always)]
+    fn classify(&self, way: Way) -> bool {
+        let old = self.set.header(way);
+        let word = self.set.entry(S::after(way, old.0.into())).0[STATE].get();
+        let new = self.header_of(Class::of(S::reread(self.key), state_in(word)));
+        old == new || old.tag() != new.tag() || self.set.replace(way, old, new)
+    }
+
+    /// Which of these ways has the key. Only [`Self::read`] makes sure.
+    #[inline(always)]
+    fn locate(&self, mut ways: Ways) -> Option<Way> {
+        for _ in 0..SAME_TAG_MAX {
             let way = ways.pop::<S>()?;
-            let header = self.set.header(way);
-            if header.tag() == tag && self.set.holds(way, self.key) {
-                return Some((way, header));
+            if self.differences(way) == 0 {
+                return Some(way);
             }
         }
         None
+    }
+
+    /// Zero if an entry has the key. Word by word, or the compiler would load all and spill them.
+    #[inline(always)]
+    fn differences(&self, way: Way) -> u64 {
+        let mut differences = 0;
+        for (at, held) in self.set.entry(way).1.iter().enumerate() {
+            differences = S::opaque(differences | held.get() ^ key_words(S::reread(self.key))[at]);
+        }
+        differences
+    }
+
+    /// Copies an entry, and gives its header if it is the flow's and that has not changed.
+    #[inline(always)]
+    fn read(&self, way: Way, into: &mut Flow) -> Option<Header> {
+        let header = self.set.header(way);
+        let way = S::after(way, header.0.into());
+        let differences = self.differences(way);
+        let loaded = load(self.set.entry(way).0, into);
+        let again = self.set.header(S::after(way, differences | loaded));
+        (again == header && differences == 0 && header.tag() == self.place.tag()).then_some(header)
+    }
+
+    #[inline(always)]
+    fn renew(&self, way: Way, header: Header) -> Lookup {
+        let renewed = header.renewed(self.now);
+        if renewed != header {
+            // Whoever changed it meanwhile has renewed or evicted it.
+            self.set.replace(way, header, renewed);
+        }
+        Lookup::Found
+    }
+
+    /// The ways that have the key's tag.
+    #[inline(always)]
+    fn tagged(&self) -> Ways {
+        let mut ways = Ways::NONE;
+        for way in Way::all() {
+            let differences = self.set.header(way).tag() ^ self.place.tag();
+            ways.0 = ways.0 << 1 | u32::from(is_less::<S>(differences, 1));
+        }
+        ways
+    }
+
+    /// The home way. It loads that entry's cache line, so that it arrives with the headers.
+    #[inline(always)]
+    fn fetch_home(&self) -> Way {
+        let home = self.home();
+        self.set.entry(home).0[STATE].get();
+        home
     }
 
     #[inline(always)]
@@ -247,40 +351,17 @@ impl<S: Set> Access<'_, S> {
         Way::opaque::<S>(1 + (((self.place.0 & 0xffff) as u32 * WAYS) >> 16))
     }
 
-    /// The same. Else the compiler computes all that a loop may need before it, on the stack.
     #[inline(always)]
-    fn anew(&self) -> Self {
-        let now = Tick((S::opaque(self.now.0.into()) & 0xffff_ffff) as u32);
-        Self { place: Place(S::opaque(self.place.0)), now, ..*self }
-    }
-
-    /// The header of an entry that is being written: lookups find it, and nobody evicts it.
-    #[inline(always)]
-    const fn locked(&self) -> Header {
-        Header::new(Class::Tcp, self.place.tag(), self.now)
-    }
-
-    #[inline(always)]
-    fn lock(&self, way: Way, header: Header) -> bool {
-        header == self.locked() || self.set.replace(way, header, self.locked())
-    }
-
-    #[inline(always)]
-    fn unlock(&self, way: Way, locked: Header, flow: &Flow) -> Location {
-        let header = Header::new(Class::of(self.key, flow), self.place.tag(), self.now);
-        if header != locked {
-            // It fails only if the flow's other end has written since, which has classified it.
-            self.set.replace(way, locked, header);
-        }
-        Location::Way(way)
+    const fn header_of(&self, class: Class) -> Header {
+        Header::new(class, self.place.tag(), self.now)
     }
 }
 
 /// Notes that a flow of this set is in use in the overflow maps, or under an alternate port.
 #[inline(always)]
 pub fn keep_overflow<S: Set>(set: &S, now: Tick) {
-    if set.overflow_until() < now.overflow_until() {
-        set.put_overflow_until(now.overflow_until());
+    if set.overflow_until().get() < now.overflow_until() {
+        set.overflow_until().set(now.overflow_until());
     }
 }
 
@@ -288,5 +369,5 @@ pub fn keep_overflow<S: Set>(set: &S, now: Tick) {
 #[inline(always)]
 #[must_use]
 pub fn is_weak(key: &FlowKey, flow: &Flow) -> bool {
-    Class::of(key, flow) != Class::Tcp
+    Class::of(key, flow.state()) != Class::Tcp
 }

@@ -31,6 +31,12 @@ pub(super) struct Ways(pub(super) u32);
 impl Ways {
     pub(super) const NONE: Self = Self(0);
 
+    /// The same without one.
+    #[inline(always)]
+    pub(super) const fn without(self, way: Way) -> Self {
+        Self(self.0 & !(1 << WAYS >> way.0))
+    }
+
     /// Those up to this one, or all if there is none.
     #[inline(always)]
     pub(super) const fn up_to(self, way: Way) -> Self {

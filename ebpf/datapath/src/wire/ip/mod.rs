@@ -61,6 +61,8 @@ pub struct Ip<F: Family> {
     pub congestion: u8,
     /// Where all this is read from.
     pub coverage: Coverage,
+    /// It is neither a fragment nor quoted. Only such packets take the fast path.
+    pub is_plain: bool,
 }
 
 /// How much of a packet is there.
@@ -89,7 +91,15 @@ impl<F: Family> Ip<F> {
             source_port: 0,
             destination_port: 0,
             coverage: Coverage::Later,
+            is_plain: false,
         }
+    }
+
+    /// The same headers. A plain packet is parsed again, which is cheaper than keeping its fields
+    /// on the stack through a lookup.
+    #[inline(always)]
+    pub(crate) fn reloaded<P: Packet>(&self, packet: &P) -> Option<Self> {
+        if self.is_plain { F::parse(packet).ok() } else { Some(*self) }
     }
 
     /// A packet's headers from the other end.
@@ -158,6 +168,8 @@ pub trait Family: Copy {
     const NUMBER: u8;
     /// What the IP header begins with.
     const VERSION: u16;
+    /// Whether it is IPv6.
+    const IS_IPV6: bool = Self::VERSION == 6;
     /// Ethernet's type of it.
     const ETHERTYPE: u16;
     /// Bytes of its header.

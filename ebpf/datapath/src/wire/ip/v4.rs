@@ -82,6 +82,7 @@ impl Family for V4 {
             source_port: u16::from_be_bytes(take(head, L4 + ports::SOURCE)),
             destination_port: u16::from_be_bytes(take(head, L4 + ports::DESTINATION)),
             coverage: Coverage::Whole,
+            is_plain: true,
         })
     }
 
@@ -112,6 +113,7 @@ impl Family for V4 {
             source_port: u16::from_be_bytes([a, b]),
             destination_port: u16::from_be_bytes([c, d]),
             coverage,
+            is_plain: false,
         };
         Some((ip, id))
     }
@@ -157,6 +159,7 @@ impl Family for V4 {
             source_port: u16::from_be_bytes(take(head, QUOTED_L4 + ports::SOURCE)),
             destination_port: u16::from_be_bytes(take(head, QUOTED_L4 + ports::DESTINATION)),
             coverage: Coverage::Quoted,
+            is_plain: false,
         })
     }
 

@@ -70,6 +70,7 @@ impl Family for V6 {
             source_port: u16::from_be_bytes(take(head, L4 + ports::SOURCE)),
             destination_port: u16::from_be_bytes(take(head, L4 + ports::DESTINATION)),
             coverage: Coverage::Whole,
+            is_plain: true,
         })
     }
 
@@ -110,6 +111,7 @@ impl Family for V6 {
             source_port: u16::from_be_bytes([a, b]),
             destination_port: u16::from_be_bytes([c, d]),
             coverage,
+            is_plain: false,
         };
         Some((ip, id))
     }
@@ -176,6 +178,7 @@ impl Family for V6 {
             source_port: u16::from_be_bytes(take(head, QUOTED_L4 + ports::SOURCE)),
             destination_port: u16::from_be_bytes(take(head, QUOTED_L4 + ports::DESTINATION)),
             coverage: Coverage::Quoted,
+            is_plain: false,
         })
     }
 
@@ -296,10 +299,11 @@ impl Family for V6 {
 
     #[inline(always)]
     fn address_of(endpoint: &Endpoint) -> Option<u128> {
-        let [a, b, c, d, e, f, g, h, i, j, k, l] = endpoint.prefix;
-        let [m, n, o, p] = unmapped(&endpoint.address);
-        // The first byte of a prefix is never zero.
-        (a != 0).then(|| u128::from_ne_bytes([a, b, c, d, e, f, g, h, i, j, k, l, m, n, o, p]))
+        let start = u64::from_le_bytes(take(&endpoint.prefix, 0));
+        let middle = u32::from_le_bytes(take(&endpoint.prefix, size_of::<u64>()));
+        let end = u32::from_le_bytes(unmapped(&endpoint.address));
+        let address = u128::from(start) | u128::from(middle) << 64 | u128::from(end) << 96;
+        (start != 0).then_some(u128::from_le(address))
     }
 
     const LOCALHOST: u128 = 1_u128.to_be();

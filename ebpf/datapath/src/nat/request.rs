@@ -1,12 +1,17 @@
 //! What follows from a [`Request`].
 
 use crate::{
-    Reason, Tables,
-    abi::{Caller, Endpoint, Flow, FlowKey, NamedBy, Request},
-    conntrack::flow::{ending, flow_protocol, stamp},
+    Reason, Skb, Verdict,
+    abi::{Backend, Caller, Endpoint, FlowKey, NamedBy, Request},
+    conntrack::flow::request_key,
+    conntrack::state::Segment,
+    conntrack::track::client_segment,
+    lb::LbTables,
     nat::headers::UPLINK,
+    node::Clock,
     wire::bytes::MacWords,
     wire::ip::{Family, Ip},
+    wire::packet::Packet,
 };
 
 impl Request {
@@ -16,30 +21,40 @@ impl Request {
         (self.mac_start, self.mac_end)
     }
 
-    /// Its flow, as a new one would be remembered.
+    /// What its packet says about its flow.
     #[inline(always)]
-    pub(crate) fn flow<F: Family, T: Tables>(&self, ip: &Ip<F>, flags: u8, tables: &T) -> Flow {
-        Flow {
-            frontend: F::wide(ip.destination),
-            frontend_port: ip.destination_port.to_be(),
-            node: self.ingress,
-            client_port: ip.source_port.to_be(),
-            client_end: ending(flags),
-            task_end: stamp(ip.protocol, || tables.now()),
+    pub(crate) fn segment<F: Family, P: Packet, T: Clock>(
+        &self,
+        packet: &P,
+        ip: &Ip<F>,
+        tables: &T,
+    ) -> Segment {
+        Segment { marks: self.marks, node: self.ingress, ..client_segment(packet, ip, tables) }
+    }
+
+    /// Whether another node has named a task of another service. A task whose backend is not
+    /// written yet is believed.
+    #[inline(always)]
+    pub(crate) fn is_misdirected<T: LbTables>(&self, endpoint: &Endpoint, tables: &T) -> bool {
+        let is_of_another = |it: &Backend| it.service != 0 && it.service != self.service;
+        self.caller == Caller::Mesh && tables.backend(endpoint.backend()).is_some_and(is_of_another)
+    }
+
+    /// The verdict for its packet, once that is translated for a task.
+    #[inline(always)]
+    pub(crate) fn delivered<P: Skb>(&self, packet: &mut P, interface: u32) -> (Verdict, Reason) {
+        if self.caller == Caller::Mesh {
+            // The frame was addressed to the task, not to the VXLAN device.
+            packet.claim();
         }
+        let reason = self.reason(Reason::TcDelivered, Reason::MeshDelivered, Reason::TaskDelivered);
+        (Verdict::peer(interface), reason)
     }
 
     /// Its flow's key, but for the task's address.
     #[inline(always)]
     pub(crate) fn key<F: Family>(&self, ip: &Ip<F>) -> FlowKey {
-        FlowKey {
-            client: F::wide(ip.source),
-            // Not known yet. Zeros would be written by a loop.
-            task: F::wide(ip.destination),
-            client_port: ip.source_port.to_be(),
-            task_port: self.target_port.to_be(),
-            protocol: flow_protocol(self.vni, ip.protocol),
-        }
+        FlowKey { task_port: self.target_port.to_be(), ..request_key(ip, self.vni) }
     }
 
     /// Where its hook has remembered the ports of fragments.
@@ -56,7 +71,7 @@ impl Request {
 
     /// Whether [`affinity_tc`](crate::stages::affinity) must choose the task of a new flow.
     #[inline(always)]
-    pub(crate) fn needs_affinity<T: Tables>(&self, endpoint: &Endpoint, tables: &T) -> bool {
+    pub(crate) fn needs_affinity<T: LbTables>(&self, endpoint: &Endpoint, tables: &T) -> bool {
         match self.named_by {
             NamedBy::Ring => tables.backend(endpoint.backend()).is_some_and(|it| it.affinity != 0),
             NamedBy::DaisyChain => true,

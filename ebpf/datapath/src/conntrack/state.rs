@@ -1,0 +1,318 @@
+//! The state of a flow, and all its transitions.
+//!
+//! A flow is *unconfirmed* until its client shows that it receives the task's packets: by
+//! acknowledging the task's last segment, or by a second datagram. Unconfirmed flows evict no
+//! confirmed ones, so a flood from forged addresses breaks no connection.
+
+use crate::{
+    abi::{
+        CLOSED, ConnectionEvent, FINISHED, HANDSHAKE, INGRESS_MARKS, OPEN, UNCONFIRMED, VIA_INGRESS,
+    },
+    wire::ip::Side,
+    wire::protocol::{ACK, FIN, RST, SYN, begins},
+};
+
+/// The bits of either byte that hold [`OPEN`], [`FINISHED`] or [`CLOSED`].
+const ENDS: u8 = 0b11;
+
+/// The state of a flow. Flows outlive upgrades, so the bytes keep their meaning.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FlowState {
+    /// The client's end, with [`UNCONFIRMED`], [`HANDSHAKE`] and [`INGRESS_MARKS`].
+    client: u8,
+    /// The task's end, below six bits of a number. With TCP, it acknowledges the task's FIN, or its
+    /// last segment while the flow is unconfirmed. With UDP, it is the time of the last request.
+    task: u8,
+}
+
+/// Which transitions apply to a flow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// A connection to a published port or a virtual IP.
+    Tcp,
+    /// A connection to a task's own address. Of the client, only the SYN is tracked. It cannot
+    /// forge its address, so the task's SYN-ACK completes the handshake.
+    Direct,
+    /// Datagrams.
+    Udp,
+}
+
+/// What a packet says about its flow.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Segment {
+    /// Its direction.
+    pub is_from_task: bool,
+    /// TCP's flags; 0 with UDP.
+    pub flags: u8,
+    /// The lowest byte of the number that the client acknowledges, or that would acknowledge the
+    /// task's segment. With UDP, a timestamp.
+    pub number: u8,
+    /// A request's [`INGRESS_MARKS`].
+    pub marks: u8,
+    /// A request's ingress node.
+    pub node: u16,
+}
+
+impl Segment {
+    /// In one word, as a global BPF function takes it.
+    #[inline(always)]
+    #[must_use]
+    pub const fn to_bits(self) -> u64 {
+        let bytes = [self.flags, self.number, self.marks, self.is_from_task as u8];
+        (self.node as u64) << 48 | u32::from_le_bytes(bytes) as u64
+    }
+
+    /// The reverse.
+    #[inline(always)]
+    #[must_use]
+    pub const fn from_bits(word: u64) -> Self {
+        let [flags, number, marks, from_task, ..] = word.to_le_bytes();
+        Self { is_from_task: from_task != 0, flags, number, marks, node: (word >> 48) as u16 }
+    }
+}
+
+/// A set of [`ConnectionEvent`]s: a FIN may also complete the handshake.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Events(pub u32);
+
+impl Events {
+    /// The empty set.
+    pub const NONE: Self = Self(0);
+    /// Of a SYN that opens a connection.
+    pub const ATTEMPTED: Self = Self::of(false, Some(ConnectionEvent::Attempted));
+
+    #[inline(always)]
+    const fn of(is_accepted: bool, other: Option<ConnectionEvent>) -> Self {
+        let other = if let Some(event) = other { event as u32 + 1 } else { 0 };
+        Self(other << 1 | is_accepted as u32)
+    }
+
+    /// Whether it has [`ConnectionEvent::Accepted`].
+    #[inline(always)]
+    #[must_use]
+    pub const fn is_accepted(self) -> bool {
+        self.0 & 1 != 0
+    }
+
+    /// The one other event that it may have.
+    #[inline(always)]
+    #[must_use]
+    pub fn other(self) -> Option<ConnectionEvent> {
+        ConnectionEvent::ALL.into_iter().find(|event| *event as u32 + 1 == self.0 >> 1)
+    }
+}
+
+impl FlowState {
+    /// From the client's byte and the task's.
+    #[inline(always)]
+    #[must_use]
+    pub const fn from_bytes([client, task]: [u8; 2]) -> Self {
+        Self { client, task }
+    }
+
+    /// The reverse.
+    #[inline(always)]
+    #[must_use]
+    pub const fn to_bytes(self) -> [u8; 2] {
+        [self.client, self.task]
+    }
+
+    /// The state after a client's first packet.
+    #[inline(always)]
+    #[must_use]
+    pub fn new(kind: Kind, segment: Segment) -> Self {
+        let handshake = if begins(segment.flags) { HANDSHAKE } else { 0 };
+        // A direct connection is over when the task says so.
+        let end = if kind == Kind::Direct { FINISHED } else { ending(segment.flags) };
+        let task = if kind == Kind::Udp { segment.number } else { OPEN };
+        Self { client: end | UNCONFIRMED | handshake | segment.marks, task }
+    }
+
+    /// The same without a mark.
+    #[inline(always)]
+    pub(crate) const fn without(self, mark: u8) -> Self {
+        Self { client: self.client & !mark, ..self }
+    }
+
+    /// Whether it has a mark.
+    #[inline(always)]
+    #[must_use]
+    pub const fn has(self, mark: u8) -> bool {
+        self.client & mark != 0
+    }
+
+    /// One side's end: [`OPEN`], [`FINISHED`] or [`CLOSED`].
+    #[inline(always)]
+    #[must_use]
+    pub const fn end(self, side: Side) -> u8 {
+        ENDS & match side {
+            Side::Client => self.client,
+            Side::Task => self.task,
+        }
+    }
+
+    /// Whether both sides have sent a FIN, or one a reset.
+    #[inline(always)]
+    #[must_use]
+    pub const fn has_ended(self) -> bool {
+        const { assert!(CLOSED >= FINISHED + FINISHED) };
+        self.end(Side::Client) + self.end(Side::Task) >= FINISHED + FINISHED
+    }
+
+    /// Whether only the client's acknowledgement of the task's FIN is missing.
+    #[inline(always)]
+    pub(crate) const fn awaits_last(self) -> bool {
+        self.end(Side::Client) == FINISHED && self.end(Side::Task) == FINISHED
+    }
+
+    /// Whether a UDP flow has been silent for so long that a new one may take its port.
+    #[inline(always)]
+    pub(crate) const fn is_idle(self, new: Self) -> bool {
+        new.task.wrapping_sub(self.task) >= with_number(OPEN, IDLE_STEPS)
+    }
+
+    /// A quick test that a client's packet changes nothing, unless the flow has moved.
+    #[inline(always)]
+    #[must_use]
+    pub fn ignores_request(self, kind: Kind, segment: Segment) -> bool {
+        segment.flags & (SYN | FIN | RST) | self.client & UNCONFIRMED == 0
+            && !self.has_ended()
+            && (kind != Kind::Udp || self.task == segment.number)
+    }
+
+    /// The same for a task's packet with these TCP flags.
+    #[inline(always)]
+    #[must_use]
+    pub const fn ignores_response(self, flags: u8) -> bool {
+        flags & (SYN | FIN | RST) == 0 && (!self.awaits_confirmation() || flags & ACK == 0)
+    }
+
+    /// The state after a packet, and the connection events that it causes.
+    ///
+    /// * `has_moved` - it is a request through another ingress node than before.
+    #[inline(always)]
+    #[must_use]
+    pub fn after(self, kind: Kind, segment: Segment, has_moved: bool) -> (Self, Events) {
+        let marks = if has_moved { segment.marks } else { 0 };
+        if kind == Kind::Udp {
+            let next = Self { client: self.client & !UNCONFIRMED | marks, task: segment.number };
+            return (if segment.is_from_task { self } else { next }, Events::NONE);
+        }
+        let events = self.events(kind == Kind::Direct, segment);
+        let next = match segment.is_from_task {
+            true if events.is_accepted() => self.without(HANDSHAKE).after_response(segment),
+            true => self.after_response(segment),
+            false => self.after_request(segment, has_moved),
+        };
+        let events = if next == self { Events::NONE } else { events };
+        (Self { client: next.client | marks, ..next }, events)
+    }
+
+    #[inline(always)]
+    const fn awaits_confirmation(self) -> bool {
+        self.client & (UNCONFIRMED | ENDS) == UNCONFIRMED
+    }
+
+    #[inline(always)]
+    fn after_request(self, segment: Segment, has_moved: bool) -> Self {
+        let Segment { flags, number, .. } = segment;
+        if begins(flags) {
+            return match (self.client | self.task) & ENDS {
+                OPEN if has_moved => self,
+                // A retransmission: direct server return may not reach this client.
+                OPEN => Self { client: self.client | VIA_INGRESS, ..self },
+                _ => Self::new(Kind::Tcp, segment),
+            };
+        }
+        let end = match ending(flags).max(self.end(Side::Client)) {
+            FINISHED if self.task == with_number(FINISHED, number) => CLOSED,
+            end => end,
+        };
+        if self.has(UNCONFIRMED)
+            && flags & (SYN | ACK | RST) == ACK
+            && self.task == expecting(number)
+        {
+            return Self { client: self.client & INGRESS_MARKS | end, task: OPEN };
+        }
+        Self { client: self.client & !ENDS | end, ..self }
+    }
+
+    #[inline(always)]
+    fn after_response(self, Segment { flags, number, .. }: Segment) -> Self {
+        let end = self.end(Side::Task);
+        if ending(flags) > end {
+            Self { task: with_number(ending(flags), number), ..self }
+        } else if end == OPEN && self.awaits_confirmation() && flags & (SYN | ACK) != 0 {
+            Self { task: expecting(number), ..self }
+        } else {
+            self
+        }
+    }
+
+    /// The events of a TCP segment, if it changes the state.
+    #[inline(always)]
+    fn events(self, is_direct: bool, Segment { is_from_task, flags, .. }: Segment) -> Events {
+        let client_open = if is_direct { FINISHED } else { OPEN };
+        if self.end(Side::Client) != client_open || self.end(Side::Task) != OPEN {
+            return if !is_from_task && begins(flags) { Events::ATTEMPTED } else { Events::NONE };
+        }
+        let in_handshake = self.has(HANDSHAKE);
+        let is_unconfirmed = self.has(UNCONFIRMED) && !is_direct;
+        let only = |event| Events::of(false, Some(event));
+        match (is_from_task, ending(flags)) {
+            (false, OPEN) => Events::of(in_handshake && !begins(flags), None),
+            (false, FINISHED) => Events::of(in_handshake, Some(ConnectionEvent::Closed)),
+            // Port scans and many health checks end their handshakes with a reset.
+            (false, _) if is_unconfirmed => Events::NONE,
+            (false, _) => only(ConnectionEvent::ClientReset),
+            (true, OPEN) => Events::of(in_handshake && is_direct && flags & SYN != 0, None),
+            (true, FINISHED) if in_handshake => Events::NONE,
+            (true, FINISHED) => only(ConnectionEvent::Closed),
+            (true, _) if in_handshake => only(ConnectionEvent::Refused),
+            (true, _) if is_unconfirmed => only(ConnectionEvent::Stale),
+            (true, _) => only(ConnectionEvent::TaskReset),
+        }
+    }
+}
+
+/// What is remembered of the task's end.
+///
+/// * `number` - the lowest byte of the number by which the client will acknowledge it.
+#[inline(always)]
+const fn with_number(end: u8, number: u8) -> u8 {
+    end | number << ENDS.count_ones()
+}
+
+/// What is remembered of the task's open end until the client confirms the flow. Never [`OPEN`]
+/// alone, which says that the task has not responded.
+///
+/// * `number` - the lowest byte of the number by which the client will acknowledge a segment.
+#[inline(always)]
+#[must_use]
+pub const fn expecting(number: u8) -> u8 {
+    with_number(OPEN, number % 63 + 1)
+}
+
+/// Seconds are counted in steps of eight for [`stamp`].
+const STAMP_SHIFT: u32 = 3;
+
+/// Steps after which a UDP flow is idle: 24 to 32 seconds.
+const IDLE_STEPS: u8 = 4;
+
+/// The [`Segment::number`] of a datagram at this second. It wraps after 512 s.
+#[inline(always)]
+pub(crate) const fn stamp(now: u32) -> u8 {
+    with_number(OPEN, (now >> STAMP_SHIFT).to_le_bytes()[0])
+}
+
+/// What TCP's flags say of the sender's end of the flow.
+#[inline(always)]
+pub(crate) fn ending(flags: u8) -> u8 {
+    if flags & RST != 0 {
+        CLOSED
+    } else if flags & FIN != 0 {
+        FINISHED
+    } else {
+        OPEN
+    }
+}

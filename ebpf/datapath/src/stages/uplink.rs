@@ -1,0 +1,36 @@
+//! The stage for fragments, ICMP and malformed packets of [`ingress_tc`](crate::ingress_tc).
+
+use crate::{
+    Reason, Skb, Tables, Verdict,
+    handover::{conclude, weight},
+    hooks::ingress_tc::{answered, by_port, guard_floating},
+    lb::host_network::evades_screening,
+    lb::select::is_for_frontend,
+    nat::headers::{UPLINK, read_irregular},
+    nat::icmp_echo,
+    wire::ip::{Family, ParseError},
+};
+
+/// Decides on a packet that the hook has handed over.
+#[inline(always)]
+pub fn run<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
+    let add = weight(packet);
+    let (ip, error) = read_irregular::<F, _, _>(packet, UPLINK, tables);
+    let decided = match error {
+        None => by_port(packet, &ip, tables, add),
+        Some(ParseError::Foreign) => answered(icmp_echo::answer_to_task::<F, _, _>(packet, tables)),
+        Some(ParseError::Options | ParseError::Fragment)
+            if evades_screening::<F, _, _>(packet, tables) =>
+        {
+            (Verdict::DROP, Reason::TcUnscreened)
+        }
+        // The stack has no listener there and says so, which is better than silence.
+        Some(ParseError::Options) => (Verdict::PASS, Reason::TcOptions),
+        Some(_) if !is_for_frontend::<F, _, _>(packet, tables) => {
+            (Verdict::PASS, Reason::TcForeign)
+        }
+        Some(ParseError::Fragment) => (Verdict::DROP, Reason::TcFragment),
+        Some(ParseError::Malformed) => (Verdict::DROP, Reason::TcMalformed),
+    };
+    conclude(guard_floating::<F, _, _>(packet, decided, tables), tables, add)
+}

@@ -1,0 +1,94 @@
+//! The maps of the tunnel between nodes, and of next hops.
+
+use aya_ebpf::{
+    btf_maps::{Array, HashMap, PerCpuArray},
+    helpers::bpf_get_prandom_u32,
+    macros::btf_map,
+};
+use shoal_datapath::{
+    abi::{
+        Address, IP_IDS_MAX, NEXT_HOPS_MAX, NODES_MAX, NextHop, Node, OTHER_MAC_WAYS,
+        SLOW_PATHS_MAX, node_hint,
+    },
+    respond::RespondTables,
+    tunnel::{TunnelTables, ip_id::take_ids},
+    word::Word,
+};
+
+use super::{Aligned, Maps, NODES};
+use crate::{
+    atomic::{Atomic, word_at},
+    skb::TEST,
+};
+
+#[btf_map]
+static NODE_NUMBERS: HashMap<Address, u32, { NODES_MAX as usize }> = HashMap::new();
+#[btf_map]
+static NODE_HINTS: Array<u32, { NODES_MAX as usize }> = Array::new();
+#[btf_map(name = "DETOURS")]
+static SLOW_PATHS: Array<u32, { SLOW_PATHS_MAX as usize }> = Array::new();
+#[btf_map]
+static PROBES: Array<u64, { NODES_MAX as usize }> = Array::new();
+#[btf_map]
+static OTHER_MACS: Array<[u64; 2], { (NODES_MAX * OTHER_MAC_WAYS) as usize }> = Array::new();
+#[btf_map]
+static IP_IDS: PerCpuArray<u32, { IP_IDS_MAX as usize }> = PerCpuArray::new();
+#[btf_map]
+static NEXT_HOPS: PerCpuArray<NextHop, { NEXT_HOPS_MAX as usize }> = PerCpuArray::new();
+
+impl TunnelTables for Maps {
+    #[inline(always)]
+    fn node_at(&self, address: &Address) -> Option<&Node> {
+        let key = Aligned::new(address);
+        let hinted = NODES.get(*NODE_HINTS.get(node_hint(address))?)?;
+        if Aligned::new(&hinted.address) == key && hinted.number != 0 {
+            return Some(hinted);
+        }
+        core::hint::cold_path();
+        // SAFETY: copied out before anything else runs.
+        NODES.get(*unsafe { NODE_NUMBERS.get(key.bytes()) }?)
+    }
+
+    #[inline(always)]
+    fn slow_path(&self, index: u32) -> u32 {
+        word_at(&SLOW_PATHS, index).map_or(0, Word::get)
+    }
+
+    #[inline(always)]
+    fn note_slow_path(&self, index: u32, until: u32) {
+        word_at(&SLOW_PATHS, index).inspect(|word| word.set(until));
+    }
+
+    #[inline(always)]
+    fn ip_id(&self, index: u32, segments: u32) -> u16 {
+        // The test bed expects the same bytes on every CPU.
+        let Some(counter) = IP_IDS.get_ptr_mut(index).filter(|_| TEST.load() != 1) else {
+            return 0;
+        };
+        // SAFETY: this CPU's value, which nobody else uses meanwhile. The helper takes nothing.
+        unsafe { take_ids(&mut *counter, segments, || bpf_get_prandom_u32()) }
+    }
+
+    #[inline(always)]
+    fn other_mac(&self, index: u32) -> Option<&[impl Word<u64>; 2]> {
+        // SAFETY: the same layout, and an array's memory stays.
+        OTHER_MACS.get_ptr_mut(index).map(|it| unsafe { &*it.cast::<[Atomic<u64>; 2]>() })
+    }
+
+    #[inline(always)]
+    fn with_next_hop(&self, index: u32, visit: impl FnOnce(&mut NextHop) -> bool) -> bool {
+        // The test bed has no routes.
+        let Some(entry) = NEXT_HOPS.get_ptr_mut(index).filter(|_| TEST.load() != 1) else {
+            return false;
+        };
+        // SAFETY: this CPU's value, which nobody else uses meanwhile.
+        visit(unsafe { &mut *entry })
+    }
+}
+
+impl RespondTables for Maps {
+    #[inline(always)]
+    fn note_probe(&self, node: u16, round: u64) {
+        word_at(&PROBES, node.into()).inspect(|word| word.set(round));
+    }
+}
