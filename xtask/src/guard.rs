@@ -4,6 +4,7 @@
 //! lab go: nobody makes anything while it is taken away. Should this process be killed, the child
 //! dies with it, and the next run or `lab down` finds what is left.
 
+use std::io::{Write as _, stderr};
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context as _, Result};
@@ -50,7 +51,8 @@ fn wait(pid: Pid, signals: &SigSet) -> Result<ExitCode> {
     loop {
         let signal = signals.wait()?;
         if signal != Signal::SIGCHLD {
-            eprintln!("\n{signal}: taking everything away");
+            // The terminal may be gone, and a panic would skip the cleanup.
+            let _ = writeln!(stderr(), "\n{signal}: taking everything away");
             kill(pid, Signal::SIGKILL)?;
             waitpid(pid, None)?;
             return Ok(ExitCode::from(130));
@@ -60,7 +62,7 @@ fn wait(pid: Pid, signals: &SigSet) -> Result<ExitCode> {
                 return Ok(ExitCode::from(u8::try_from(code).unwrap_or(1)));
             }
             WaitStatus::Signaled(_, signal, _) => {
-                eprintln!("error: ended by {signal}");
+                let _ = writeln!(stderr(), "error: ended by {signal}");
                 return Ok(ExitCode::FAILURE);
             }
             _ => {}
