@@ -4,6 +4,7 @@
 use shoal_api::{ClusterSpec, Encrypt, InitRequest, InitResponse, NodeAvailability, SigningCa};
 
 use super::spec::SpecFlags;
+use super::waiting::with_progress;
 use super::{Availability, addrs, encryption, key, pem};
 use crate::client::Client;
 use crate::{Usage, say};
@@ -59,7 +60,8 @@ pub struct Args {
 pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     let encrypt = args.spec.encrypt;
     let request = request(args)?;
-    let answer = client.local().await?.init(request).await?.into_inner();
+    let answer =
+        with_progress("start the manager", client.local().await?.init(request)).await?.into_inner();
     addrs::tell_of_nat(&answer.addr, &answer.private_addr);
     say(&text(&answer));
     if encrypt == Some(Encrypt::All) {

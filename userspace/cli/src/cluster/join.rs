@@ -2,6 +2,7 @@
 
 use shoal_api::{JoinClusterRequest, NodeAvailability, NodeRole};
 
+use super::waiting::with_progress;
 use super::{Availability, addrs, connectivity};
 use crate::client::Client;
 use crate::{Usage, firewall, say};
@@ -38,7 +39,8 @@ pub struct Args {
 pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     let request = request(args)?;
     let port = request.addrs.iter().find_map(|addr| Some(addr.rsplit_once(':')?.1.to_owned()));
-    let answer = match (client.local().await?.join(request).await, port) {
+    let joined = with_progress("reach a manager", client.local().await?.join(request)).await;
+    let answer = match (joined, port) {
         (Err(status), Some(port)) if status.message().contains("no manager answered") => {
             let told = format!("{}\n{}", status.message(), firewall::advice(port, "tcp"));
             return Err(tonic::Status::new(status.code(), told).into());

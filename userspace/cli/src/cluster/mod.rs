@@ -22,6 +22,7 @@ pub mod tls;
 pub mod unlock;
 pub mod unlock_key;
 pub mod update;
+mod waiting;
 
 use clap::ValueEnum;
 use shoal_api::{Cluster, NodeAvailability};

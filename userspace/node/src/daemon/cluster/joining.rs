@@ -117,7 +117,6 @@ impl Cluster {
         wishes: &AddressRequest,
     ) -> anyhow::Result<Record> {
         let parsed = JoinToken::parse(token)?;
-        let late = tokio::time::Instant::now() + JOIN;
         let key = Key::from_seed(&rand::random());
         let record = Record {
             node_id: key.node_id(),
@@ -127,6 +126,8 @@ impl Cluster {
         };
         let listener = sockets::listen(record.listen_addr).await;
         let dataplane = self.fresh_dataplane(&record).await?;
+        // From here on: on a slow CPU, the verifier alone may take longer.
+        let late = tokio::time::Instant::now() + JOIN;
         let ready = Ready { dataplane, listener, vault: None };
         let joined = async {
             self.save(&record)?;
