@@ -1,6 +1,6 @@
 //! Measures: whole requests through a lab, and single programs in the kernel.
 //!
-//! `bench mesh` sends the same load from one client over five ways to a task behind two hosts, in
+//! `bench mesh` sends the same load from one client by each way to a task behind two hosts, in
 //! interleaved rounds, and prints what each way reaches of plain routing: of exchanges on one core,
 //! which noise hardly changes, and of rates under load. `bench flows` sends small packets through
 //! one node, and `bench programs` times each program alone. `bench overlay` compares networks

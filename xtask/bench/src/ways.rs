@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use clap::ValueEnum;
+use shoal_tests::lab::daemon::MANAGER_PORT;
 use shoal_tests::lab::plain::{TASK, TASK_ADDR};
 use shoal_tests::lab::tasks::Task;
 use shoal_tests::lab::{CLIENT, Lab, http, netns, switch, wait_for};
@@ -30,7 +31,7 @@ pub const EXCHANGE: u16 = 5202;
 pub const HOLDER: [&str; 3] = ["rootfs:/", "sleep", "1d"];
 
 /// Hosts that it takes for all ways.
-pub const HOSTS: usize = 8;
+pub const HOSTS: usize = 10;
 
 /// Until a task is there and serves.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
@@ -63,8 +64,9 @@ struct Cluster {
     settings: &'static [(&'static str, &'static str)],
 }
 
-const CLUSTERS: [Cluster; 3] = [
+const CLUSTERS: [Cluster; 4] = [
     Cluster { way: Way::Shoal, hosts: ["n1", "n2"], settings: &[] },
+    Cluster { way: Way::Ipv6, hosts: ["n9", "n10"], settings: &[] },
     Cluster { way: Way::Dsr, hosts: ["n5", "n6"], settings: &[("SHOAL_REPLIES", "dsr")] },
     Cluster {
         way: Way::Xdp,
@@ -80,6 +82,8 @@ pub enum Way {
     Direct,
     /// The published port of a Shoal service.
     Shoal,
+    /// The same with IPv6 between the nodes.
+    Ipv6,
     /// The same with XDP in the interfaces' drivers, which costs more than it saves on veth links.
     Xdp,
     /// The same where answers leave straight to the client.
@@ -92,14 +96,22 @@ pub enum Way {
 
 impl Way {
     /// Every way; the first is what the others are compared with.
-    pub const ALL: [Self; 6] =
-        [Self::Direct, Self::Shoal, Self::Xdp, Self::Dsr, Self::Nftables, Self::Haproxy];
+    pub const ALL: [Self; 7] = [
+        Self::Direct,
+        Self::Shoal,
+        Self::Ipv6,
+        Self::Xdp,
+        Self::Dsr,
+        Self::Nftables,
+        Self::Haproxy,
+    ];
 
     /// Its name in tables.
     pub fn name(self) -> &'static str {
         match self {
             Self::Direct => "direct",
             Self::Shoal => "shoal",
+            Self::Ipv6 => "shoal, ipv6",
             Self::Xdp => "shoal, xdp",
             Self::Dsr => "shoal, dsr",
             Self::Nftables => "nftables",
@@ -178,7 +190,10 @@ impl<'a> Ways<'a> {
             for (variable, value) in cluster.settings {
                 lab.set(variable, value);
             }
-            lab.form_among(&cluster.hosts.map(str::to_owned), 2)?;
+            match cluster.way {
+                Way::Ipv6 => form_over_ipv6(lab, cluster.hosts)?,
+                _ => lab.form_among(&cluster.hosts.map(str::to_owned), 2)?,
+            }
         }
         let lab = &*lab;
         let eth0 = |host: &str| (lab.netns(host), "eth0".to_owned());
@@ -195,7 +210,7 @@ impl<'a> Ways<'a> {
             ways.shoal.push((*way, target));
             ways.wait_until_answers(*way)?;
         }
-        for host in ["n1", "n3", "n5", "n7", CLIENT] {
+        for host in ["n1", "n3", "n5", "n7", "n9", CLIENT] {
             // Thousands of connections a second from one address need many ports.
             lab.set_sysctl(host, "net/ipv4/ip_local_port_range", "1024 65535")?;
             lab.set_sysctl(host, "net/ipv4/tcp_tw_reuse", "1")?;
@@ -280,7 +295,7 @@ impl<'a> Ways<'a> {
     pub fn target(&self, way: Way) -> Result<Target> {
         Ok(match way {
             Way::Direct => Ports::DIRECT.at(TASK_ADDR),
-            Way::Shoal | Way::Xdp | Way::Dsr => {
+            Way::Shoal | Way::Ipv6 | Way::Xdp | Way::Dsr => {
                 let target = self.shoal.iter().find(|(of, _)| *of == way);
                 target.context("no cluster was made")?.1
             }
@@ -298,7 +313,7 @@ impl<'a> Ways<'a> {
     /// the kernel track every connection, and a proxy has threads, to the cost of the other ways.
     pub fn enter(&mut self, way: Way) -> Result<()> {
         match way {
-            Way::Direct | Way::Shoal | Way::Xdp | Way::Dsr => return Ok(()),
+            Way::Direct | Way::Shoal | Way::Ipv6 | Way::Xdp | Way::Dsr => return Ok(()),
             Way::Nftables => {
                 let rules = self.lab.dir().join("bench.nft");
                 std::fs::write(&rules, nft_rules())?;
@@ -338,6 +353,17 @@ impl<'a> Ways<'a> {
         }
         Ok(())
     }
+}
+
+/// Forms a cluster whose nodes advertise their IPv6 addresses, and still serve IPv4 clients.
+fn form_over_ipv6(lab: &Lab, [first, second]: [&str; 2]) -> Result<()> {
+    [first, second].into_iter().try_for_each(|host| lab.start(host))?;
+    let address = |host| lab.addr6(host).to_string();
+    lab.shoal(first, &["init", "--advertise-addr", &address(first)])?;
+    let token = lab.shoal(first, &["join-token", "--quiet", "manager"])?;
+    let manager = SocketAddr::new(lab.addr6(first).into(), MANAGER_PORT).to_string();
+    let join = ["join", "--token", token.trim(), "--advertise-addr", &address(second), &manager];
+    lab.shoal(second, &join).map(drop)
 }
 
 /// Published ports of one way.

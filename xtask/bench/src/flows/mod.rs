@@ -90,6 +90,9 @@ pub fn run(args: &Args) -> Result<ExitCode> {
                 format!("ingress node, responses to {} clients", INGRESS_FLOWS / PER_CLIENT * step);
             row(name, Role::Return, Load::Open { flows: INGRESS_FLOWS, step })?;
         }
+        rig::add_filters(&lab)?;
+        let clients = Load::Open { flows: 16_384, step: PER_CLIENT };
+        row("ingress node, all filters and 100,000 bans".into(), Role::Ingress, clients)?;
         match args.format {
             Format::Table => print!("{}", table(&rows, rig.idle_memory)),
             Format::Json => println!("{}", to_json(&rows, rig.idle_memory)),

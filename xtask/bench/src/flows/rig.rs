@@ -164,7 +164,8 @@ impl Rig {
         lab.form_among(&way.hosts().map(str::to_owned), 1)?;
         let (image, binary) = lab.image()?;
         let (publish, constraint) = (format!("{PORT}:80"), format!("node.hostname=={backend}"));
-        let create = ["service", "create", "--update-monitor", "0s", "-p", &publish];
+        let create =
+            ["service", "create", "--name", "web", "--update-monitor", "0s", "-p", &publish];
         let task = ["--constraint", &constraint, &image, &binary, "responder"];
         lab.shoal(ingress, &[&create[..], &task].concat())?;
         let frontend = SocketAddrV4::new(lab.addr(ingress), PORT);
@@ -265,6 +266,27 @@ impl Rig {
         });
         attached?.with_context(|| format!("cannot attach {program} to {interface}"))
     }
+}
+
+/// Gives Shoal's services an allow list, rate limits and affinity, and bans 100,000 random
+/// addresses. The other ways stay as they are.
+pub fn add_filters(lab: &Lab) -> Result<()> {
+    let random = (1_u32..).map(|nth| Ipv4Addr::from_bits(nth.wrapping_mul(0x9e37_79b9)));
+    let public = random.filter(|it| (11..224).contains(&it.octets()[0]) && !it.is_loopback());
+    let bans: Vec<String> = public.take(100_000).map(|it| it.to_string()).collect();
+    let update = format!(
+        "service update --quiet --allow-from-add {CLIENTS} --rate-limit 1000000 --client-rate-limit 100000 --affinity client-ip web"
+    );
+    for [ingress, _] in [Way::Shoal, Way::Xdp, Way::EmptyXdp].map(Way::hosts) {
+        lab.shoal_with_input(ingress, &["deny", "add", "--file", "-"], &bans.join("\n"))?;
+        lab.shoal(ingress, &update.split(' ').collect::<Vec<_>>())?;
+        let frontend = SocketAddrV4::new(lab.addr(ingress), PORT).into();
+        wait_for("the filters to apply", Duration::from_secs(30), || {
+            let answer = lab.inside(CLIENT, || http::ask(frontend, Duration::from_secs(1)))?;
+            answer.err().context("a client that is not allowed is served")
+        })?;
+    }
+    Ok(())
 }
 
 fn mac(netns: &Path, interface: &str) -> Result<Mac> {
