@@ -95,3 +95,16 @@ fn known_flows_stay_in_their_hook_and_rare_packets_go_to_a_stage() {
     check("a connection to the task itself is remembered when it begins", Some(Stage::Direct));
     check("a response's round is stored", Some(Stage::Answer));
 }
+
+#[test]
+fn a_known_flows_packet_costs_few_lookups_and_no_search() {
+    let cases = cases::all();
+    let cost = |name| host::cost(cases.iter().find(|case| case.name == name).expect(name));
+    let way = [
+        "a request leaves in headers of our own",
+        "a node's packet comes out of the tunnel",
+        "a known flow in a tunnel is not written again",
+        "a reply leaves in headers of our own",
+    ];
+    assert_eq!(way.map(cost), [[9, 0], [5, 0], [8, 0], [6, 0]]);
+}

@@ -62,6 +62,7 @@ pub fn build(root: &Path) -> Result<()> {
         return Ok(());
     }
     let compiler = Compiler::provide()?;
+    lint(root, &compiler)?;
     let objects = root.join(OBJECTS);
     std::fs::create_dir_all(&objects).with_context(|| format!("cannot make {OBJECTS}"))?;
     for (name, new) in compile(root, &compiler)? {
@@ -75,6 +76,19 @@ pub fn build(root: &Path) -> Result<()> {
         .with_context(|| format!("cannot write {STACK}"))?;
     let text = format!("{}{}\n", hashes(root)?, compiler.says("--version")?);
     std::fs::write(root.join(MADE_FROM), text).with_context(|| format!("cannot write {MADE_FROM}"))
+}
+
+/// Runs clippy on the programs, which are a workspace of their own.
+fn lint(root: &Path, compiler: &Compiler) -> Result<()> {
+    if *compiler == Compiler::Debian {
+        eprintln!("ebpf: SKIPPED: clippy, which {compiler} does not include");
+        return Ok(());
+    }
+    let mut clippy = compiler.cargo();
+    clippy.current_dir(root.join("ebpf/programs"));
+    clippy.args(["clippy", "--quiet", "--locked", "-Zbuild-std=core", "--features", "traced"]);
+    clippy.args(["--target", TARGET, "--target-dir"]).arg(root.join("target/ebpf-build"));
+    run(clippy.args(["--", "--deny=warnings"]))
 }
 
 /// Prints how much stack each program takes.

@@ -16,7 +16,7 @@ pub trait StageTables {
     /// What the hook has left.
     fn handover(&self) -> Option<&Request>;
 
-    /// Leaves this for [`reject_tc`](crate::stages::reject).
+    /// Leaves this for [`reject`](crate::stages::reject).
     fn note_rejection(&self, rejection: Rejection);
 
     /// What was left for it.

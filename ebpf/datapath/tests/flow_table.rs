@@ -71,8 +71,11 @@ impl Table {
         let mut known = flow(&key, 0);
         loop {
             let (next, events) = known.after(&key, segment);
-            if self.at(&key, 0).update(Change::between(&known, &next), &mut known)
-                != Written::Contended
+            if self.at(&key, 0).update(
+                Change::between(&known, &next),
+                &mut known,
+                &mut Flow::default(),
+            ) != Written::Contended
             {
                 return events;
             }

@@ -9,25 +9,22 @@ mod connections;
 mod flow_storage;
 mod flows;
 mod global_functions;
+mod inner;
 mod screening;
 mod snat;
 mod tunnel;
 
-use core::ptr;
-
 use aya_ebpf::{
-    bindings::{BPF_F_NO_PREALLOC, bpf_map_type::BPF_MAP_TYPE_ARRAY},
     btf_maps::{Array, ArrayOfMaps, HashMap, PerCpuArray},
-    helpers::bpf_map_lookup_elem,
     macros::btf_map,
 };
 use shoal_datapath::{
     MacWords, Reason,
     abi::{
-        ADDRESSES_MAX, Address, BACKENDS_MAX, BIG_RING_SIZE, Backend, COUNTERS_MAX, CachedEndpoint,
-        Config, Counter, ELSEWHERE, ENDPOINTS_MAX, Endpoint, EndpointKey, FRONTENDS_MAX, Frontend,
-        NODES_MAX, Node, PEERS_MAX, Peer, PeerKey, RING_SIZE, RINGS_MAX, Rejection, Request, Ring,
-        SERVICES_MAX, Slot, UPLINKS_MAX, Uplink,
+        ADDRESSES_MAX, Address, BACKENDS_MAX, BACKENDS_PAGE, BIG_RING_SIZE, Backend, COUNTERS_MAX,
+        CachedEndpoint, Config, Counter, ELSEWHERE, ENDPOINTS_MAX, Endpoint, EndpointKey,
+        FRONTENDS_MAX, Frontend, NODES_MAX, Node, Peer, PeerKey, RING_SIZE, RINGS_MAX, Rejection,
+        Request, Ring, SERVICES_MAX, SERVICES_PAGE, Slot, UPLINKS_MAX, Uplink,
     },
     handover::StageTables,
     hash::{big_slot, slot},
@@ -39,6 +36,7 @@ use shoal_datapath::{
     wire::bytes::mac_number,
 };
 
+use self::inner::{InnerArray, InnerHash, InnerPerCpu};
 use crate::{clock, notes, routes::words};
 
 #[btf_map]
@@ -48,15 +46,18 @@ static ADDRESSES: HashMap<Address, u32, { ADDRESSES_MAX as usize }> = HashMap::n
 #[btf_map]
 static UPLINKS: HashMap<u32, Uplink, { UPLINKS_MAX as usize }> = HashMap::new();
 #[btf_map]
-static RINGS: ArrayOfMaps<RingMap<{ size_of::<Ring<RING_SIZE>>() }>, { RINGS_MAX as usize }> =
+static RINGS: ArrayOfMaps<InnerArray<{ size_of::<Ring<RING_SIZE>>() }, 1>, { RINGS_MAX as usize }> =
     ArrayOfMaps::new();
 #[btf_map]
 static BIG_RINGS: ArrayOfMaps<
-    RingMap<{ size_of::<Ring<BIG_RING_SIZE>>() }>,
+    InnerArray<{ size_of::<Ring<BIG_RING_SIZE>>() }, 1>,
     { RINGS_MAX as usize },
 > = ArrayOfMaps::new();
 #[btf_map]
-static BACKENDS: Array<Backend, { BACKENDS_MAX as usize }> = Array::new();
+static BACKENDS: ArrayOfMaps<
+    InnerArray<{ size_of::<Backend>() }, { BACKENDS_PAGE as usize }>,
+    { (BACKENDS_MAX / BACKENDS_PAGE) as usize },
+> = ArrayOfMaps::new();
 #[btf_map]
 static NODES: Array<Node, { NODES_MAX as usize }> = Array::new();
 #[btf_map]
@@ -64,8 +65,8 @@ static ENDPOINTS: HashMap<EndpointKey, Endpoint, { ENDPOINTS_MAX as usize }> = H
 #[btf_map]
 static ENDPOINT_CACHE: Array<CachedEndpoint, { ENDPOINTS_MAX as usize }> = Array::new();
 #[btf_map]
-static PEERS: HashMap<PeerKey, Peer, { PEERS_MAX as usize }, { BPF_F_NO_PREALLOC as usize }> =
-    HashMap::new();
+static PEERS: ArrayOfMaps<InnerHash<{ size_of::<PeerKey>() }, { size_of::<Peer>() }>, 1> =
+    ArrayOfMaps::new();
 #[btf_map]
 static CONFIG: Array<Config, 1> = Array::new();
 /// No program of ours interrupts another, and a tail call stays on its CPU.
@@ -76,30 +77,10 @@ static REJECTION: PerCpuArray<Rejection, 1> = PerCpuArray::new();
 #[btf_map]
 static COUNTERS: PerCpuArray<Counter, { COUNTERS_MAX as usize }> = PerCpuArray::new();
 #[btf_map]
-static SERVICES: PerCpuArray<Counter, { SERVICES_MAX as usize }> = PerCpuArray::new();
-
-/// The map of one ring, an array of one value. It tells the sizes of key and value and not their
-/// types: those that the daemon makes have none, and Linux before 6.2 refuses them where this has.
-#[repr(C)]
-struct RingMap<const BYTES: usize> {
-    r#type: *const [i32; BPF_MAP_TYPE_ARRAY as usize],
-    key_size: *const [i32; size_of::<u32>()],
-    value_size: *const [i32; BYTES],
-    max_entries: *const [i32; 1],
-}
-
-impl<const BYTES: usize> RingMap<BYTES> {
-    #[inline(always)]
-    fn ring<const SIZE: usize>(&self) -> Option<&Ring<SIZE>> {
-        const { assert!(size_of::<Ring<SIZE>>() == BYTES) };
-        let (map, only) = (ptr::from_ref(self).cast_mut(), 0_u32);
-        // SAFETY: the kernel gives the only value, which is of this size and zero at first, or
-        // null. It stays while the program runs, as the header says of arrays.
-        unsafe {
-            bpf_map_lookup_elem(map.cast(), (&raw const only).cast()).cast::<Ring<SIZE>>().as_ref()
-        }
-    }
-}
+static SERVICES: ArrayOfMaps<
+    InnerPerCpu<{ size_of::<Counter>() }, { SERVICES_PAGE as usize }>,
+    { (SERVICES_MAX / SERVICES_PAGE) as usize },
+> = ArrayOfMaps::new();
 
 /// An address on the stack, written in words: for bytes the compiler would call a loop.
 #[derive(PartialEq)]
@@ -178,7 +159,7 @@ impl TaskTables for Maps {
     #[inline(always)]
     fn peer(&self, key: &PeerKey) -> Option<Peer> {
         // SAFETY: copied out before anything else runs.
-        unsafe { PEERS.get(key) }.copied()
+        unsafe { PEERS.get(0)?.get(key) }.copied()
     }
 }
 
@@ -212,16 +193,20 @@ impl LbTables for Maps {
 
     #[inline(always)]
     fn slot(&self, key: u32, hash: u32) -> Option<Slot> {
-        if let Some(ring) = RINGS.get(key).and_then(RingMap::ring::<RING_SIZE>) {
+        if let Some(map) = RINGS.get(key) {
+            // SAFETY: it has only numbers.
+            let ring: &Ring<RING_SIZE> = unsafe { map.get(&0_u32) }?;
             return ring.slots.get(slot(hash, RING_SIZE)).copied();
         }
-        let ring = BIG_RINGS.get(key)?.ring::<BIG_RING_SIZE>()?;
+        // SAFETY: as above.
+        let ring: &Ring<BIG_RING_SIZE> = unsafe { BIG_RINGS.get(key)?.get(&0_u32) }?;
         ring.slots.get(big_slot(hash)).copied()
     }
 
     #[inline(always)]
     fn backend(&self, number: u32) -> Option<&Backend> {
-        BACKENDS.get(number)
+        // SAFETY: it has only numbers.
+        unsafe { BACKENDS.get(number / BACKENDS_PAGE)?.get(&(number % BACKENDS_PAGE)) }
     }
 }
 
@@ -255,23 +240,26 @@ impl StageTables for Maps {
     #[inline(always)]
     fn count(&self, reason: Reason, add: Counter) {
         notes::reason(reason);
-        increase(&COUNTERS, reason.index(), add);
+        if let Some(counter) = COUNTERS.get_ptr_mut(reason.index()) {
+            // SAFETY: this CPU's value, which nobody else uses meanwhile.
+            increase(unsafe { &mut *counter }, add);
+        }
     }
 
     #[inline(always)]
     fn count_service(&self, service: u16, add: Counter) {
-        increase(&SERVICES, service.into(), add);
+        let service = u32::from(service);
+        if let Some(page) = SERVICES.get(service / SERVICES_PAGE)
+            && let Some(mut counter) = page.find(&(service % SERVICES_PAGE))
+        {
+            // SAFETY: as above.
+            increase(unsafe { counter.as_mut() }, add);
+        }
     }
 }
 
-/// Adds to a counter of this CPU.
 #[inline(always)]
-fn increase<const N: usize>(map: &PerCpuArray<Counter, N>, index: u32, add: Counter) {
-    let Some(counter) = map.get_ptr_mut(index) else { return };
-    // SAFETY: the pointer is to this CPU's value of a preallocated map. A program that interrupts
-    // this one here may cost a count, never memory.
-    unsafe {
-        (*counter).packets = (*counter).packets.wrapping_add(add.packets);
-        (*counter).bytes = (*counter).bytes.wrapping_add(add.bytes);
-    }
+fn increase(counter: &mut Counter, add: Counter) {
+    counter.packets = counter.packets.wrapping_add(add.packets);
+    counter.bytes = counter.bytes.wrapping_add(add.bytes);
 }

@@ -77,8 +77,8 @@ impl FibLookup {
     #[inline(always)]
     pub fn mac_words(&self) -> [u32; 3] {
         // Opaque, or the source becomes one misaligned load.
-let [first, second] = self.rest.map(opaque);
-let (source, destination) = (first >> 32 | second << 32, second >> 16);
+        let [first, second] = self.rest.map(opaque);
+        let (source, destination) = (first >> 32 | second << 32, second >> 16);
         [destination, destination >> 32 | source << 16, source >> 16].map(|word| word as u32)
     }
 

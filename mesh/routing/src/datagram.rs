@@ -1,4 +1,5 @@
-//! The datagrams between daemons: probes, notices and queries. See [`shoal_datapath::respond::probe`].
+//! The datagrams between daemons: probes, notices and queries. See
+//! [`shoal_datapath::respond::probe`].
 
 use std::net::{IpAddr, SocketAddr};
 

@@ -16,6 +16,7 @@ use shoal_datapath::conntrack::{
     table::Lookup,
 };
 use shoal_datapath::lb::affinity::visit;
+use shoal_datapath::lb::deny_bitmap::DenyRow;
 use shoal_datapath::lb::rate_limit::{Admission, meter};
 use shoal_datapath::lb::screening::ScreeningTables;
 use shoal_datapath::wire::ip::{ETHERTYPE_IPV6, Family, V4, V6, mapped, unmapped};
@@ -94,6 +95,13 @@ pub fn run(case: &Case) -> Outcome {
 /// The stage that a case's hook leaves its packet to.
 pub fn stage(case: &Case) -> Option<Stage> {
     stage_in(run_hook(case.hook, &mut Buffer::new(case), &Memory::new(&case.world)))
+}
+
+/// How often a case's hook reads a table, and how often it calls a search or writes a flow.
+pub fn cost(case: &Case) -> [u32; 2] {
+    let tables = Memory::new(&case.world);
+    run_hook(case.hook, &mut Buffer::new(case), &tables);
+    tables.cost.get()
 }
 
 fn stage_in(verdict: Verdict) -> Option<Stage> {
@@ -383,6 +391,8 @@ struct Memory<'w> {
     snat_ports: RefCell<BTreeMap<SnatFlow, u16>>,
     marks: RefCell<BTreeSet<(Mark, u16)>>,
     other_macs: Vec<[AtomicU64; 2]>,
+    deny_bitmap: Option<Vec<DenyRow>>,
+    cost: Cell<[u32; 2]>,
     handover: Cell<Option<&'static Request>>,
     rejection: OnceCell<Rejection>,
     probes: RefCell<BTreeMap<u16, u64>>,
@@ -394,6 +404,10 @@ struct Memory<'w> {
 }
 
 impl<'w> Memory<'w> {
+    fn spend(&self, lookups: u32, calls: u32) {
+        self.cost.update(|[all, other]| [all + lookups, other + calls]);
+    }
+
     fn new(world: &'w World) -> Self {
         let flows = world.flows.iter().map(|(key, flow)| (*key, leak(*flow)));
         let snat = world.snat.iter().map(|(key, flow)| (*key, leak(*flow)));
@@ -408,6 +422,8 @@ impl<'w> Memory<'w> {
             other_macs: OTHER_MACS
                 .map(|index| world.other_macs.get(&index).unwrap_or(&[0; 2]).map(AtomicU64::new))
                 .collect(),
+            deny_bitmap: world.has_deny_bitmap.then(|| world.deny_bitmap()),
+            cost: Cell::default(),
             handover: Cell::new(None),
             rejection: OnceCell::new(),
             probes: RefCell::default(),
@@ -436,13 +452,19 @@ fn leak<T>(value: T) -> &'static T {
 
 impl ScreeningTables for Memory<'_> {
     fn allows(&self, client: &Client) -> bool {
+        self.spend(0, 1);
         matches(&self.world.allowed, client)
     }
 
     fn denies(&self, client: &Client) -> bool {
+        self.spend(0, 1);
         [0, client.service]
             .into_iter()
             .any(|service| matches(&self.world.denied, &Client { service, ..*client }))
+    }
+
+    fn deny_row(&self, index: u32) -> Option<&DenyRow> {
+        self.deny_bitmap.as_ref()?.get(index as usize)
     }
 
     fn meter(&self, client: &Client, charges: bool) -> Admission {
@@ -456,29 +478,35 @@ impl ScreeningTables for Memory<'_> {
 
 impl NodeTables for Memory<'_> {
     fn config(&self) -> Option<&Config> {
+        self.spend(1, 0);
         Some(&self.world.config)
     }
 
     fn own_address(&self, address: &Address) -> Option<u32> {
+        self.spend(1, 0);
         self.world.own_address(Ipv6Addr::from(*address).to_canonical())
     }
 
     fn node(&self, number: u16) -> Option<&Node> {
+        self.spend(1, 0);
         Some(self.world.nodes.get(&number).unwrap_or(&NO_NODE))
     }
 }
 
 impl TaskTables for Memory<'_> {
     fn uplink(&self, interface: u32) -> Option<&Uplink> {
+        self.spend(1, 0);
         self.world.uplinks.get(&interface)
     }
 
     fn endpoint(&self, (start, end): MacWords) -> Option<&Endpoint> {
+        self.spend(1, 0);
         let ([a, b, c, d], [e, f]) = (start.to_ne_bytes(), end.to_ne_bytes());
         self.world.endpoints.get(&[a, b, c, d, e, f])
     }
 
     fn peer(&self, key: &PeerKey) -> Option<Peer> {
+        self.spend(1, 0);
         self.world.peers.get(key).copied()
     }
 }
@@ -495,35 +523,42 @@ impl Clock for Memory<'_> {
 
 impl LbTables for Memory<'_> {
     fn frontend(&self, index: u32) -> Option<&Frontend> {
+        self.spend(1, 0);
         let protocol = if index >> 16 == 0 { Protocol::Tcp } else { Protocol::Udp };
         let port = u16::try_from(index & 0xffff).expect("masked");
         Some(self.world.frontends.get(&(protocol, port)).unwrap_or(&NO_FRONTEND))
     }
 
     fn slot(&self, key: u32, hash: u32) -> Option<Slot> {
+        self.spend(1, 0);
         self.world.all_rings().get(&key).map(|ring| ring[hash::slot(hash, ring.len())])
     }
 
     fn backend(&self, number: u32) -> Option<&Backend> {
+        self.spend(1, 0);
         Some(self.world.backends.get(&number).unwrap_or(&NO_BACKEND))
     }
 }
 
 impl ConntrackTables for Memory<'_> {
     fn flow(&self, key: &FlowKey) -> Option<&Flow> {
+        self.spend(0, 1);
         self.flows.borrow().get(key).copied()
     }
 
     fn find_client_port(&self, key: &FlowKey, flow: &Flow, begins: bool) -> ClientPort {
+        self.spend(0, 1);
         find_client_port(self, &mut { *key }, flow, begins)
     }
 
     fn remember(&self, key: &FlowKey, flow: &Flow) -> bool {
+        self.spend(0, 1);
         self.flows.borrow_mut().insert(*key, leak(*flow));
         true
     }
 
     fn probe(&self, key: &FlowKey, into: &mut Flow) -> Lookup {
+        self.spend(1, 0);
         let flows = self.flows.borrow();
         let is_alternate = |(other, flow): (&FlowKey, &&Flow)| {
             *key == FlowKey { client_port: flow.client_port, ..*other }
@@ -543,16 +578,19 @@ impl ConntrackTables for Memory<'_> {
     }
 
     fn observe(&self, key: &FlowKey, flow: &Flow, events: Events) {
+        self.spend(0, 1);
         observe(&self.connections, key, flow, events);
     }
 
     fn visit(&self, key: &FlowKey, minutes: u16, admits: bool) -> bool {
+        self.spend(0, 1);
         visit(&self.clients, key, (NOW, minutes), admits)
     }
 }
 
 impl NatTables for Memory<'_> {
     fn ports(&self, key: &FragmentKey) -> Option<u32> {
+        self.spend(0, 1);
         self.fragments.borrow().get(key).copied()
     }
 
@@ -562,6 +600,7 @@ impl NatTables for Memory<'_> {
     }
 
     fn snat_entry(&self, key: &SnatKey) -> Option<&SnatEntry> {
+        self.spend(0, 1);
         self.snat.borrow().get(key).copied()
     }
 
@@ -591,6 +630,7 @@ impl NatTables for Memory<'_> {
     }
 
     fn is_marked(&self, mark: Mark, port: u16) -> bool {
+        self.spend(1, 0);
         self.marks.borrow().contains(&(mark, port))
     }
 
@@ -619,10 +659,12 @@ impl NatTables for Memory<'_> {
 
 impl TunnelTables for Memory<'_> {
     fn node_at(&self, address: &Address) -> Option<&Node> {
+        self.spend(1, 0);
         self.node(u16::try_from(*self.world.node_numbers.get(address)?).ok()?)
     }
 
     fn ip_id(&self, _index: u32, _segments: u32) -> u16 {
+        self.spend(1, 0);
         0
     }
 
@@ -631,10 +673,12 @@ impl TunnelTables for Memory<'_> {
     }
 
     fn with_next_hop(&self, _index: u32, _visit: impl FnOnce(&mut NextHop) -> bool) -> bool {
+        self.spend(1, 0);
         false
     }
 
     fn slow_path(&self, index: u32) -> u32 {
+        self.spend(1, 0);
         self.slow_paths.borrow().get(&index).copied().unwrap_or(0)
     }
 
@@ -667,10 +711,12 @@ impl StageTables for Memory<'_> {
     }
 
     fn count(&self, reason: Reason, add: Counter) {
+        self.spend(1, 0);
         increase(self.reasons.borrow_mut().entry(reason).or_default(), add);
     }
 
     fn count_service(&self, service: u16, add: Counter) {
+        self.spend(1, 0);
         increase(self.services.borrow_mut().entry(service).or_default(), add);
     }
 }

@@ -19,6 +19,7 @@ use shoal_datapath::abi::{
     Peer, PeerKey, RESTRICTED, RING_SIZE, SERVES, Slot, SnatEntry, SnatFlow, SnatKey, Uplink,
     ring_key,
 };
+use shoal_datapath::lb::deny_bitmap::{DENY_ROWS, DenyRow, mark_denied};
 use shoal_datapath::wire::ip::mapped;
 use shoal_datapath::wire::protocol::Protocol;
 
@@ -161,6 +162,8 @@ pub struct World {
     pub allowed: BTreeSet<(u32, Client)>,
     /// Denied clients, in the same way.
     pub denied: BTreeSet<(u32, Client)>,
+    /// Whether the bitmap of long deny lists is in front of them.
+    pub has_deny_bitmap: bool,
     /// Ports on one address, by their index and the address.
     pub bound: BTreeMap<(u32, IpAddr), Frontend>,
     /// Rate limits by service.
@@ -303,6 +306,7 @@ impl World {
             ]),
             allowed: BTreeSet::new(),
             denied: BTreeSet::new(),
+            has_deny_bitmap: false,
             bound: BTreeMap::new(),
             limits: BTreeMap::new(),
             cells: BTreeMap::new(),
@@ -367,6 +371,7 @@ impl World {
             uplinks: BTreeMap::new(),
             allowed: BTreeSet::new(),
             denied: BTreeSet::new(),
+            has_deny_bitmap: false,
             bound: BTreeMap::new(),
             limits: BTreeMap::new(),
             cells: BTreeMap::new(),
@@ -419,6 +424,13 @@ impl World {
         };
         let family = if address.is_ipv4() { ANY_IPV4 } else { ANY_IPV6 };
         Some(SERVES | family | ANY_IPV6 << (1 + place))
+    }
+
+    /// The bitmap of the denied clients.
+    pub fn deny_bitmap(&self) -> Vec<DenyRow> {
+        let mut rows = vec![[0; _]; DENY_ROWS as usize];
+        self.denied.iter().for_each(|prefix| mark_denied(&mut rows, *prefix));
+        rows
     }
 
     /// The rings by their keys.

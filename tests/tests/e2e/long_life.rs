@@ -44,10 +44,21 @@ fn entries(pins: &Path) -> Result<[usize; 3]> {
         Ok::<_, anyhow::Error>(Map::from_map_data(MapData::from_pin(pins.join(name))?)?)
     };
     let endpoints: HashMap<_, EndpointKey, Endpoint> = open(maps::ENDPOINTS)?.try_into()?;
-    let backends: Array<_, Backend> = open(maps::BACKENDS)?.try_into()?;
-    let peers: HashMap<_, PeerKey, Peer> = open(maps::PEERS)?.try_into()?;
-    let used = backends.iter().filter(|backend| backend.as_ref().is_ok_and(|it| it.node != 0));
-    Ok([endpoints.keys().count(), used.count(), peers.keys().count()])
+    let (mut used, mut addresses) = (0, 0);
+    for pin in fs::read_dir(pins)? {
+        let name = pin?.file_name().to_string_lossy().into_owned();
+        match name.split_once('_') {
+            Some((maps::BACKENDS, _)) => {
+                let page: Array<_, Backend> = open(&name)?.try_into()?;
+                used += page.iter().flatten().filter(|backend| backend.node != 0).count();
+            }
+            Some((maps::PEERS, _)) => {
+                addresses += HashMap::<_, PeerKey, Peer>::try_from(open(&name)?)?.keys().count();
+            }
+            _ => {}
+        }
+    }
+    Ok([endpoints.keys().count(), used, addresses])
 }
 
 /// KiB of all files below a directory but those of the Raft log.

@@ -12,6 +12,7 @@ mod encryption;
 mod engine_api;
 mod examples;
 mod exec;
+mod fast_path;
 mod figures;
 mod files;
 mod host_network;

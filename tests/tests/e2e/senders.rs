@@ -84,3 +84,23 @@ fn a_stranger_with_a_nodes_address_reaches_nobody_unless_its_network_is_allowed(
         });
     }
 }
+
+#[test]
+fn a_stranger_whom_the_firewall_blocks_never_gets_past_it() {
+    needs_root!();
+    let cluster = Cluster::up_with("sf", 1, 1);
+    let lab = &cluster.lab;
+    let mac = cluster.must(lab.sh(CLIENT, "ip -br link show eth0 | awk '{printf $3}'"));
+    let rule = format!(
+        "table inet own {{ chain in {{ type filter hook input priority 0; ether saddr {mac} udp dport 4789 drop; }}; }}"
+    );
+    cluster.must(lab.run("n1", &["nft", &rule]));
+    cluster.create("web", 2, "8080:80", &[]);
+    let stranger = cluster.must(Stranger::new(lab));
+    for _ in 0..3 {
+        assert!(!cluster.must(stranger.is_believed(lab, 64)));
+        assert_eq!(cluster.answering("n1", 8080, 40).len(), 2);
+    }
+    cluster.must(lab.sh("n1", "nft delete table inet own"));
+    assert!(cluster.must(stranger.is_believed(lab, 64)), "the firewall has kept it out");
+}

@@ -1,5 +1,5 @@
-//! The [flow table](shoal_datapath::conntrack::table) from user space: its size, its first use, and the
-//! removal of flows while programs use it.
+//! The [flow table](shoal_datapath::conntrack::table) from user space: its size, its first use, and
+//! the removal of flows while programs use it.
 
 use std::os::fd::AsFd as _;
 use std::path::Path;

@@ -5,14 +5,15 @@
 //! says what the next packet would meet.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use aya::maps::lpm_trie::{Key, LpmTrie};
-use aya::maps::{Array, ArrayOfMaps, HashMap, MapData, MapError, PerCpuArray};
+use aya::maps::{Array, ArrayOfMaps, HashMap, MapData, MapError};
 use shoal_datapath::abi::{
-    Address, BACKENDS_MAX, BIG_RING_SIZE, Backend, BoundKey, Client, Config, Counter,
-    FRONTENDS_MAX, FlowKey, Frontend, LEFT_TO_HOST, NODES_MAX, Node, RING_SIZE, Ring,
-    SENDS_ENCRYPTED, SERVES, Slot, maps,
+    Address, BACKENDS_MAX, BIG_RING_SIZE, Backend, BoundKey, Client, Config, FRONTENDS_MAX,
+    FlowKey, Frontend, LEFT_TO_HOST, NODES_MAX, Node, RING_SIZE, Ring, SENDS_ENCRYPTED, SERVES,
+    Slot, maps,
 };
 use shoal_datapath::hash::{ALTERNATE_PORTS, alternate_port, slot};
 use shoal_datapath::lb::rate_limit::Admission;
@@ -21,12 +22,13 @@ use shoal_datapath::lb::select::{Choice, choose};
 use shoal_datapath::wire::ip::{Coverage, Family, Ip, V4, V6};
 pub use shoal_datapath::wire::protocol::Protocol;
 use shoal_datapath::wire::protocol::frontend_index;
-use shoal_datapath::{Reason, lb::LbTables, node::NodeTables};
+use shoal_datapath::{lb::LbTables, node::NodeTables};
 use shoal_routing::keys::address_bytes;
 
 use crate::error::Error;
 use crate::flow_table::FlowTable;
-use crate::maps::{failed, fd, io_failed, open, sum};
+use crate::inner_maps::{Backends, ServiceReader};
+use crate::maps::{failed, fd, io_failed, open};
 use crate::net::{Interface, Net};
 use crate::options::Options;
 use crate::rings::slots;
@@ -144,8 +146,8 @@ impl MapReader {
     /// # Errors
     /// There is no data plane, or a counter could not be read.
     pub fn services(&self, numbers: &[u16]) -> Result<Vec<(u64, u64)>, Error> {
-        let counters: PerCpuArray<MapData, Counter> = self.map(maps::SERVICES)?;
-        numbers.iter().map(|number| sum(&counters, (*number).into(), maps::SERVICES)).collect()
+        let mut counters = ServiceReader::open(&self.options.pin_dir.join("maps"))?;
+        numbers.iter().map(|number| counters.read(*number)).collect()
     }
 
     /// What the interfaces of this node's tasks carried. Kernels from before 2024 may not count
@@ -263,14 +265,12 @@ impl MapReader {
     fn live(&self) -> Result<Live, Error> {
         let config: Array<MapData, Config> = self.map(maps::CONFIG)?;
         let frontends: Array<MapData, Frontend> = self.map(maps::FRONTENDS)?;
-        let backends: Array<MapData, Backend> = self.map(maps::BACKENDS)?;
         let nodes: Array<MapData, Node> = self.map(maps::NODES)?;
         Ok(Live {
             config: config.get(&0, 0).map_err(failed(maps::CONFIG))?,
             frontends: sys::read_array(fd(&frontends), FRONTENDS_MAX)
                 .map_err(io_failed(maps::FRONTENDS))?,
-            backends: sys::read_array(fd(&backends), BACKENDS_MAX)
-                .map_err(io_failed(maps::BACKENDS))?,
+            backends: Backends::open(&self.options.pin_dir.join("maps"))?.read(BACKENDS_MAX)?,
             nodes: sys::read_array(fd(&nodes), NODES_MAX).map_err(io_failed(maps::NODES))?,
             addresses: self.map(maps::ADDRESSES)?,
             allowed: self.map(maps::ALLOWED)?,
@@ -288,7 +288,7 @@ impl MapReader {
 struct Live {
     config: Config,
     frontends: Vec<Frontend>,
-    backends: Vec<Backend>,
+    backends: BTreeMap<u32, Backend>,
     nodes: Vec<Node>,
     addresses: HashMap<MapData, Address, u32>,
     allowed: LpmTrie<MapData, Client, u32>,
@@ -422,6 +422,6 @@ impl LbTables for Live {
     }
 
     fn backend(&self, number: u32) -> Option<&Backend> {
-        self.backends.get(number as usize)
+        self.backends.get(&number)
     }
 }

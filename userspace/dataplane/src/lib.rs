@@ -16,6 +16,7 @@ mod error;
 mod floating;
 mod flow_table;
 mod forwarding;
+mod inner_maps;
 pub mod inspect;
 mod interfaces;
 mod kernel_release;

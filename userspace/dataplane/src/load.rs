@@ -138,6 +138,7 @@ impl Dataplane {
         let nodes = take(&mut ebpf, maps::NODES)?;
         let numbers = take(&mut ebpf, maps::NODE_NUMBERS)?;
         let hints = take(&mut ebpf, maps::NODE_HINTS)?;
+        let other_macs = take(&mut ebpf, maps::OTHER_MACS)?;
         let (own, sources) = (take(&mut ebpf, maps::ADDRESSES)?, take(&mut ebpf, maps::UPLINKS)?);
         let other_routes = OtherRoutes::new(take(&mut ebpf, maps::OTHER_ROUTES)?);
         let host_ports = HostPorts::new(take(&mut ebpf, maps::PORT_MARKS)?);
@@ -148,7 +149,8 @@ impl Dataplane {
         let uplinks = Uplinks::new(options.clone(), Arc::clone(&links), known, data_path);
         let uplinks = Arc::new(uplinks);
         uplinks.follow(&net).await?;
-        let nodes = Nodes::open(nodes, numbers, hints, options.data_path_allow.clone())?;
+        let nodes =
+            Nodes::open(nodes, numbers, hints, other_macs, options.data_path_allow.clone())?;
         let neighbours = Neighbours::start(nodes, Arc::clone(&uplinks));
         let wireguard =
             Devices::start(tables.settings.clone(), Arc::clone(&links), Arc::clone(&uplinks));
@@ -196,7 +198,7 @@ impl Dataplane {
     /// # Errors
     /// The counter could not be read.
     pub fn service_counter(&self, service: u16) -> Result<(u64, u64), Error> {
-        self.tables.service_counter(service)
+        self.meter.services.lock().read(service)
     }
 
     /// Attaches every program, swapping those that are attached: stages, tasks and tunnel first, so

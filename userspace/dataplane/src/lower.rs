@@ -38,6 +38,10 @@ impl Lower for Dataplane {
         self.ports.admit(&mut plan, &held, &self.tables.serving()?, Instant::now());
         let steps = diff(&held, &plan);
         self.wireguard.tighten(&plan.encryption)?;
+        if steps.iter().any(|step| matches!(step, Step::Deny(..) | Step::Undeny(..))) {
+            let both = [plan.denied.without(&<_>::default()), held.denied.without(&plan.denied)];
+            self.tables.screening.cover_denied(both.concat())?;
+        }
         // On failure `held` stays unknown, so the next call reads what there really is.
         for run in steps.chunk_by(|one, next| is_ring(one) && is_ring(next)) {
             self.run(run)?;

@@ -18,6 +18,7 @@ use tracing::debug;
 
 use crate::error::Error;
 use crate::flow_table::FlowTable;
+use crate::inner_maps::ServiceReader;
 use crate::maps::{failed, io_failed, open, remove, sum};
 use crate::sys;
 
@@ -27,7 +28,7 @@ const LEASE: u32 = 5;
 /// The maps, open.
 pub(crate) struct MapMeter {
     connections: PerCpuHashMap<MapData, TaskKey, Connections>,
-    services: PerCpuArray<MapData, Counter>,
+    pub(crate) services: Mutex<ServiceReader>,
     reasons: PerCpuArray<MapData, Counter>,
     config: Array<MapData, Config>,
     endpoints: HashMap<MapData, EndpointKey, Endpoint>,
@@ -56,7 +57,7 @@ impl MapMeter {
         let (records, tasks, state) = (map!(FLOW_LOG), map!(LOGGED), map!(FLOW_LOG_STATE));
         Ok(Self {
             connections: map!(CONNECTIONS),
-            services: map!(SERVICES),
+            services: Mutex::new(ServiceReader::open(dir)?),
             reasons: map!(COUNTERS),
             config: map!(CONFIG),
             endpoints: map!(ENDPOINTS),
@@ -118,7 +119,7 @@ impl Meter for MapMeter {
     }
 
     fn ingress(&self, ring: u16) -> Option<Counter> {
-        let (packets, bytes) = sum(&self.services, ring.into(), maps::SERVICES).ok()?;
+        let (packets, bytes) = self.services.lock().read(ring).ok()?;
         Some(Counter { packets, bytes })
     }
 

@@ -8,7 +8,9 @@ use std::net::Ipv6Addr;
 
 use aya::maps::{Array, HashMap, MapData};
 use ipnetwork::IpNetwork;
-use shoal_datapath::abi::{ANY_WAY, Address, Mac, NODES_MAX, Node, OVERHEAD_IPV6, maps, node_hint};
+use shoal_datapath::abi::{
+    ANY_WAY, Address, Mac, NODES_MAX, Node, OTHER_MAC_WAYS, OVERHEAD_IPV6, maps, node_hint,
+};
 use tracing::debug;
 
 use crate::error::Error;
@@ -29,6 +31,7 @@ pub(crate) struct Nodes {
     map: Array<MapData, Node>,
     numbers: HashMap<MapData, Address, u32>,
     hints: Array<MapData, u32>,
+    other_macs: Array<MapData, [u64; 2]>,
     wanted: BTreeMap<u16, Address>,
     hops: StdHashMap<Address, Hop>,
     /// Networks whose nodes may send by any way; `None` for all.
@@ -42,10 +45,18 @@ impl Nodes {
         map: Array<MapData, Node>,
         numbers: HashMap<MapData, Address, u32>,
         hints: Array<MapData, u32>,
+        other_macs: Array<MapData, [u64; 2]>,
         allowed: Option<Vec<IpNetwork>>,
     ) -> Result<Self, Error> {
-        let mut nodes =
-            Self { map, numbers, hints, wanted: BTreeMap::new(), hops: StdHashMap::new(), allowed };
+        let mut nodes = Self {
+            map,
+            numbers,
+            hints,
+            other_macs,
+            wanted: BTreeMap::new(),
+            hops: StdHashMap::new(),
+            allowed,
+        };
         nodes.hops = nodes.read_hops()?;
         // The last process may have allowed others.
         for (number, address) in nodes.read()? {
@@ -113,6 +124,9 @@ impl Nodes {
 
     pub(crate) fn put(&mut self, number: u16, address: Address) -> Result<(), Error> {
         let before = self.wanted.insert(number, address);
+        if before != Some(address) {
+            self.forget_macs(number)?;
+        }
         self.write(number, address)?;
         self.put_number(address, number.into())?;
         self.forget_number(before.filter(|before| *before != address), number)
@@ -122,6 +136,14 @@ impl Nodes {
         let before = self.wanted.remove(&number);
         self.map.set(number.into(), Node::default(), 0).map_err(failed(maps::NODES))?;
         self.forget_number(before, number)
+    }
+
+    /// The firewall has passed them for the address that this number had before.
+    fn forget_macs(&mut self, number: u16) -> Result<(), Error> {
+        let first = u32::from(number) * OTHER_MAC_WAYS;
+        (first..first + OTHER_MAC_WAYS)
+            .try_for_each(|index| self.other_macs.set(index, [0; 2], 0))
+            .map_err(failed(maps::OTHER_MACS))
     }
 
     /// Removes an address that this number had, unless another node has it now.

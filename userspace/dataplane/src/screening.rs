@@ -1,15 +1,26 @@
 //! The maps that only some frontends ask: allow and deny lists, rate limits, and ports on one
 //! address.
 
+use std::os::fd::AsFd as _;
+use std::path::Path;
+
 use aya::Ebpf;
 use aya::maps::lpm_trie::{Key, LpmTrie};
 use aya::maps::{Array, HashMap, MapData};
-use shoal_datapath::abi::{BoundKey, Client, Frontend, Limit, RATE_SEED, maps};
+use shoal_datapath::abi::{BoundKey, Client, Frontend, ICMP_ERRORS, Limit, RATE_SEED, maps};
+use shoal_datapath::lb::deny_bitmap::{DENY_ROWS, DenyRow, mark_denied};
 use shoal_routing::Plan;
 use shoal_routing::plan::Prefix;
+use tracing::warn;
 
 use crate::error::Error;
-use crate::maps::{failed, gone, remove, take};
+use crate::maps::{failed, fd, gone, io_failed, remove, take};
+use crate::sys;
+
+/// From so many denied networks on, the bitmap is worth its 2 MiB.
+const BITMAP_FROM: usize = 256;
+/// ICMP errors per second for refused datagrams, as Linux's default `icmp_msgs_per_sec`.
+const ICMP_RATE: u32 = 1_000;
 
 /// A list of clients.
 pub(crate) struct Trie {
@@ -41,6 +52,7 @@ impl Trie {
 pub(crate) struct Screening {
     pub(crate) allowed: Trie,
     pub(crate) denied: Trie,
+    deny_bitmap: MapData,
     limits: HashMap<MapData, u32, Limit>,
     bound: HashMap<MapData, BoundKey, Frontend>,
 }
@@ -48,17 +60,21 @@ pub(crate) struct Screening {
 impl Screening {
     /// Takes the maps out of the object. New ones get the key of the clients' hash, so that nobody
     /// can choose addresses that share another's cells.
-    pub(crate) fn take(ebpf: &mut Ebpf) -> Result<Self, Error> {
+    pub(crate) fn take(ebpf: &mut Ebpf, pins: &Path) -> Result<Self, Error> {
         let mut cells: Array<MapData, u64> = take(ebpf, maps::RATE_CELLS)?;
         if cells.get(&RATE_SEED, 0).map_err(failed(maps::RATE_CELLS))? == 0 {
             cells.set(RATE_SEED, rand::random::<u64>(), 0).map_err(failed(maps::RATE_CELLS))?;
         }
-        Ok(Self {
+        let mut screening = Self {
             allowed: Trie::take(ebpf, maps::ALLOWED)?,
             denied: Trie::take(ebpf, maps::DENIED)?,
+            deny_bitmap: MapData::from_pin(pins.join(maps::DENY_BITMAP))
+                .map_err(failed(maps::DENY_BITMAP))?,
             limits: take(ebpf, maps::LIMITS)?,
             bound: take(ebpf, maps::BOUND)?,
-        })
+        };
+        screening.put_limit(ICMP_ERRORS, Some(Limit::per_second(ICMP_RATE, 0)))?;
+        Ok(screening)
     }
 
     /// Fills a plan with what the kernel holds.
@@ -77,10 +93,38 @@ impl Screening {
         plan.bound = self.bound.iter().collect::<Result<_, _>>().map_err(failed(maps::BOUND))?;
         for entry in &self.limits {
             let (service, limit) = entry.map_err(failed(maps::LIMITS))?;
-            let service = u16::try_from(service).ok();
+            let service = u16::try_from(service).ok().filter(|it| *it != ICMP_ERRORS);
             plan.limits.extend(service.map(|service| (service, Limit { paid_until: 0, ..limit })));
         }
         Ok(())
+    }
+
+    /// Replaces the bitmap in front of the deny list. It must precede each change of the list, with
+    /// the entries of before and after: a missing bit would let a denied client in.
+    pub(crate) fn cover_denied(&mut self, prefixes: Vec<Prefix>) -> Result<(), Error> {
+        if prefixes.len() >= BITMAP_FROM {
+            // The trie alone is correct, and the rest of the plan must not wait for memory.
+            match self.put_bitmap(prefixes) {
+                Ok(()) => return Ok(()),
+                Err(error) => {
+                    warn!(%error, "cannot create the deny list's bitmap; lookups are slower")
+                }
+            }
+        }
+        sys::delete_inner_map(self.deny_bitmap.fd().as_fd(), 0)
+            .map_err(io_failed(maps::DENY_BITMAP))
+    }
+
+    fn put_bitmap(&mut self, prefixes: Vec<Prefix>) -> Result<(), Error> {
+        const NAME: &str = maps::DENY_BITMAP;
+        let outer = self.deny_bitmap.fd().as_fd();
+        let mut rows: Vec<DenyRow> = vec![[0; _]; DENY_ROWS as usize];
+        prefixes.into_iter().for_each(|prefix| mark_denied(&mut rows, prefix));
+        let mut bitmap = Array::<_, DenyRow>::create(DENY_ROWS, 0).map_err(failed(NAME))?;
+        for (index, row) in (0..).zip(&rows) {
+            bitmap.set(index, row, 0).map_err(failed(NAME))?;
+        }
+        sys::put_inner_maps(outer, &[(0, fd(&bitmap))]).map_err(io_failed(NAME))
     }
 
     /// * `limit` - `None` removes it.

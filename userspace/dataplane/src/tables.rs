@@ -29,6 +29,7 @@ use shoal_routing::lower::ProbeResponses;
 use crate::endpoint_cache::EndpointCache;
 use crate::error::Error;
 use crate::flow_table::FlowTable;
+use crate::inner_maps::{Backends, GrowingHash, ServiceCounters};
 use crate::maps::{failed, fd, gone, io_failed, open, remove, sum, take};
 use crate::rings::Rings;
 use crate::screening::Screening;
@@ -44,21 +45,21 @@ pub(crate) struct Tables {
     pub(crate) screening: Screening,
     rings: Rings<RING_SIZE>,
     big_rings: Rings<BIG_RING_SIZE>,
-    backends: Array<MapData, Backend>,
+    backends: Backends,
     endpoints: HashMap<MapData, EndpointKey, Endpoint>,
     endpoint_cache: EndpointCache,
     connections: PerCpuHashMap<MapData, TaskKey, Connections>,
-    peers: HashMap<MapData, PeerKey, Peer>,
+    peers: GrowingHash<PeerKey, Peer>,
     /// Only to be read here: see `addresses`.
     serving: HashMap<MapData, Address, u32>,
     pub(crate) flows: FlowTable,
     /// LRU maps; aya has one type for both kinds.
     snat: HashMap<MapData, SnatKey, SnatEntry>,
     snat_unanswered: HashMap<MapData, SnatKey, SnatEntry>,
-    published: HashMap<MapData, u64, u16>,
+    published: GrowingHash<u64, u16>,
     pub(crate) settings: Settings,
     counters: PerCpuArray<MapData, Counter>,
-    services: PerCpuArray<MapData, Counter>,
+    services: ServiceCounters,
     probes: Arc<Array<MapData, u64>>,
 }
 
@@ -94,22 +95,22 @@ impl Tables {
     pub(crate) fn take(ebpf: &mut Ebpf, pins: &Path) -> Result<Self, Error> {
         Ok(Self {
             frontends: take(ebpf, maps::FRONTENDS)?,
-            screening: Screening::take(ebpf)?,
+            screening: Screening::take(ebpf, pins)?,
             rings: Rings::take(ebpf, pins, maps::RINGS)?,
             big_rings: Rings::take(ebpf, pins, maps::BIG_RINGS)?,
-            backends: take(ebpf, maps::BACKENDS)?,
+            backends: Backends::take_over(pins)?,
             endpoints: take(ebpf, maps::ENDPOINTS)?,
             endpoint_cache: EndpointCache(take(ebpf, maps::ENDPOINT_CACHE)?),
             connections: take(ebpf, maps::CONNECTIONS)?,
-            peers: take(ebpf, maps::PEERS)?,
+            peers: GrowingHash::take_over(pins, maps::PEERS)?,
             serving: open(&pins.join(maps::ADDRESSES), maps::ADDRESSES)?,
             flows: FlowTable::open(pins)?,
             snat: take(ebpf, maps::SNAT)?,
             snat_unanswered: take(ebpf, maps::SNAT_UNANSWERED)?,
-            published: take(ebpf, maps::PUBLISHED)?,
+            published: GrowingHash::take_over(pins, maps::PUBLISHED)?,
             settings: Settings(Arc::new(Mutex::new(take(ebpf, maps::CONFIG)?))),
             counters: take(ebpf, maps::COUNTERS)?,
-            services: take(ebpf, maps::SERVICES)?,
+            services: ServiceCounters::take_over(pins)?,
             probes: Arc::new(take(ebpf, maps::PROBES)?),
         })
     }
@@ -128,8 +129,7 @@ impl Tables {
         let count = known.map_or(BACKENDS_MAX, |known| {
             known.backends.last_key_value().map_or(0, |(number, _)| number + 1)
         });
-        let backends = sys::read_used(fd(&self.backends), count);
-        plan.backends = backends.map_err(io_failed(maps::BACKENDS))?.into_iter().collect();
+        plan.backends = self.backends.read(count)?;
         plan.peers = self.read_peers(known)?;
         let keys: Vec<u32> = match known {
             Some(known) => known.rings.keys().copied().collect(),
@@ -168,15 +168,10 @@ impl Tables {
 
     fn read_peers(&self, known: Option<&Plan>) -> Result<BTreeMap<PeerKey, Peer>, Error> {
         if let Some(known) = known.filter(|known| known.peers.len() <= ONE_BY_ONE_MAX) {
-            let held = |key: &PeerKey| Some((*key, self.peers.get(key, 0).ok()?));
+            let held = |key: &PeerKey| Some((*key, self.peers.get(key)?));
             return Ok(known.peers.keys().filter_map(held).collect());
         }
-        let mut all = BTreeMap::new();
-        sys::walk_hash::<PeerKey, Peer>(self.peers.map().fd().as_fd(), |keys, peers| {
-            all.extend(keys.iter().copied().zip(peers.iter().copied()));
-        })
-        .map_err(io_failed(maps::PEERS))?;
-        Ok(all)
+        Ok(self.peers.entries()?.into_iter().collect())
     }
 
     /// The node's addresses that serve frontends, with their bits of [`LEFT_TO_HOST`]. No
@@ -193,17 +188,24 @@ impl Tables {
     }
 
     pub(crate) fn put_frontend(&mut self, key: u32, frontend: Frontend) -> Result<(), Error> {
+        // Those with a ring have their counter by it.
+        if (1..BACKENDS_MAX).contains(&frontend.backend) {
+            self.services.provide(frontend.service)?;
+        }
         self.frontends.set(key, frontend, 0).map_err(failed(maps::FRONTENDS))
     }
 
     pub(crate) fn put_backend(&mut self, number: u32, backend: Backend) -> Result<(), Error> {
-        self.backends.set(number, backend, 0).map_err(failed(maps::BACKENDS))
+        self.backends.put(number, backend)
     }
 
     /// Puts rings in place: a packet sees a service's old ring or its new one. Where that is of
     /// another size, programs go to the map that they look in first, or on from it, with one update
     /// of that map.
     pub(crate) fn put_rings(&mut self, rings: &[(u32, &[Slot])]) -> Result<(), Error> {
+        for (key, _) in rings {
+            self.services.provide((key & 0xffff) as u16)?;
+        }
         let (small, big): (Vec<_>, Vec<_>) =
             rings.iter().copied().partition(|(_, slots)| slots.len() == RING_SIZE);
         self.rings.put(&small)?;
@@ -257,8 +259,8 @@ impl Tables {
         remove(&mut self.endpoints, &endpoint_key(mac), maps::ENDPOINTS)?;
         let is_its =
             |owner: &u64| SnatEntry { owner: *owner, ..SnatEntry::default() }.task().0 == mac;
-        let own: Vec<u64> = self.published.keys().filter_map(Result::ok).filter(is_its).collect();
-        own.iter().try_for_each(|owner| remove(&mut self.published, owner, maps::PUBLISHED))
+        let owners = self.published.entries()?.into_iter().map(|(owner, _)| owner);
+        owners.filter(is_its).try_for_each(|owner| self.published.remove(&owner))
     }
 
     /// * `ports` - as in [`TaskLink::published`](shoal_routing::TaskLink::published).
@@ -266,16 +268,16 @@ impl Tables {
         // Of several for one port, the first counts.
         ports.iter().rev().try_for_each(|(own, published)| {
             let owner = SnatEntry::owner(task, own.to_be());
-            self.published.insert(owner, published.to_be(), 0).map_err(failed(maps::PUBLISHED))
+            self.published.insert(owner, published.to_be())
         })
     }
 
     pub(crate) fn put_peer(&mut self, key: PeerKey, peer: Peer) -> Result<(), Error> {
-        self.peers.insert(key, peer, 0).map_err(failed(maps::PEERS))
+        self.peers.insert(key, peer)
     }
 
     pub(crate) fn drop_peer(&mut self, key: &PeerKey) -> Result<(), Error> {
-        remove(&mut self.peers, key, maps::PEERS)
+        self.peers.remove(key)
     }
 
     /// The local tasks by MAC.
@@ -354,10 +356,5 @@ impl Tables {
             }
         }
         Ok(counters)
-    }
-
-    /// Packets and bytes that clients sent to one service through this node.
-    pub(crate) fn service_counter(&self, service: u16) -> Result<(u64, u64), Error> {
-        sum(&self.services, service.into(), maps::SERVICES)
     }
 }

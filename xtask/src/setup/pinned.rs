@@ -99,7 +99,7 @@ impl Compiler {
             apt(&DEBIAN_PACKAGES)?;
         }
         Self::find().with_context(|| {
-            format!("no compiler for the BPF programs: run `rustup toolchain install {NIGHTLY} --component rust-src`")
+            format!("no compiler for the BPF programs: run `rustup toolchain install {NIGHTLY} -c rust-src,clippy`")
         })
     }
 
@@ -127,7 +127,9 @@ fn by_rustup() -> Result<()> {
                 .args(["--quiet", "toolchain", "install", NIGHTLY, "--no-self-update"])
                 .args(["--profile", "minimal", "--component"]),
         };
-        run(rustup.arg("rust-src"))
+        run(rustup.arg("rust-src"))?;
+        let name = nightly().map_or_else(|| NIGHTLY.to_owned(), |(name, _)| name);
+        run(free("rustup").args(["--quiet", "component", "add", "--toolchain", &name, "clippy"]))
     })
 }
 

@@ -52,6 +52,7 @@ const MODULES: &[(&str, &[&str])] = &[
     ("resilience", &["evictor", "node_failure", "node_liveness", "dispatcher", "lab/power"]),
     ("schedule", &["orchestrator/"]),
     ("secrets", MANAGERS),
+    ("fast_path", DATA_PLANE),
     ("senders", DATA_PLANE),
     ("sizes", DATA_PLANE),
     ("soak", &["userspace/manager/"]),

@@ -21,6 +21,9 @@ impl Limit {
     }
 }
 
+/// The key in `LIMITS`, no service's number, that limits the ICMP errors to external clients.
+pub const ICMP_ERRORS: u16 = 0;
+
 /// Cells in each of the two rows of `RATE_CELLS`. Each is a [`Limit::paid_until`] of the clients
 /// that hash there.
 pub const RATE_ROW: u32 = 1 << 16;

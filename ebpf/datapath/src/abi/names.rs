@@ -16,6 +16,8 @@ pub mod maps {
     pub const ALLOWED: &str = "ALLOWED";
     /// Clients that are denied, by network; the value is 1.
     pub const DENIED: &str = "DENIED";
+    /// In front of a long deny list; see [`deny_bitmap`](crate::lb::deny_bitmap).
+    pub const DENY_BITMAP: &str = "DENY_BITMAP";
     /// Ports that are published on one address.
     pub const BOUND: &str = "BOUND";
     /// Rate limits by service.
@@ -103,12 +105,13 @@ pub mod maps {
     /// Source MACs of nodes' frames, besides their next hops.
     pub const OTHER_MACS: &str = "OTHER_MACS";
     /// All of them.
-    pub const ALL: [&str; 47] = [
+    pub const ALL: [&str; 48] = [
         FRONTENDS,
         ADDRESSES,
         UPLINKS,
         ALLOWED,
         DENIED,
+        DENY_BITMAP,
         BOUND,
         LIMITS,
         RATE_CELLS,

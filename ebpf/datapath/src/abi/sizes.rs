@@ -28,6 +28,10 @@ pub const CLIENT_WAYS: u32 = 4;
 pub const BACKEND_BITS: u32 = 19;
 /// Backends by number; number 0 means "none".
 pub const BACKENDS_MAX: u32 = 1 << BACKEND_BITS;
+/// Backends in each inner map of `BACKENDS`. The daemon creates those that it needs.
+pub const BACKENDS_PAGE: u32 = 4_096;
+/// The same for the per-CPU counters of `SERVICES`.
+pub const SERVICES_PAGE: u32 = 256;
 /// Nodes by number; number 0 means "none".
 pub const NODES_MAX: u32 = 4_096;
 /// Local tasks: far over what one host runs, small enough to preallocate.
@@ -43,8 +47,9 @@ pub const ALLOWED_MAX: u32 = SERVICES_MAX << 8;
 pub const DENIED_MAX: u32 = 2 * ALLOWED_MAX;
 /// Ports that are published on one address.
 pub const BOUND_MAX: u32 = 1 << 16;
-/// Addresses of overlay networks: every backend's, and a virtual one for each ring.
-pub const PEERS_MAX: u32 = BACKENDS_MAX + SERVICES_MAX;
+/// Entries with which the inner maps of `PEERS` and `PUBLISHED` start. The daemon replaces a full
+/// one by a larger one.
+pub const GROWING_MIN: u32 = 1_024;
 /// Counters by [`Reason`](crate::Reason), with room for more of them.
 pub const COUNTERS_MAX: u32 = 128;
 /// Datagrams in several parts that are on their way at a time.
@@ -69,7 +74,5 @@ pub const OVERFLOW_MIN: u32 = 8_192;
 pub const SNAT_MAX: u32 = 131_072;
 /// Those of them whose port no hash names.
 pub const SNAT_PORTS_MAX: u32 = 65_536;
-/// UDP ports that this node's tasks publish: the kernel takes memory only for those that are there.
-pub const PUBLISHED_MAX: u32 = 262_144;
 /// Those that were not. A task that begins many pushes out nobody but their like.
 pub const SNAT_UNANSWERED_MAX: u32 = 65_536;

@@ -6,8 +6,8 @@
 //! or at their node, with one previous owner less in its inner source MAC. The last of them is the
 //! task where the search began, and that one takes it, known or not, so that a flow which was
 //! forgotten comes back with its client's next segment. So a packet is sent on three times at most,
-//! and a SYN or a datagram only for [session affinity](crate::stages::affinity): nothing tells where
-//! UDP's flows begin, so each new one would have to search.
+//! and a SYN or a datagram only for [session affinity](crate::stages::affinity): nothing tells
+//! where UDP's flows begin, so each new one would have to search.
 //!
 //! Where the flow is known and has ended, what follows may still be of another one, which one of
 //! the previous owners has had since before: then they are asked, too, but only for flows that

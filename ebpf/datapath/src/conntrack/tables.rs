@@ -48,11 +48,11 @@ pub trait ConntrackTables: LbTables + TaskTables + Clock {
         self.remember(key, flow)
     }
 
-    /// [`observe`](crate::conntrack::events::observe) in these tables: the kernel has it as a function of
-    /// its own.
+    /// [`observe`](crate::conntrack::events::observe) in these tables: the kernel has it as a
+    /// function of its own.
     fn observe(&self, key: &FlowKey, flow: &Flow, events: Events);
 
-    /// [`visit`](crate::lb::affinity::visit) in these tables: the kernel has it as a function of its
-    /// own.
+    /// [`visit`](crate::lb::affinity::visit) in these tables: the kernel has it as a function of
+    /// its own.
     fn visit(&self, key: &FlowKey, minutes: u16, admits: bool) -> bool;
 }

@@ -8,7 +8,7 @@
 //! | ingress | `ingress_tc` decapsulates, then `mesh_tc` | [`send_response`] |
 //!
 //! Calls are what costs, above all on CPUs whose returns are mitigated. So a packet from the middle
-//! of a flow reads only arrays, whose lookups the verifier inlines, and calls a helper only to
+//! of a flow reads arrays where it can, whose lookups the verifier inlines, and calls helpers to
 //! resize the packet, to update its checksum and to redirect it.
 
 use crate::{

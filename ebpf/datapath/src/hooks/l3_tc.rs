@@ -1,8 +1,8 @@
 //! TC at an uplink without Ethernet headers, such as WireGuard's, Tailscale's or a TUN device.
 //!
 //! All other programs read frames. So what may be for them gets an Ethernet header and goes on to
-//! [`ingress_tc`](crate::hooks::ingress_tc). The kernel takes the header off again when a packet is passed
-//! to the stack or leaves by such an interface. Other packets stay untouched and uncounted.
+//! [`ingress_tc`](crate::hooks::ingress_tc). The kernel takes the header off again when a packet is
+//! passed to the stack or leaves by such an interface. Other packets stay untouched and uncounted.
 
 use crate::{
     Skb, Tables, Verdict,

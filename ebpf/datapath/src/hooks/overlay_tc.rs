@@ -5,7 +5,8 @@
 //! One for a service's address goes to the task that the ring names and is translated at that
 //! task's node, exactly as a client's request from outside (`dnat`); the answer gets the service's
 //! address back before it leaves. So no state is kept at the node that asks. The address of a
-//! [task that stops](crate::conntrack::former_task) works like its service's, and unknown ones are rejected.
+//! [task that stops](crate::conntrack::former_task) works like its service's, and unknown ones are
+//! rejected.
 //!
 //! A task may be the one that its own service's address leads to. A packet from an address to
 //! itself would never leave its host, so such a task sees the service's address as its client:

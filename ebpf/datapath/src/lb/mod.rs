@@ -1,6 +1,7 @@
 //! Load balancing at the ingress node: filters, and the selection of a client's backend.
 
 pub mod affinity;
+pub mod deny_bitmap;
 pub(crate) mod floating;
 pub(crate) mod host_network;
 pub mod rate_limit;

@@ -54,12 +54,13 @@ pub enum Admission {
 /// * `charges` - whether an admitted one counts.
 #[inline(always)] // the body of a global function
 pub fn meter<T: RateTables>(tables: &T, client: &Client, charges: bool) -> Admission {
+    let [one, other] = cells(client, tables.cell(RATE_SEED));
+    let now = tables.nanoseconds();
+    let client_debt = tables.cell(one).min(tables.cell(other)).saturating_sub(now);
+    // After the other lookups, across which its fields would take the hooks' stack.
     let Some(limit) = tables.limit(client.service) else {
         return Admission::Admitted;
     };
-    let now = tables.nanoseconds();
-    let [one, other] = cells(client, tables.cell(RATE_SEED));
-    let client_debt = tables.cell(one).min(tables.cell(other)).saturating_sub(now);
     let (interval, client_interval) = (u64::from(limit.interval), u64::from(limit.client_interval));
     if client_interval != 0 && client_debt + client_interval > BURST {
         return Admission::OverClientRate;
@@ -70,9 +71,9 @@ pub fn meter<T: RateTables>(tables: &T, client: &Client, charges: bool) -> Admis
         return Admission::OverRate;
     }
     if charges {
-        tables.charge_service(client.service, now + debt + interval);
         let cost = if client_interval == 0 { interval * HEAVY_FRACTION } else { client_interval };
         let until = now + BURST.min(client_debt + cost);
+        tables.charge_service(client.service, now + debt + interval);
         tables.charge_cell(one, tables.cell(one).max(until));
         tables.charge_cell(other, tables.cell(other).max(until));
     }

@@ -6,6 +6,7 @@ use crate::{
         Address, Client, DENIES, Frontend, HAS_BOUND, HEALTH_ENDPOINT, LIMITED, REFUSES_NEW,
         RESTRICTED,
     },
+    lb::deny_bitmap::{DenyRow, may_deny, row_of},
     lb::rate_limit::Admission,
 };
 
@@ -22,6 +23,11 @@ pub trait ScreeningTables {
 
     /// Whether the client's service, or the cluster, denies it.
     fn denies(&self, client: &Client) -> bool;
+
+    /// A row of the [bitmap](super::deny_bitmap) in front of that; `None` without one.
+    fn deny_row(&self, _index: u32) -> Option<&DenyRow> {
+        None
+    }
 
     /// [`meter`](crate::lb::rate_limit::meter) in these tables.
     fn meter(&self, client: &Client, charges: bool) -> Admission;
@@ -113,7 +119,11 @@ pub fn screen<T: ScreeningTables + ?Sized>(
     }
     let client = Client { service, family: arrival.family, address: arrival.source };
     let has = |flag: u32| arrival.origin != Origin::Host && flags & flag != 0;
-    if has(DENIES) && tables.denies(&client) {
+    let may_be_denied = || {
+        client.family != 4
+            || tables.deny_row(row_of(&client)).is_none_or(|row| may_deny(row, &client))
+    };
+    if has(DENIES) && may_be_denied() && tables.denies(&client) {
         return Err(Miss::Denied);
     }
     if has(RESTRICTED) && !tables.allows(&client) {

@@ -15,8 +15,8 @@ use crate::{
     wire::packet::{macs, put_macs},
 };
 
-/// Gives a task's echo request its new source, as [`snat_from_task`](crate::nat::snat::snat_from_task)
-/// does with the rest.
+/// Gives a task's echo request its new source, as
+/// [`snat_from_task`](crate::nat::snat::snat_from_task) does with the rest.
 #[inline(always)] // one caller
 pub(crate) fn snat_request<F: Family, P: Skb, T: NatTables>(
     packet: &mut P,

@@ -69,7 +69,7 @@ impl Request {
         self.named_by != NamedBy::DaisyChain
     }
 
-    /// Whether [`affinity_tc`](crate::stages::affinity) must choose the task of a new flow.
+    /// Whether [`affinity`](crate::stages::affinity) must choose the task of a new flow.
     #[inline(always)]
     pub(crate) fn needs_affinity<T: LbTables>(&self, endpoint: &Endpoint, tables: &T) -> bool {
         match self.named_by {

@@ -45,7 +45,7 @@ pub(crate) enum Exit {
     Uplink,
     /// It is for an address of the node itself.
     Host,
-    /// It is left to [`egress_tc`](crate::stages::egress), unchanged.
+    /// It is left to [`egress`](crate::stages::egress), unchanged.
     Stage,
     /// It is larger than the MTU of its uplink, and unchanged.
     TooBig,

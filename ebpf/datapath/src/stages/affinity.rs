@@ -1,8 +1,8 @@
 //! The stage that keeps clients and UDP flows with their task when their ring slot moves.
 //!
 //! It gets the SYNs and unknown datagrams of services with session affinity, and offers each along
-//! the [daisy chain](crate::conntrack::daisy_chain): the first task that has the client or the flow takes it,
-//! or else the ring's. A previous owner that drains or is suspected is not asked.
+//! the [daisy chain](crate::conntrack::daisy_chain): the first task that has the client or the flow
+//! takes it, or else the ring's. A previous owner that drains or is suspected is not asked.
 
 use crate::{
     Reason, Skb, Tables, Verdict,
@@ -19,7 +19,7 @@ use crate::{
     wire::ip::Family,
 };
 
-/// Decides on a request that [`begin_tc`](crate::stages::begin) has handed on.
+/// Decides on a request that [`begin`](crate::stages::begin) has handed on.
 #[inline(always)] // the program's body: a call would cost and gain nothing
 pub fn run<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
     let add = weight(packet);

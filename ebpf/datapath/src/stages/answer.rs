@@ -1,5 +1,6 @@
-//! The stage for what a node answers itself: other nodes' [probes](crate::respond::probe), checks of its
-//! [health](crate::respond::health), and connections that it [refuses](crate::respond::tcp_reset).
+//! The stage for what a node answers itself: other nodes' [probes](crate::respond::probe), checks
+//! of its [health](crate::respond::health), and connections that it
+//! [refuses](crate::respond::tcp_reset).
 //!
 //! A node forwards while its daemon is down, so it must not look dead then. `ingress_tc` and
 //! `host_tc` hand such packets over unchanged.

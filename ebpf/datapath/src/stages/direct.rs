@@ -2,8 +2,8 @@
 //!
 //! Such packets need no translation. But a client may use one port for a task's own address and for
 //! its service's, and the task could not tell these flows apart. So each connection is remembered
-//! when it begins, and whichever flow comes second gets an [alternate port](crate::conntrack::alternate_port).
-//! The segments of other connections look nothing up.
+//! when it begins, and whichever flow comes second gets an [alternate
+//! port](crate::conntrack::alternate_port). The segments of other connections look nothing up.
 
 use crate::{
     Reason, Skb, Tables, Verdict,

@@ -7,8 +7,9 @@
 
 use crate::{
     Reason, Skb, Tables, Verdict,
-    abi::Rejection,
+    abi::{Client, ICMP_ERRORS, Rejection},
     handover::weight,
+    lb::rate_limit::Admission,
     respond::icmp_error::{self, Error},
     respond::segment::{self, Header, NO_DATA},
     tunnel::exit::to_client,
@@ -54,6 +55,7 @@ fn respond<F: Family, P: Skb, T: Tables>(
             );
             reset(packet, &ip, is_final)
         }
+        _ if is_over_icmp_rate::<F, _, _>(packet, reason, tables) => false,
         _ => icmp_error::write::<F, _>(packet, error),
     };
     if !is_written {
@@ -65,6 +67,19 @@ fn respond<F: Family, P: Skb, T: Tables>(
     }
     let [gateway, task] = macs_in_words(packet)?;
     put_macs(packet, [task, gateway]).then(|| Verdict::peer(packet.interface()))
+}
+
+/// Whether a refusal to an external client must be left out. An ICMP error is longer than its
+/// cause, whose source may be spoofed.
+#[inline(always)]
+fn is_over_icmp_rate<F: Family, P: Skb, T: Tables>(packet: &P, reason: Reason, tables: &T) -> bool {
+    if !matches!(reason, Reason::TcNotPublished | Reason::TcNoTask) {
+        return false;
+    }
+    let Some([source, _]) = F::addresses(packet) else { return false };
+    let client =
+        Client { service: ICMP_ERRORS, family: F::NUMBER.into(), address: F::wide(source) };
+    tables.meter(&client, true) != Admission::Admitted
 }
 
 /// Turns a segment into the reset for it.

@@ -4,9 +4,9 @@
 //! the client's port, because all published addresses become the task's one. But a client chooses
 //! its port for each server anew, so it may use one port for two published addresses at a time:
 //!
-//! * A new TCP connection gets an [alternate port](crate::conntrack::alternate_port), by which the task tells
-//!   the two apart. The reply gets the client's own port back. Where all alternates are taken, too,
-//!   the SYN is dropped: better than to break a connection that stands.
+//! * A new TCP connection gets an [alternate port](crate::conntrack::alternate_port), by which the
+//!   task tells the two apart. The reply gets the client's own port back. Where all alternates are
+//!   taken, too, the SYN is dropped: better than to break a connection that stands.
 //! * Once a connection has ended, its port is free.
 //! * A segment of a connection that nobody knows gets an alternate port, too, where the task
 //!   refuses it. It is of a task that is gone, and must not break the connection that has the port.

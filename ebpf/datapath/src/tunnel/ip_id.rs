@@ -1,4 +1,4 @@
-//! Outer IPv4 IDs.
+//! The IDs of outer IPv4 headers.
 //!
 //! GRO merges only packets whose IDs count up, and reassembly needs IDs that differ. The inner ID
 //! gives neither: IPv6 has none, and some clients keep it constant. So flows are hashed to

@@ -18,7 +18,7 @@ pub trait TunnelTables: NodeTables + Clock {
     /// Writes that.
     fn note_slow_path(&self, index: u32, until: u32);
 
-    /// [`take`](super::ip_id::take_ids)s outer IP IDs from this CPU's counter of an index.
+    /// [Takes](super::ip_id::take_ids) outer IP IDs from this CPU's counter of an index.
     fn ip_id(&self, index: u32, segments: u32) -> u16;
 
     /// An entry of `OTHER_MACS`; see [`other_macs`](super::other_macs).

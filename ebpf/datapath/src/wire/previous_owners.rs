@@ -1,8 +1,8 @@
 //! The previous owners of a ring's slot, as a packet's inner source MAC carries them.
 //!
-//! The ingress node takes them from its ring; whoever [sends a packet on](crate::conntrack::daisy_chain)
-//! takes the next one off. See [`abi::PREVIOUS_OWNERS_MAC`](crate::abi::PREVIOUS_OWNERS_MAC) for
-//! the bytes.
+//! The ingress node takes them from its ring; whoever [sends a packet
+//! on](crate::conntrack::daisy_chain) takes the next one off. See
+//! [`abi::PREVIOUS_OWNERS_MAC`](crate::abi::PREVIOUS_OWNERS_MAC) for the bytes.
 
 use crate::{
     abi::{DAISY_CHAINED, INGRESS_MARKS, Mac, OPEN_ONLY, PREVIOUS_OWNERS, PREVIOUS_OWNERS_MAC},

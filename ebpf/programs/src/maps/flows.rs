@@ -218,9 +218,11 @@ unsafe extern "C" fn advance_flow(key: *const FlowKey, known: *mut Flow, segment
     let (Some(key), Some(known)) = (unsafe { (key.as_ref(), known.as_mut()) }) else {
         return REFUSED;
     };
+    // SAFETY: see the header.
+    let Some(entry) = (unsafe { Scratch::Write.entry() }) else { return REFUSED };
     let (change, events) = transition(key, known, segment);
     let Some((access, _)) = Maps.access(opaque_ref(key)) else { return OVERFLOW };
-    match access.update(change, known) {
+    match access.update(change, known, &mut entry.flow) {
         Written::Done => events | DONE,
         written => written as u32,
     }

@@ -6,7 +6,7 @@
 
 use aya_ebpf::{
     bindings::BPF_F_NO_PREALLOC,
-    btf_maps::{Array, HashMap, LpmTrie},
+    btf_maps::{Array, ArrayOfMaps, HashMap, LpmTrie},
     macros::btf_map,
 };
 use shoal_datapath::{
@@ -15,12 +15,13 @@ use shoal_datapath::{
         Limit, RATE_SEED, SERVICES_MAX,
     },
     lb::LbTables as _,
+    lb::deny_bitmap::{DENY_ROWS, DenyRow},
     lb::rate_limit::{self, Admission, RateTables},
     lb::screening::{self, Arrival, Miss, Origin, ScreeningTables},
     word::Word as _,
 };
 
-use super::Maps;
+use super::{Maps, inner::InnerArray};
 use crate::{atomic::word_at, clock, routes::words};
 
 const LAZY: usize = BPF_F_NO_PREALLOC as usize;
@@ -29,6 +30,9 @@ const LAZY: usize = BPF_F_NO_PREALLOC as usize;
 static ALLOWED: LpmTrie<Client, u32, { ALLOWED_MAX as usize }> = LpmTrie::new();
 #[btf_map]
 static DENIED: LpmTrie<Client, u32, { DENIED_MAX as usize }> = LpmTrie::new();
+#[btf_map]
+static DENY_BITMAP: ArrayOfMaps<InnerArray<{ size_of::<DenyRow>() }, { DENY_ROWS as usize }>, 1> =
+    ArrayOfMaps::new();
 #[btf_map]
 static BOUND: HashMap<BoundKey, Frontend, { BOUND_MAX as usize }, LAZY> = HashMap::new();
 #[btf_map]
@@ -145,6 +149,12 @@ impl ScreeningTables for Maps {
     #[inline(always)]
     fn denies(&self, client: &Client) -> bool {
         has(&DENIED, 0, client) || has(&DENIED, client.service, client)
+    }
+
+    #[inline(always)]
+    fn deny_row(&self, index: u32) -> Option<&DenyRow> {
+        // SAFETY: it has only numbers.
+        unsafe { DENY_BITMAP.get(0)?.get(&index) }
     }
 
     #[inline(always)]

@@ -1,20 +1,19 @@
 //! The maps of egress flows and of fragments.
 
 use aya_ebpf::{
-    bindings::BPF_F_NO_PREALLOC,
-    btf_maps::{Array, HashMap, LruHashMap},
+    btf_maps::{Array, ArrayOfMaps, LruHashMap},
     macros::btf_map,
 };
 use shoal_datapath::{
     SnatEvent,
     abi::{
-        FRAGMENTS_MAX, FragmentKey, Mark, PUBLISHED_MAX, SNAT_MAX, SNAT_PORTS_MAX,
-        SNAT_UNANSWERED_MAX, SnatEntry, SnatFlow, SnatKey,
+        FRAGMENTS_MAX, FragmentKey, Mark, SNAT_MAX, SNAT_PORTS_MAX, SNAT_UNANSWERED_MAX, SnatEntry,
+        SnatFlow, SnatKey,
     },
     nat::NatTables,
 };
 
-use super::{Maps, global_functions};
+use super::{Maps, global_functions, inner::InnerHash};
 
 #[btf_map]
 static FRAGMENTS: LruHashMap<FragmentKey, u32, { FRAGMENTS_MAX as usize }> = LruHashMap::new();
@@ -26,8 +25,8 @@ static SNAT_UNANSWERED: LruHashMap<SnatKey, SnatEntry, { SNAT_UNANSWERED_MAX as 
 #[btf_map]
 static SNAT_PORTS: LruHashMap<SnatFlow, u16, { SNAT_PORTS_MAX as usize }> = LruHashMap::new();
 #[btf_map]
-static PUBLISHED: HashMap<u64, u16, { PUBLISHED_MAX as usize }, { BPF_F_NO_PREALLOC as usize }> =
-    HashMap::new();
+static PUBLISHED: ArrayOfMaps<InnerHash<{ size_of::<u64>() }, { size_of::<u16>() }>, 1> =
+    ArrayOfMaps::new();
 #[btf_map]
 static PORT_MARKS: Array<[u8; 8], { Mark::ENTRIES }> = Array::new();
 
@@ -81,7 +80,7 @@ impl NatTables for Maps {
     #[inline(always)]
     fn published_port(&self, owner: u64) -> Option<u16> {
         // SAFETY: copied out before anything else runs.
-        unsafe { PUBLISHED.get(&owner) }.copied()
+        unsafe { PUBLISHED.get(0)?.get(&owner) }.copied()
     }
 
     #[inline(always)]

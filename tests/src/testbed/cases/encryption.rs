@@ -35,7 +35,7 @@ fn enforce(world: &mut World) {
     world.config.encryption = SENDS_ENCRYPTED | ACCEPTS_ONLY_ENCRYPTED;
 }
 
-fn renamed(case: &Case, how: &str) -> Case {
+pub fn renamed(case: &Case, how: &str) -> Case {
     Case { name: Box::leak(format!("{} ({how})", case.name).into_boxed_str()), ..case.clone() }
 }
 

@@ -76,7 +76,13 @@ pub fn all() -> Vec<Case> {
     let twins: Vec<Case> = cases.iter().filter_map(twin::of).collect();
     let cases = [cases, twins].concat();
     let encrypted = [encryption::derived(&cases), encryption::cases()].concat();
-    [cases, encrypted, names::cases(), l3::cases(), ipv6_underlay::cases(), other_macs::cases()]
+    let with_bitmap = cases.iter().filter(|case| !case.world.denied.is_empty()).map(|case| {
+        let mut case = encryption::renamed(case, "behind the bitmap");
+        case.world.has_deny_bitmap = true;
+        case
+    });
+    let derived = encrypted.into_iter().chain(with_bitmap).collect();
+    [cases, derived, names::cases(), l3::cases(), ipv6_underlay::cases(), other_macs::cases()]
         .concat()
 }
 

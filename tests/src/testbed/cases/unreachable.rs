@@ -1,11 +1,12 @@
 //! Frontends that refuse new flows, because the node reaches none of their tasks.
 
 use shoal_datapath::abi::{
-    Frontend, HEALTH_ENDPOINT, NO_PREVIOUS_OWNERS, REFUSES_NEW, VNI_INGRESS,
+    Frontend, HEALTH_ENDPOINT, ICMP_ERRORS, Limit, NO_PREVIOUS_OWNERS, REFUSES_NEW, VNI_INGRESS,
 };
 use shoal_datapath::wire::protocol::{ACK, Protocol, RST, SYN};
 use shoal_datapath::{Reason, Verdict, hash};
 
+use super::super::rates::NOW_NS;
 use super::super::{Case, Hook, packet::Packet, packet::frame, world::*};
 use super::{datagram, error_about, from_client, request};
 
@@ -13,6 +14,17 @@ fn refusing(hook: Hook, name: &'static str, packet: &Packet) -> Case {
     Case::new(hook, name, packet).when(|world| {
         world.frontends.values_mut().for_each(|frontend| frontend.flags |= REFUSES_NEW);
     })
+}
+
+/// A refused datagram under a limit of 1,000 ICMP errors a second, with the nanoseconds that are
+/// paid for: by the node before and after it, and by the client after it.
+fn metered(name: &'static str, [before, after]: [u64; 2], client: u64) -> Case {
+    let mut case = refusing(Hook::IngressTc, name, &datagram(5353)).when(|world| {
+        let limit = Limit { paid_until: NOW_NS + before, ..Limit::per_second(1_000, 0) };
+        world.limits.insert(ICMP_ERRORS, limit);
+    });
+    case.expected.charged.insert(ICMP_ERRORS, [after, client]);
+    case
 }
 
 /// A segment of an open connection to a port without tasks.
@@ -93,6 +105,11 @@ pub fn cases() -> Vec<Case> {
         Case::new(Hook::IngressTc, "so does one for a service without backends", &last(7070))
             .is(Verdict::neighbour(UPLINK), Reason::TcReset)
             .becomes(&reset(7070)),
+        metered("an ICMP error within the rate limit is charged", [0, 1_000_000], 8_000_000)
+            .is(Verdict::neighbour(UPLINK), Reason::TcNoTask)
+            .becomes(&closed),
+        metered("above that limit, a datagram gets no ICMP error", [1_000_000_000; 2], 0)
+            .is(Verdict::DROP, Reason::TcNoTask),
         refusing(Hook::IngressTc, "a datagram gets an ICMP error", &datagram(5353))
             .is(Verdict::neighbour(UPLINK), Reason::TcNoTask)
             .becomes(&closed),

@@ -5,7 +5,7 @@ use std::net::Ipv6Addr;
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use aya::maps::lpm_trie::{Key, LpmTrie};
-use aya::maps::{Array, ArrayOfMaps, MapData, PerCpuArray, PerCpuValues};
+use aya::maps::{Array, ArrayOfMaps, HashMap, MapData, PerCpuValues};
 use aya::util::nr_cpus;
 use shoal_datapath::Reason;
 use shoal_datapath::abi::{
@@ -37,7 +37,7 @@ impl Loaded {
             world.frontends.iter().map(by_index).collect::<BTreeMap<u32, Frontend>>()
         };
         self.fill_array(maps::FRONTENDS, &frontends(&old), &frontends(world))?;
-        self.fill_array(maps::BACKENDS, &old.backends, &world.backends)?;
+        self.fill_inner(&old, world)?;
         self.fill_array(maps::NODES, &wide(&old.nodes), &wide(&world.nodes))?;
 
         let own = world.addresses.iter().chain(&world.silent).chain(world.floating.keys());
@@ -64,7 +64,6 @@ impl Loaded {
         };
         self.fill_array(maps::ENDPOINT_CACHE, &cached(&old), &cached(world))?;
         self.fill_array(maps::OTHER_MACS, &old.other_macs, &world.other_macs)?;
-        self.fill_hash(maps::PEERS, world.peers.iter().map(|(key, peer)| (*key, *peer)))?;
         flow_maps::fill(&mut self.ebpf, &world.flows, self.placement)?;
         let fragments = world.fragments.iter().map(|(key, ports)| (*key, *ports));
         self.fill_hash(maps::FRAGMENTS, fragments)?;
@@ -72,7 +71,6 @@ impl Loaded {
         self.fill_hash(maps::SNAT, snat().filter(|(_, flow)| flow.answered != 0))?;
         self.fill_hash(maps::SNAT_UNANSWERED, snat().filter(|(_, flow)| flow.answered == 0))?;
         self.fill_hash(maps::SNAT_PORTS, world.snat_ports.clone().into_iter())?;
-        self.fill_hash(maps::PUBLISHED, world.published.clone().into_iter())?;
         self.fill_array(maps::PORT_MARKS, &marks(&old), &marks(world))?;
 
         world.watched.iter().try_for_each(|watched| connections::fill(&mut self.ebpf, watched))?;
@@ -152,26 +150,35 @@ impl Loaded {
         name: &str,
         new: impl Iterator<Item = (K, V)>,
     ) -> Result<()> {
-        let mut map = self.hash::<K, V>(name)?;
-        let old: Vec<K> = map.keys().collect::<Result<_, _>>()?;
-        for key in old {
-            map.remove(&key)?;
-        }
-        for (key, value) in new {
-            map.insert(key, value, 0)?;
-        }
-        Ok(())
+        replace_entries(self.hash(name)?, new)
     }
 
-    fn clear_counters(&mut self, name: &str, keys: impl Iterator<Item = u32>) -> Result<()> {
+    fn clear_counters(
+        &mut self,
+        name: &'static str,
+        keys: impl Iterator<Item = u32>,
+    ) -> Result<()> {
         let cpus = nr_cpus().map_err(|(path, error)| anyhow!("{path}: {error}"))?;
-        let map = self.ebpf.map_mut(name).with_context(|| format!("no map {name}"))?;
-        let mut counters = PerCpuArray::<_, Counter>::try_from(map)?;
         for key in keys {
+            let (mut counters, key) = self.counters(name, key)?;
             counters.set(key, PerCpuValues::try_from(vec![Counter::default(); cpus])?, 0)?;
         }
         Ok(())
     }
+}
+
+pub(super) fn replace_entries<K: aya::Pod, V: aya::Pod>(
+    mut map: HashMap<&mut MapData, K, V>,
+    new: impl Iterator<Item = (K, V)>,
+) -> Result<()> {
+    let old: Vec<K> = map.keys().collect::<Result<_, _>>()?;
+    for key in old {
+        map.remove(&key)?;
+    }
+    for (key, value) in new {
+        map.insert(key, value, 0)?;
+    }
+    Ok(())
 }
 
 /// The entries of `PORT_MARKS` that are not zero.

@@ -1,14 +1,16 @@
 //! Runs a case in the kernel: the programs as they were built, real maps, `BPF_PROG_TEST_RUN`.
 
 mod fill;
+mod inner;
 mod outcome;
 mod test_run;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use aya::maps::{Array, HashMap, MapData, ProgramArray, RingBuf};
+use aya::maps::{Array, HashMap, Map, MapData, ProgramArray, RingBuf};
 use aya::programs::{Program, ProgramInfo, SchedClassifier, Xdp};
 use aya::util::KernelVersion;
 use aya::{Ebpf, EbpfLoader};
@@ -27,9 +29,7 @@ use test_run::{run_tc, run_xdp};
 
 /// Hash maps that get [`SHRUNK_ENTRIES`] when the flow table has no more than that. Each case
 /// iterates over their keys, which makes the kernel scan every empty bucket.
-const SHRUNK: [&str; 9] = [
-    maps::PEERS,
-    maps::PUBLISHED,
+const SHRUNK: [&str; 7] = [
     maps::FLOWS,
     maps::FLOWS_UNCONFIRMED,
     maps::FRAGMENTS,
@@ -75,6 +75,8 @@ pub struct Loaded {
     pub placement: Placement,
     /// The indexes of `STAGES` that have been filled.
     stages: Vec<u32>,
+    /// The inner maps but for rings, by the outer map's name and their index.
+    inner: BTreeMap<(&'static str, u32), Map>,
     flow_log: RingBuf<MapData>,
     /// What the programs tell, if they do.
     events: Option<RingBuf<MapData>>,
@@ -164,6 +166,7 @@ impl Loaded {
         Ok(Self {
             ebpf,
             flow_log,
+            inner: BTreeMap::new(),
             world: None,
             placement: Placement::Sets,
             stages: Vec::new(),

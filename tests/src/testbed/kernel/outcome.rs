@@ -2,8 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Context as _, Result, ensure};
-use aya::maps::PerCpuArray;
+use anyhow::{Result, ensure};
 use shoal_datapath::Reason;
 use shoal_datapath::abi::{Counter, FragmentKey, Mark, SLOW_PATHS_MAX, SnatEntry, SnatKey, maps};
 
@@ -14,14 +13,13 @@ use crate::testbed::{Case, Outcome, clients, connections, flow_maps, rates};
 
 impl Loaded {
     /// The packets that were counted for a reason.
-    pub(in crate::testbed) fn packets(&self, reason: Reason) -> Result<u64> {
+    pub(in crate::testbed) fn packets(&mut self, reason: Reason) -> Result<u64> {
         Ok(self.counter(maps::COUNTERS, reason.index())?.unwrap_or_default().packets)
     }
 
     /// Sum of a counter over all CPUs; `None` when it is zero.
-    fn counter(&self, map: &str, index: u32) -> Result<Option<Counter>> {
-        let map = self.ebpf.map(map).with_context(|| format!("no map {map}"))?;
-        let counters = PerCpuArray::<_, Counter>::try_from(map)?;
+    fn counter(&mut self, map: &'static str, index: u32) -> Result<Option<Counter>> {
+        let (counters, index) = self.counters(map, index)?;
         let mut sum = Counter::default();
         for counter in counters.get(&index, 0)?.iter() {
             sum.packets += counter.packets;

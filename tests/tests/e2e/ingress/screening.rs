@@ -138,6 +138,11 @@ fn a_hundred_thousand_networks_are_denied_within_five_seconds_and_stay_so_across
     assert_eq!(shoal(&cluster, "deny ls --quiet").lines().count(), 100_001);
     shoal(&cluster, "deny rm fd88::100");
     gets(ipv6, 81, "api");
+    // The bitmap in front of so long a list follows each change.
+    shoal(&cluster, "deny add 10.88.0.100");
+    gets(ipv4, 81, "timed out");
+    shoal(&cluster, "deny rm 10.88.0.100");
+    gets(ipv4, 81, "api");
     let mut now = lab.tasks();
     now.sort_by(|one, other| one.name.cmp(&other.name));
     assert_eq!(now, tasks.concat());

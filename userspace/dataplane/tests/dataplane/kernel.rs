@@ -148,7 +148,7 @@ fn drift_is_found_and_repaired() {
         allowed.remove(&Key::new(Client::BITS - 24, client)).unwrap();
         allowed.insert(&Key::new(Client::BITS, client), 1, 0).unwrap();
         assert_eq!(dataplane.resync().await.unwrap(), 2);
-        let mut backends: Array<_, Backend> = array(host.pin_dir(), maps::BACKENDS);
+        let mut backends: Array<_, Backend> = array(host.pin_dir(), "BACKENDS_0");
         backends.set(7, Backend::default(), 0).unwrap();
         let mut frontends: Array<_, Frontend> = array(host.pin_dir(), maps::FRONTENDS);
         let (port, frontend) = plan.frontends.first_key_value().unwrap();

@@ -12,7 +12,7 @@ use std::path::Path;
 use std::time::Instant;
 
 use crate::common::{BlockOn as _, Host, load};
-use aya::maps::{Array, IterableMap, MapData};
+use aya::maps::{Array, IterableMap, MapData, MapInfo, MapType};
 use shoal_api::{
     AssignmentChange, Assignments, AssignmentsType, PortConfig, RouteBackend, RouteNode,
     RouteService, RouteVirtualIp, assignment_change::Item,
@@ -79,7 +79,7 @@ fn free() -> u64 {
 #[test]
 fn one_tasks_move_is_a_few_writes_however_many_services_there_are() {
     needs_root!();
-    let services = std::env::var("SHOAL_SERVICES").map_or(200, |text| text.parse().unwrap());
+    let services = std::env::var("SHOAL_SERVICES").map_or(210, |text| text.parse().unwrap());
     let nodes = (1..=NODES).map(|number| {
         Item::Node(RouteNode {
             number,
@@ -155,5 +155,30 @@ fn one_tasks_move_is_a_few_writes_however_many_services_there_are() {
         let steps = dataplane.apply(&state.plan("n1")).await.unwrap();
         eprintln!("  one task's move: {steps} steps in {:?}", begin.elapsed());
         assert!(steps <= 3, "{steps} steps: a ring, a backend, and one less");
+        // By now there are several pages of backends, and `PEERS` has grown.
+        drop(dataplane);
+        assert_eq!(load(&host.options).await.apply(&state.plan("n1")).await.unwrap(), 0);
     });
+}
+
+#[test]
+fn an_idle_node_has_little_but_its_flow_tables_and_128_kib_for_each_cpu() {
+    needs_root!();
+    let host = Host::alone();
+    host.ns.block_on(|| async { drop(load(&host.options).await) });
+    let (mut shared, mut per_cpu) = (0, 0);
+    for pin in fs::read_dir(host.pin_dir().join("maps")).unwrap() {
+        let pin = pin.unwrap().path();
+        let info = MapInfo::from_pin(&pin).unwrap();
+        match info.map_type().unwrap() {
+            MapType::PerCpuArray => {
+                per_cpu += info.value_size().next_multiple_of(8) * info.max_entries();
+            }
+            // They follow the host's memory.
+            MapType::LruHash => {}
+            _ if pin.ends_with("FLOW_SETS") => {}
+            _ => shared += size(&MapData::from_pin(&pin).unwrap()),
+        }
+    }
+    assert!(per_cpu <= 128 << 10 && shared <= 12 << 20, "{per_cpu} and {shared} bytes");
 }

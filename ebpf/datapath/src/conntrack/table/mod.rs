@@ -233,10 +233,14 @@ impl<S: Set> Access<'_, S> {
     }
 
     /// Applies a change. If the flow was not as it expects, `known` has a new copy.
+    ///
+    /// * `there` - scratch memory: an entry that is read may have become another flow's.
     #[inline(always)]
-    pub fn update(&self, change: Change, known: &mut Flow) -> Written {
+    pub fn update(&self, change: Change, known: &mut Flow, there: &mut Flow) -> Written {
         let Some(way) = self.locate(self.tagged()) else { return Written::Overflow };
-        self.read(way, known).map_or(Written::Contended, |header| self.commit(way, header, change))
+        let Some(header) = self.read(way, there) else { return Written::Contended };
+        *known = *S::reread(there);
+        self.commit(way, header, change)
     }
 
     /// After [`Self::store`] has overflowed, frees a way for an open connection by moving the entry
@@ -271,17 +275,23 @@ impl<S: Set> Access<'_, S> {
             return Written::Contended;
         }
         let is_done = self.set.entry(way).0[STATE].replace(old, new);
-        // Again if the flow's other direction has classified an older state.
-        let _ = self.classify(way) || self.classify(way);
+        // Until class and state agree: the flow's other direction may change the state between the
+        // load and the swap, and find nothing to classify.
+        let _ = self.classify(way) || self.classify(way) || self.classify(way);
         if is_done { Written::Done } else { Written::Contended }
     }
 
+    /// Whether an entry has the class of its state, or is another flow's. Else it tries to set it.
     #[inline(always)]
     fn classify(&self, way: Way) -> bool {
         let old = self.set.header(way);
         let word = self.set.entry(S::after(way, old.0.into())).0[STATE].get();
         let new = self.header_of(Class::of(S::reread(self.key), state_in(word)));
-        old == new || old.tag() != new.tag() || self.set.replace(way, old, new)
+        let is_settled = old == new || old.tag() != new.tag();
+        if !is_settled {
+            self.set.replace(way, old, new);
+        }
+        is_settled
     }
 
     /// Which of these ways has the key. Only [`Self::read`] makes sure.
