@@ -107,7 +107,7 @@ impl Screening {
             match self.put_bitmap(prefixes) {
                 Ok(()) => return Ok(()),
                 Err(error) => {
-                    warn!(%error, "cannot create the deny list's bitmap; lookups are slower")
+                    warn!(%error, "cannot create the deny list's bitmap; lookups are slower");
                 }
             }
         }

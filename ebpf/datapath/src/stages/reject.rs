@@ -77,8 +77,7 @@ fn is_over_icmp_rate<F: Family, P: Skb, T: Tables>(packet: &P, reason: Reason, t
         return false;
     }
     let Some([source, _]) = F::addresses(packet) else { return false };
-    let client =
-        Client { service: ICMP_ERRORS, family: F::NUMBER.into(), address: F::wide(source) };
+    let client = Client { service: ICMP_ERRORS, family: F::VERSION, address: F::wide(source) };
     tables.meter(&client, true) != Admission::Admitted
 }
 
