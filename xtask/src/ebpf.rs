@@ -30,8 +30,17 @@ const MADE_FROM: &str = "ebpf/objects/made-from";
 /// How much stack the programs take.
 const STACK: &str = "ebpf/objects/stack";
 /// What makes a program what it is. Names in the symbols' table tell where the source lay.
-const SECTIONS: [&str; 8] =
-    [".text", "classifier", "xdp.frags", "license", ".maps", ".rodata", ".BTF", ".BTF.ext"];
+const SECTIONS: [&str; 9] = [
+    ".text",
+    "classifier",
+    "xdp.frags",
+    "license",
+    ".maps",
+    ".rodata",
+    ".rodata.cst4",
+    ".BTF",
+    ".BTF.ext",
+];
 
 /// The symbol that the panic handler of the programs calls.
 const PANIC: &[u8] = b"a_panic_is_reachable";

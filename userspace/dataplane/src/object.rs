@@ -28,7 +28,7 @@ static TRACED: &[u8] = aya::include_bytes_aligned!(concat!(env!("OUT_DIR"), "/tr
 /// Another one for each object.
 const DIGEST: &str = env!("SHOAL_OBJECT_DIGEST");
 
-/// The kernel's name of the map that holds an object's constants.
+/// How the names of the maps begin that hold an object's constants, one for each section.
 const CONSTANTS: &str = ".rodata";
 
 /// Programs that an earlier process of this build left, with the maps that they use.
@@ -157,7 +157,7 @@ impl Kept {
         let pin = self.dir.join(name);
         let ids = ProgramInfo::from_pin(&pin).ok()?.map_ids().ok()??;
         let is_constants =
-            |id| MapInfo::from_id(id).is_ok_and(|map| map.name_as_str() == Some(CONSTANTS));
+            |id| MapInfo::from_id(id).is_ok_and(|map| map.name().starts_with(CONSTANTS.as_bytes()));
         // Whoever removed a map's pin gets a new map, which this program would not see.
         ids.iter().all(|id| self.map_ids.contains(id) || is_constants(*id)).then_some(pin)
     }

@@ -6,7 +6,7 @@ use std::net::TcpListener;
 
 use crate::common::{BlockOn as _, Host, PORT, load, plan, task};
 use shoal_datapath::abi::{ANY_IPV4, LEFT_TO_HOST};
-use shoal_routing::Lower;
+use shoal_routing::{Lower, Plan};
 
 #[test]
 fn who_listens_on_a_port_keeps_it_and_who_comes_later_cannot_have_it() {
@@ -14,7 +14,7 @@ fn who_listens_on_a_port_keeps_it_and_who_comes_later_cannot_have_it() {
     let host = Host::alone();
     host.ns.block_on(|| async {
         let listen = || TcpListener::bind(("0.0.0.0", PORT));
-        let published = |held: &shoal_routing::Plan| {
+        let published = |held: &Plan| {
             let served = held.frontends.iter().filter(|(_, it)| it.flags & LEFT_TO_HOST == 0);
             served.map(|(key, _)| *key).collect::<Vec<_>>()
         };
@@ -33,7 +33,8 @@ fn who_listens_on_a_port_keeps_it_and_who_comes_later_cannot_have_it() {
 
         // Published anew, it finds the port free.
         drop(listener);
-        dataplane.apply(&plan(1, 2, &[])).await.unwrap();
+        let unpublished = Plan { frontends: <_>::default(), ..plan(1, 2, &[]) };
+        dataplane.apply(&unpublished).await.unwrap();
         dataplane.apply(&all).await.unwrap();
         assert_eq!(published(&dataplane.held().unwrap()), [tcp, udp]);
         assert!(dataplane.troubles().is_empty());
@@ -46,7 +47,10 @@ fn who_listens_on_a_port_keeps_it_and_who_comes_later_cannot_have_it() {
         dataplane.apply(&all).await.unwrap();
         assert_eq!(published(&dataplane.held().unwrap()), [tcp, udp]);
 
+        // It keeps its ports while it has no task.
         dataplane.apply(&plan(1, 2, &[])).await.unwrap();
+        assert_eq!(published(&dataplane.held().unwrap()), [tcp, udp]);
+        dataplane.apply(&unpublished).await.unwrap();
         assert_eq!(published(&dataplane.held().unwrap()), [0; 0]);
     });
 }
