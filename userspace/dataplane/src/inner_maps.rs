@@ -1,5 +1,6 @@
 //! Tables that take memory by need, as maps in an array of maps: arrays in pages, and hash maps
-//! that are replaced by larger ones. No program is reloaded for that.
+//! that are replaced by larger ones. No program is reloaded for that. The first inner map of each
+//! is created at startup, so that a node's first service waits for no grace period.
 //!
 //! Each inner map is also pinned, as `NAME_INDEX`. Before Linux 6.8, asking the outer map for it
 //! takes a grace period.
@@ -82,17 +83,23 @@ impl Backends {
     }
 
     pub(crate) fn take_over(dir: &Path) -> Result<Self, Error> {
-        Outer::take_over(dir, maps::BACKENDS).map(Self)
+        let mut backends = Self(Outer::take_over(dir, maps::BACKENDS)?);
+        backends.page(0)?;
+        Ok(backends)
     }
 
     pub(crate) fn put(&mut self, number: u32, backend: Backend) -> Result<(), Error> {
-        let (index, failed) = (number / BACKENDS_PAGE, failed(maps::BACKENDS));
+        let page = self.page(number / BACKENDS_PAGE)?;
+        page.set(number % BACKENDS_PAGE, backend, 0).map_err(failed(maps::BACKENDS))
+    }
+
+    /// A page, which is created if need be.
+    fn page(&mut self, index: u32) -> Result<&mut Array<MapData, Backend>, Error> {
         if !self.0.inner.contains_key(&index) {
-            let page = Array::<_, Backend>::create(BACKENDS_PAGE, 0).map_err(&failed)?;
-            self.0.put(index, page.map())?;
+            let page = Array::<_, Backend>::create(BACKENDS_PAGE, 0);
+            self.0.put(index, page.map_err(failed(maps::BACKENDS))?.map())?;
         }
-        let page = self.0.inner.get_mut(&index).expect("it was just created");
-        page.set(number % BACKENDS_PAGE, backend, 0).map_err(failed)
+        Ok(self.0.inner.get_mut(&index).expect("it was just created"))
     }
 
     /// Those that are in use, with numbers below `end`.
@@ -113,7 +120,9 @@ pub(crate) struct ServiceCounters(Outer<PerCpuArray<MapData, Counter>>);
 
 impl ServiceCounters {
     pub(crate) fn take_over(dir: &Path) -> Result<Self, Error> {
-        Outer::take_over(dir, maps::SERVICES).map(Self)
+        let mut counters = Self(Outer::take_over(dir, maps::SERVICES)?);
+        counters.provide(0)?;
+        Ok(counters)
     }
 
     /// Gives a service its counter, unless it has one.
@@ -151,7 +160,11 @@ pub(crate) struct GrowingHash<K: Pod, V: Pod>(Outer<HashMap<MapData, K, V>>);
 
 impl<K: Pod + Default, V: Pod + Default> GrowingHash<K, V> {
     pub(crate) fn take_over(dir: &Path, name: &'static str) -> Result<Self, Error> {
-        Outer::take_over(dir, name).map(Self)
+        let mut hash = Self(Outer::take_over(dir, name)?);
+        if hash.0.inner.is_empty() {
+            hash.replace(Vec::new())?;
+        }
+        Ok(hash)
     }
 
     pub(crate) fn get(&self, key: &K) -> Option<V> {
@@ -170,17 +183,23 @@ impl<K: Pod + Default, V: Pod + Default> GrowingHash<K, V> {
     }
 
     pub(crate) fn insert(&mut self, key: K, value: V) -> Result<(), Error> {
-        let failed = failed(self.0.name);
         match self.0.inner.get_mut(&0).map(|map| map.insert(key, value, 0)) {
             None => {}
             Some(Err(MapError::SyscallError(it)))
                 if it.io_error.raw_os_error() == Some(libc::E2BIG) => {}
-            Some(result) => return result.map_err(failed),
+            Some(result) => return result.map_err(failed(self.0.name)),
         }
-        let entries = self.entries()?;
+        let mut entries = self.entries()?;
+        entries.push((key, value));
+        self.replace(entries)
+    }
+
+    /// Gives programs a new map of these entries, with four times their capacity.
+    fn replace(&mut self, entries: Vec<(K, V)>) -> Result<(), Error> {
+        let failed = failed(self.0.name);
         let capacity = u32::try_from(4 * entries.len()).unwrap_or(u32::MAX).max(GROWING_MIN);
         let mut larger = HashMap::<_, K, V>::create(capacity, NO_PREALLOC).map_err(&failed)?;
-        for (key, value) in entries.into_iter().chain([(key, value)]) {
+        for (key, value) in entries {
             larger.insert(key, value, 0).map_err(&failed)?;
         }
         self.0.put(0, larger.map())

@@ -228,6 +228,14 @@ mod tests {
         packet
     }
 
+    /// A tunnel's IPv4 header, without addresses.
+    fn outer_ipv4() -> Vec<u8> {
+        let mut packet = vec![0; 64];
+        packet[12..14].copy_from_slice(&ETHERTYPE_IPV4.to_be_bytes());
+        packet[14] = 0x45;
+        packet
+    }
+
     #[test]
     fn a_segment_is_told_with_what_became_of_it() {
         let (asked, got) = (segment([10, 88, 0, 1], 8080), segment([10, 0, 0, 7], 80));
@@ -242,7 +250,7 @@ mod tests {
 
     #[test]
     fn what_came_out_of_a_tunnel_is_told_as_it_was_inside() {
-        let mut outer = vec![0; 64];
+        let mut outer = outer_ipv4();
         outer[26..30].copy_from_slice(&[10, 88, 0, 2]);
         let traced = TracedPacket::of(&event(&outer, &segment([10, 88, 0, 1], 8080), 7));
         assert_eq!(traced.from, Some([10, 88, 0, 2].into()));
@@ -252,7 +260,7 @@ mod tests {
 
     #[test]
     fn what_xdp_sends_on_names_the_node_and_the_task_in_its_new_headers() {
-        let mut outer = vec![0; 64];
+        let mut outer = outer_ipv4();
         outer[30..34].copy_from_slice(&[10, 88, 0, 2]);
         outer[50..56].copy_from_slice(&[2, 0x42, 10, 0, 0, 8]);
         let traced = TracedPacket::of(&event(&segment([10, 88, 0, 1], 8080), &outer, 6));
