@@ -275,7 +275,7 @@ pub fn add_filters(lab: &Lab) -> Result<()> {
     let public = random.filter(|it| (11..224).contains(&it.octets()[0]) && !it.is_loopback());
     let bans: Vec<String> = public.take(100_000).map(|it| it.to_string()).collect();
     let update = format!(
-        "service update --quiet --allow-from-add {CLIENTS} --rate-limit 1000000 --client-rate-limit 100000 --affinity client-ip web"
+        "service update --quiet --allow-from-add {CLIENTS} --limit-rate 1000000/s --limit-client-rate 100000/s --affinity client-ip web"
     );
     for [ingress, _] in [Way::Shoal, Way::Xdp, Way::EmptyXdp].map(Way::hosts) {
         lab.shoal_with_input(ingress, &["deny", "add", "--file", "-"], &bans.join("\n"))?;
