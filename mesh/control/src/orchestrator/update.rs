@@ -256,7 +256,7 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
     }
 
     /// Versions of tasks that fill slots but are not up to date.
-    fn outdated_versions(&mut self) -> Vec<u64> {
+    pub(super) fn outdated_versions(&mut self) -> Vec<u64> {
         let mut outdated = Vec::new();
         for version in self.slots.versions() {
             let current = version != MISFIT

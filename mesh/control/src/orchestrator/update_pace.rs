@@ -6,6 +6,8 @@
 //! * With `start-first`, the first tasks of an update show whether the new version works. Until one
 //!   of them has run for `monitor`, no other slots are begun with, and the tasks that they replace
 //!   serve on. Afterwards these stop as soon as the update goes on to the next slots.
+//! * With `stop-first`, the last running task of a former spec stays until a new task has run for
+//!   `monitor`, or all have failed and the update tolerates that.
 //! * With a slow start, a slot is in the update until its new task has its whole share. With
 //!   `start-first`, the old task serves the rest meanwhile.
 //! * When no slot is in the update any more, it waits for failures for `monitor` before it is
@@ -15,11 +17,12 @@
 use std::time::Duration;
 
 use shoal_api::time::Timestamp;
-use shoal_api::{Task, UpdateConfig, UpdateOrder};
+use shoal_api::{FailureAction, Task, UpdateConfig, UpdateOrder, UpdateState};
 
+use super::dirty;
 use super::restart::OLD_TASK_TIMEOUT;
 use super::service_pass::{ServicePass, created};
-use super::slot_key::SlotKey;
+use super::slot_key::{SlotKey, SlotState};
 
 /// How much longer than `delay` the last task is watched, if `monitor` is not longer.
 const BEYOND_DELAY: Duration = Duration::from_secs(1);
@@ -40,6 +43,12 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
             if most == u64::MAX { 0 } else { self.slots.in_update(version, since, most) };
         while busy < most {
             let Some(slot) = self.next_outdated() else { break };
+            if self.is_held_back(slot, &config) {
+                // Without a deadline, a task that still starts causes the next pass.
+                let ran = self.slots.ran_after(version, (now - config.monitor()).nanos());
+                self.slots.update_at = ran.map(|ran| Timestamp(ran) + config.monitor());
+                return;
+            }
             if self.is_full() {
                 return;
             }
@@ -64,6 +73,30 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
             Some(at) if !waits && at <= now => self.complete(),
             at => self.slots.update_at = at,
         }
+    }
+
+    /// Whether a slot has the last running task of a former spec, and the new tasks have yet to
+    /// show that they work. A rollback does not wait: the tasks that it replaces are the bad ones.
+    fn is_held_back(&mut self, slot: K, config: &UpdateConfig) -> bool {
+        let applies = config.slots_at_once() < self.slots.filled()
+            && !config.monitor().is_zero()
+            && config.failure_action() != FailureAction::Continue
+            && self.order(config) == UpdateOrder::StopFirst
+            && self.status().state() == UpdateState::Updating;
+        if !applies {
+            return false;
+        }
+        let outdated = self.outdated_versions();
+        let running: u64 =
+            outdated.iter().map(|version| self.slots.count(*version, SlotState::Running)).sum();
+        let holder = self.slots.holder(slot).filter(|it| it.state == SlotState::Running);
+        let task = holder.and_then(|it| self.draft.task(&it.task));
+        let since = (self.draft.now() - config.monitor()).nanos();
+        running == 1
+            // A task that only moves to another node is of the same spec as its replacement.
+            && task.is_some_and(|task| !dirty::is_current(&self.service, task))
+            && self.slots.in_update(self.service.spec_version, since, 1) > 0
+            && !self.is_proven(config)
     }
 
     /// How long a new task must run before the update goes on to the next slot.

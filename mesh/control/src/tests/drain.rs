@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use shoal_api::{NodeAvailability, Task, TaskState, UpdateState};
+use shoal_api::{NodeAvailability, Task, TaskState, UpdateConfig, UpdateState};
 
 use super::Bed;
 use super::replicated::{change_leader, running, slots};
@@ -24,10 +24,14 @@ fn with_start_first_a_drained_node_keeps_its_task_until_the_next_one_runs() {
     assert_eq!((on(&bed, "n1").len(), on(&bed, "n2").len()), (0, 2));
 }
 
-/// An update of six tasks, two at a time, in the middle of which a node with two of them is
-/// drained.
+/// An update of six tasks, two at a time. It is unmonitored, so the last task does not wait.
+fn update_of_six() -> Bed {
+    updating(3, 6, UpdateConfig { monitor_ns: Some(0), ..config(2) })
+}
+
+/// That update, in the middle of which a node with two of the tasks is drained.
 fn update_and_drain() -> Bed {
-    let mut bed = updating(3, 6, config(2));
+    let mut bed = update_of_six();
     bed.update_node("n3", |spec| spec.set_availability(NodeAvailability::Drain));
     bed
 }
@@ -61,7 +65,7 @@ fn a_drain_at_any_moment_of_an_update_takes_out_no_more_than_that_may() {
         bed.live("web").into_iter().find(next)
     };
     for moment in 0..6 {
-        let mut bed = updating(3, 6, config(2));
+        let mut bed = update_of_six();
         for step in 0.. {
             if step == moment {
                 bed.update_node("n3", |spec| spec.set_availability(NodeAvailability::Drain));

@@ -111,6 +111,7 @@ fn a_node_that_cannot_run_new_tasks_keeps_the_one_that_it_has() {
     comply(&mut bed);
     assert_eq!(on(&bed, "n1").id, before.id);
     assert_eq!(on(&bed, "n2").spec_version, before.spec_version + 1);
+    bed.pass(Duration::from_secs(5));
     bed.step(meets(Obstacle::None));
     comply(&mut bed);
     comply(&mut bed);

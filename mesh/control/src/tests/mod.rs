@@ -17,6 +17,7 @@ mod features;
 mod global;
 mod ingress;
 mod jobs;
+mod last_old_task;
 mod long_life;
 mod membership;
 mod networks;

@@ -56,9 +56,15 @@ pub(super) fn go_on(bed: &mut Bed) {
     bed.run_all("web");
 }
 
+/// The same, and then the default monitor period passes.
+fn go_on_and_last(bed: &mut Bed) {
+    go_on(bed);
+    bed.pass(Duration::from_secs(5));
+}
+
 #[test]
 fn one_slot_at_a_time_old_before_new() {
-    let mut bed = updating(2, 2, UpdateConfig::default());
+    let mut bed = updating(2, 3, UpdateConfig::default());
     assert_eq!(slots(&of(&bed, 2)), [1]);
     bed.pass(Duration::from_secs(2));
     assert_eq!(of(&bed, 2)[0].desired_state(), TaskState::Ready, "the old one still runs");
@@ -120,7 +126,7 @@ fn an_update_says_what_it_does_and_when_it_is_done() {
     assert_eq!((begun.state(), begun.slots, begun.failed), (UpdateState::Updating, 2, 0));
     assert_eq!(begun.message, "update in progress");
     assert_eq!(begun.started_at_ns, bed.now.nanos());
-    go_on(&mut bed);
+    go_on_and_last(&mut bed);
     go_on(&mut bed);
     assert_eq!(of(&bed, 2).len(), 2);
     bed.pass(Duration::from_millis(4_900));
@@ -188,7 +194,7 @@ fn a_paused_update_goes_on_only_by_a_new_one() {
     force(&mut bed);
     assert_eq!((status(&bed).state(), status(&bed).failed), (UpdateState::Updating, 0));
     for _ in 0..5 {
-        go_on(&mut bed);
+        go_on_and_last(&mut bed);
     }
     assert_eq!(slots(&of(&bed, 3)), [1, 2, 3]);
 }
@@ -284,7 +290,7 @@ fn a_failure_rolls_back_and_keeps_the_tasks_that_are_still_of_the_old_spec() {
 #[test]
 fn a_rollback_that_fails_is_paused_and_not_rolled_back() {
     let mut bed = updating(2, 2, with_action(FailureAction::Rollback));
-    go_on(&mut bed);
+    go_on_and_last(&mut bed);
     go_on(&mut bed);
     let new = of(&bed, 2).into_iter().find(|task| task.slot == 2).unwrap();
     bed.report(&new, TaskState::Failed);
@@ -339,7 +345,7 @@ fn a_newer_update_supersedes_a_running_one() {
     force(&mut bed);
     assert_eq!(status(&bed).slots, 3);
     for _ in 0..6 {
-        go_on(&mut bed);
+        go_on_and_last(&mut bed);
     }
     assert_eq!(slots(&of(&bed, 3)), [1, 2, 3]);
     assert_eq!((of(&bed, 1), of(&bed, 2)), (vec![], vec![]));
@@ -352,7 +358,7 @@ fn an_update_back_to_the_old_spec_keeps_the_tasks_that_are_of_it() {
     let kept: Vec<_> = of(&bed, 1).into_iter().filter(|task| task.slot == 3).collect();
     bed.update("web", |spec| spec.task.as_mut().unwrap().force_update = 0).unwrap();
     for _ in 0..6 {
-        go_on(&mut bed);
+        go_on_and_last(&mut bed);
     }
     let live = bed.live("web");
     assert_eq!(slots(&live), [1, 2, 3]);
@@ -364,7 +370,7 @@ fn an_update_back_to_the_old_spec_keeps_the_tasks_that_are_of_it() {
 fn a_leader_change_in_the_middle_changes_nothing() {
     let mut undisturbed = updating(3, 5, config(2));
     let mut disturbed = updating(3, 5, config(2));
-    for _ in 0..8 {
+    for _ in 0..12 {
         change_leader(&mut disturbed);
         for bed in [&mut undisturbed, &mut disturbed] {
             go_on(bed);
@@ -400,14 +406,14 @@ fn a_service_may_be_scaled_while_it_is_updated() {
     go_on(&mut bed);
     bed.update("web", |spec| spec.replicas = 6).unwrap();
     for _ in 0..8 {
-        go_on(&mut bed);
+        go_on_and_last(&mut bed);
     }
     assert_eq!(slots(&of(&bed, 2)), [1, 2, 3, 4, 5, 6]);
     force(&mut bed);
     go_on(&mut bed);
     bed.update("web", |spec| spec.replicas = 2).unwrap();
     for _ in 0..8 {
-        go_on(&mut bed);
+        go_on_and_last(&mut bed);
     }
     assert_eq!(of(&bed, 3).len(), 2);
     bed.pass(Duration::from_secs(6));
