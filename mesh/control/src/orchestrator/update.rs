@@ -32,6 +32,7 @@ use super::service_pass::{Entry, ServicePass};
 use super::service_slots::MISFIT;
 use super::slot_key::{SlotKey, SlotState};
 use super::task::{Fate, Fit, is_stopped, is_wanted, new_task};
+use super::update_pace::watch_period;
 use crate::id::Id;
 use crate::{features, networks, ports, secrets};
 
@@ -136,7 +137,7 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
         let status = self.status();
         let rolls_back = status.state() == UpdateState::RollbackStarted;
         let config = self.config();
-        let watched_until = Timestamp(task.running_at_ns) + config.monitor();
+        let watched_until = Timestamp(task.running_at_ns) + watch_period(&config);
         let is_watched = self.service.is_canary(task)
             || task.by_update && (task.running_at_ns == 0 || self.draft.now() <= watched_until);
         let counts = (rolls_back || status.state() == UpdateState::Updating)

@@ -12,6 +12,7 @@
 //!   `start-first`, the old task serves the rest meanwhile.
 //! * When no slot is in the update any more, it waits for failures for `monitor` before it is
 //!   complete. If `delay` is not shorter than `monitor`, it waits for `delay` and one second.
+//! * Each new task is watched for that long, too, unless `monitor` is 0.
 //! * If a node is drained during an update, its tasks move at the same pace, and before others.
 
 use std::time::Duration;
@@ -24,7 +25,7 @@ use super::restart::OLD_TASK_TIMEOUT;
 use super::service_pass::{ServicePass, created};
 use super::slot_key::{SlotKey, SlotState};
 
-/// How much longer than `delay` the last task is watched, if `monitor` is not longer.
+/// How much longer than `delay` a new task is watched, if `monitor` is not longer.
 const BEYOND_DELAY: Duration = Duration::from_secs(1);
 
 impl<K: SlotKey> ServicePass<'_, '_, K> {
@@ -62,12 +63,7 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
             ran.map(|ran| Timestamp(ran) + pause)
         } else {
             let last = self.slots.ran_last(version).unwrap_or(0);
-            let watched = if config.delay() >= config.monitor() {
-                config.delay() + BEYOND_DELAY
-            } else {
-                config.monitor()
-            };
-            Some(Timestamp(last) + config.delay() + watched)
+            Some(Timestamp(last) + config.delay() + final_wait(&config))
         };
         match at {
             Some(at) if !waits && at <= now => self.complete(),
@@ -183,5 +179,20 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
         let config = self.config();
         let since = (self.draft.now() - config.delay().max(config.monitor())).nanos();
         self.slots.in_update(self.service.spec_version, since, u64::MAX)
+    }
+}
+
+/// How long after its start the end of a new task is a failure of the update. This covers the
+/// delay: otherwise the update would go on from a task that has crashed meanwhile.
+pub(super) fn watch_period(config: &UpdateConfig) -> Duration {
+    if config.monitor().is_zero() { Duration::ZERO } else { final_wait(config) }
+}
+
+/// How long an update waits for failures after its last slot.
+fn final_wait(config: &UpdateConfig) -> Duration {
+    if config.delay() >= config.monitor() {
+        config.delay() + BEYOND_DELAY
+    } else {
+        config.monitor()
     }
 }

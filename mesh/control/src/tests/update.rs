@@ -201,20 +201,28 @@ fn a_paused_update_goes_on_only_by_a_new_one() {
 
 #[test]
 fn a_task_that_ends_while_it_is_watched_counts_and_one_that_ends_later_does_not() {
-    let delay_ns = 100_000_000_000;
-    let config = UpdateConfig { delay_ns, ..with_action(FailureAction::Pause) };
-    let mut bed = updating(2, 2, config);
-    go_on(&mut bed);
-    bed.pass(Duration::from_millis(5_500));
-    let new = of(&bed, 2).remove(0);
-    bed.report(&new, TaskState::Failed);
-    assert_eq!((status(&bed).state(), status(&bed).failed), (UpdateState::Updating, 0));
-    let mut bed = updating(2, 2, config);
-    go_on(&mut bed);
-    bed.pass(Duration::from_millis(4_500));
-    let new = of(&bed, 2).remove(0);
-    bed.report(&new, TaskState::Complete);
-    assert_eq!((status(&bed).state(), status(&bed).failed), (UpdateState::Paused, 1));
+    for (monitor_s, delay_s, ends_ms, failed) in [
+        (5, 0, 4_500, 1),
+        (5, 0, 5_500, 0),
+        (5, 3, 5_500, 0),
+        (5, 5, 5_500, 1),
+        (5, 20, 10_000, 1),
+        (5, 20, 20_500, 1),
+        (5, 20, 21_500, 0),
+        (0, 0, 500, 0),
+        (0, 20, 10_000, 0),
+    ] {
+        let (monitor_ns, delay_ns) = (Some(monitor_s * 1_000_000_000), delay_s * 1_000_000_000);
+        for end in [TaskState::Failed, TaskState::Complete] {
+            let mut bed = updating(2, 2, UpdateConfig { delay_ns, monitor_ns, ..config(1) });
+            go_on(&mut bed);
+            bed.pass(Duration::from_millis(ends_ms));
+            bed.report(&of(&bed, 2)[0], end);
+            let state = if failed == 0 { UpdateState::Updating } else { UpdateState::Paused };
+            let case = format!("monitor {monitor_s} s, delay {delay_s} s, end at {ends_ms} ms");
+            assert_eq!((status(&bed).state(), status(&bed).failed), (state, failed), "{case}");
+        }
+    }
 }
 
 #[test]
