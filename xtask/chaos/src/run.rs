@@ -115,7 +115,8 @@ impl Runner<'_> {
             census: &census,
             after: tasks,
         };
-        history.add(&record);
+        let slots = cluster.web_slots();
+        history.add(&record, &slots);
 
         let judge = |incident: &Incident| {
             let violation =
@@ -125,11 +126,13 @@ impl Runner<'_> {
         let mut violations: Vec<_> = log.incidents.iter().filter_map(judge).collect();
         let stopped = Service::value_variants().iter().filter_map(|it| record.stopped(*it));
         violations.extend(stopped.map(|detail| Violation::new(Oracle::Tasks, detail)));
-        let known = history.imbalance();
+        let known = known::imbalance(&slots);
         match settled.and_then(|()| settled::imbalance(cluster, known.is_none() || self.is_strict))
         {
             Ok(None) => {}
             Ok(Some(detail)) => {
+                // The autoscaler may have removed a task meanwhile.
+                let known = known.or_else(|| known::imbalance(&cluster.web_slots()));
                 violations.push(Violation { oracle: Oracle::Balance, detail, known });
             }
             Err(error) => violations.push(Violation::new(Oracle::Status, error)),

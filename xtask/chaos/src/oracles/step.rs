@@ -64,7 +64,7 @@ impl Record<'_> {
         })
     }
 
-    pub fn is_cut_off(&self, entry: Entry, flow: &Flow) -> bool {
+    fn is_cut_off(&self, entry: Entry, flow: &Flow) -> bool {
         let hosts = [entry.host, self.census.get(&flow.task).map(|(task, _)| task.host)];
         hosts.into_iter().flatten().any(|host| self.step.disconnects(host))
     }
