@@ -66,6 +66,7 @@ pub enum Service {
 pub enum Oracle {
     Connections,
     Sessions,
+    Moves,
     Requests,
     Names,
     Tasks,

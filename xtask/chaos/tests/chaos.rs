@@ -76,5 +76,17 @@ mod planted {
             }
         )*};
     }
-    oracles!(connections, sessions, requests, names, tasks, rows, access, balance, status, leaks);
+    oracles!(
+        connections,
+        sessions,
+        moves,
+        requests,
+        names,
+        tasks,
+        rows,
+        access,
+        balance,
+        status,
+        leaks
+    );
 }

@@ -45,7 +45,7 @@ impl Record<'_> {
             Kind::Stalled(flow) => (Oracle::Connections, self.is_cut_off(*entry, flow)),
             // Sessions leave a task when it drains.
             Kind::Moved(flow) => (
-                Oracle::Sessions,
+                Oracle::Moves,
                 !self.after.contains_key(&flow.task) || self.is_cut_off(*entry, flow),
             ),
             Kind::Silent => (Oracle::Sessions, false),
