@@ -132,11 +132,7 @@ impl Cluster {
     }
 
     pub fn entries(&self, service: Service) -> Vec<Entry> {
-        let port = match service {
-            Service::Web => 8080,
-            Service::Edge => 8081,
-            Service::Db => 6379,
-        };
+        let port = service.port();
         let mut hosts: Vec<_> = Host::ALL.map(|it| (Some(it), self.lab.addrs(it.name()))).into();
         let is_in_mesh = service != Service::Edge || !self.has(Feature::HostPorts);
         hosts.extend((is_in_mesh && self.has(Feature::FloatingIp)).then_some((None, FLOATING)));

@@ -61,6 +61,17 @@ pub enum Service {
     Db,
 }
 
+impl Service {
+    /// The published port.
+    pub const fn port(self) -> u16 {
+        match self {
+            Self::Web => 8080,
+            Self::Edge => 8081,
+            Self::Db => 6379,
+        }
+    }
+}
+
 /// A guarantee, as observed from outside.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Oracle {

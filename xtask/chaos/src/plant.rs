@@ -39,7 +39,12 @@ pub fn plant(cluster: &Cluster, oracle: Oracle) -> Result<()> {
             operator.run(&format!("node update --weight 200 {host}"))
         }
         Oracle::Status => inside(Service::Web, &filter("tcp flags syn reject with tcp reset")),
-        Oracle::Leaks => lab.sh("n2", "ip link add shleaked type bridge"),
+        Oracle::Leaks => {
+            lab.sh("n1", "ip link add shleaked type bridge; ip -4 address flush dev docker0")?;
+            // The run does not remove it, so its frontend and endpoints stay in the maps.
+            let flags = "--name stray --mode global -p 6379:6379/udp";
+            operator.run(&format!("service create -d {flags} rootfs:/ sleep 600"))
+        }
     }
     .map(drop)
 }

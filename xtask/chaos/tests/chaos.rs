@@ -59,12 +59,16 @@ mod fresh {
 mod planted {
     use super::*;
 
-    fn fires(oracle: &str) {
+    /// * `details` - what the oracle must name.
+    fn fires(oracle: &str, details: &[&str]) {
         needs_root!();
         let (code, results) = chaos(&oracle[..2], &["--steps", &format!("plant {oracle} for 2s")]);
         assert_eq!(code, Some(1), "{results:?}");
         let failures = results[0]["Failures"].as_array().unwrap();
-        assert!(failures.iter().any(|it| it["Oracle"] == oracle), "{failures:?}");
+        let failure = failures.iter().find(|it| it["Oracle"] == oracle);
+        let found = failure.and_then(|it| it["Detail"].as_str());
+        let is_named = found.is_some_and(|found| details.iter().all(|it| found.contains(it)));
+        assert!(is_named, "{failures:?}");
         std::fs::remove_dir_all(results[0]["Logs"].as_str().unwrap()).unwrap();
     }
 
@@ -72,21 +76,21 @@ mod planted {
         ($($oracle:ident),*) => {$(
             #[test]
             fn $oracle() {
-                fires(stringify!($oracle));
+                fires(stringify!($oracle), &[]);
             }
         )*};
     }
-    oracles!(
-        connections,
-        sessions,
-        moves,
-        requests,
-        names,
-        tasks,
-        rows,
-        access,
-        balance,
-        status,
-        leaks
-    );
+    oracles!(connections, sessions, moves, requests, names, tasks, rows, access, balance, status);
+
+    #[test]
+    fn leaks() {
+        let details = [
+            "it has interface shleaked",
+            "it lost address 172.17.0.1/16",
+            "it lost route 172.17.0.0/16",
+            "port 6379/udp is not free",
+            "its map of endpoints has",
+        ];
+        fires("leaks", &details);
+    }
 }

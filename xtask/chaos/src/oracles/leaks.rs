@@ -5,13 +5,17 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use shoal_tests::lab::{Lab, daemon, sweep, wait_for};
+use clap::ValueEnum as _;
+use shoal_tests::lab::{CLIENT, Lab, daemon, sweep, wait_for};
 
-use crate::plan::{Host, join};
+use crate::plan::{Host, Service, join};
 
-const DEADLINE: Duration = Duration::from_secs(30);
+/// The metrics of maps may be a minute old.
+const DEADLINE: Duration = Duration::from_secs(90);
 /// A leader has more connections than a follower, and some files are opened on first use.
 const SPARE_DESCRIPTORS: usize = 24;
+/// The kinds of things that a host must not lose. The others are Shoal's own.
+const KEPT: [&str; 3] = ["interface ", "address ", "route "];
 
 /// What a host holds.
 pub struct Inventory {
@@ -25,10 +29,13 @@ impl Inventory {
     pub fn of(lab: &Lab, host: Host) -> Result<Self> {
         let name = host.name();
         let cgroup = lab.cgroup(name).context("needs cgroups of version 2")?;
-        // Pins of links are named by interface indexes, which change at a reboot.
+        // Pins of links are named by interface indexes, which change at a reboot. Link-local routes
+        // come and go with a link's carrier.
         let script = format!(
             "ip -brief link | sed 's/[@ ].*//; s/^/interface /'
              ip -oneline address show scope global | awk '{{ print \"address\", $4 }}'
+             for family in -4 -6; do ip $family route; done |
+                 awk '!/^fe80:/ {{ print \"route\", $1, $2, $3 }}'
              cd '{}'; echo $(find bpf -type f | wc -l) pins
              find state/tasks -mindepth 1 -maxdepth 1 || true
              find '{}' -mindepth 2 -type d",
@@ -49,12 +56,14 @@ impl Inventory {
         })
     }
 
-    /// Waits until the host holds no more than this.
+    /// Waits until the host holds this again, and its maps have nothing of any service.
     pub fn is_restored(&self, lab: &Lab) -> Result<()> {
         wait_for(&format!("{} to clean up", self.host), DEADLINE, || {
             let now = Self::of(lab, self.host)?;
-            let [new, old] = [&now.things - &self.things, &self.things - &now.things];
-            ensure!(new.is_empty(), "it has {}; gone are: {}", join(new, ", "), join(old, ", "));
+            let mut faults = differences(&self.things, &now.things);
+            faults.extend(published_ports(lab, self.host)?);
+            faults.extend(endpoints(lab, self.host)?);
+            ensure!(faults.is_empty(), "{}", join(faults, "; "));
             // The launcher of shims starts with the first task, and stays.
             ensure!(now.processes <= self.processes + 1, "it has {} processes", now.processes);
             let (before, after) = (self.descriptors, now.descriptors);
@@ -64,5 +73,69 @@ impl Inventory {
             );
             Ok(())
         })
+    }
+}
+
+fn differences(before: &BTreeSet<String>, now: &BTreeSet<String>) -> Vec<String> {
+    let new = now.difference(before).map(|it| format!("it has {it}"));
+    let lost = before.difference(now).filter(|it| KEPT.iter().any(|kind| it.starts_with(kind)));
+    new.chain(lost.map(|it| format!("it lost {it}"))).collect()
+}
+
+/// Names the services' ports that still have a frontend. `trace --explain` reads the pinned maps,
+/// and sends no packet.
+fn published_ports(lab: &Lab, host: Host) -> Result<Vec<String>> {
+    let (client, address) = (format!("{}:40000", lab.addr(CLIENT)), lab.addr(host.name()));
+    let mut found = Vec::new();
+    for service in Service::value_variants() {
+        for protocol in ["tcp", "udp"] {
+            let port = format!("{}/{protocol}", service.port());
+            let to = format!("{address}:{port}");
+            let output = lab.shoal_output(host.name(), &["trace", "--explain", &client, &to])?;
+            let error = String::from_utf8_lossy(&output.stderr);
+            if !error.contains("no service publishes") {
+                let verdict = if output.status.success() { "it is served" } else { error.trim() };
+                found.push(format!("port {port} is not free ({verdict})"));
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// Names the number of local tasks in the map `ENDPOINTS`, unless it is empty.
+fn endpoints(lab: &Lab, host: Host) -> Result<Option<String>> {
+    // A former release may lack the command.
+    if lab.shoal(host.name(), &["metrics", "--help"]).is_err() {
+        return Ok(None);
+    }
+    let metrics = lab.shoal(host.name(), &["metrics"])?;
+    let count = endpoint_count(&metrics).context("its metrics do not count endpoints")?;
+    Ok((count > 0).then(|| format!("its map of endpoints has {count} entries")))
+}
+
+fn endpoint_count(metrics: &str) -> Option<u64> {
+    let series = r#"shoal_map_entries{map="endpoints"} "#;
+    metrics.lines().find_map(|line| line.strip_prefix(series))?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_must_gain_nothing_and_keep_its_interfaces_addresses_and_routes() {
+        let before = BTreeSet::from(["interface eth0", "route ::/0", "mount /a"].map(String::from));
+        let now = BTreeSet::from(["interface eth0", "mount /b"].map(String::from));
+        assert_eq!(differences(&before, &now), ["it has mount /b", "it lost route ::/0"]);
+        assert!(differences(&before, &before).is_empty());
+    }
+
+    #[test]
+    fn endpoints_are_counted_by_their_own_series() {
+        let metrics = "shoal_map_capacity{map=\"endpoints\"} 4096\n\
+            shoal_map_entries{map=\"flows\"} 7\n\
+            shoal_map_entries{map=\"endpoints\"} 2\n";
+        assert_eq!(endpoint_count(metrics), Some(2));
+        assert_eq!(endpoint_count("shoal_node_healthy 1\n"), None);
     }
 }
