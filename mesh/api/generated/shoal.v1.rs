@@ -6683,6 +6683,12 @@ pub struct RouteVirtualIp {
     pub places: u64,
     #[prost(message, optional, tag = "7")]
     pub balancing: ::core::option::Option<Balancing>,
+    /// The service's aliases on this network.
+    #[prost(string, repeated, tag = "8")]
+    pub aliases: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The stack that the service belongs to, or empty.
+    #[prost(string, tag = "9")]
+    pub stack: ::prost::alloc::string::String,
 }
 /// An endpoint of a task, as every node's data plane sees it. Key: number.
 #[derive(Clone, PartialEq, ::prost::Message)]

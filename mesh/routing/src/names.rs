@@ -7,10 +7,11 @@
 //! | a task's name, short id or host name | the task's, unless a service has the same name |
 //!
 //! Each name may be followed by `.NETWORK`. A service's name leads only to tasks that take new
-//! connections, so it is gone when its last task drains. A task has its own names from its start,
-//! so that the members of a cluster find each other before they are healthy. What a name means in
-//! the asker's own stack hides what it means elsewhere. On a network with IPv6, each address also
-//! stands for the IPv6 address that ends in it, unless the task's node has no IPv6.
+//! connections. Without any, it still means its virtual IP, unless a task or another service has
+//! that name: proxies such as nginx resolve once, and exit if that fails. A task has its own names
+//! from its start, so that the members of a cluster find each other before they are healthy. What a
+//! name means in the asker's own stack hides what it means elsewhere. On a network with IPv6, each
+//! address also stands for the IPv6 address that ends in it, unless the task's node has no IPv6.
 //!
 //! A clone costs a few pointers, so the name servers answer from a copy that does not change.
 
@@ -36,8 +37,8 @@ pub struct Names {
     /// Backends by network and name, in lower case. The flag says that it is the name of their
     /// service.
     by_name: OrdMap<(u32, String), OrdSet<(u32, bool)>>,
-    /// Networks and names of the virtual IPs, in lower case.
-    services: OrdSet<(u32, String)>,
+    /// Virtual IPs by network and by name or alias, in lower case.
+    services: OrdMap<(u32, String), OrdSet<u32>>,
     /// Names by network and address.
     by_address: OrdMap<(u32, IpAddr), String>,
 }
@@ -64,14 +65,17 @@ impl Names {
 
     /// * `places` - networks, each with the name to look for there.
     fn among(&self, places: &[(u32, &str)], stack: &str) -> Option<Vec<IpAddr>> {
-        let find = |stack| places.iter().find_map(|(vni, name)| self.on(*vni, stack, name));
+        let find = |stack| {
+            let served = places.iter().find_map(|(vni, name)| self.on(*vni, stack, name));
+            served.or_else(|| places.iter().find_map(|(vni, name)| self.idle(*vni, stack, name)))
+        };
         if stack.is_empty() {
             return find(None);
         }
         // While the stack's own service has no task, another stack's must not stand in.
         let is_own = |(vni, name): &(u32, &str)| {
             let service = name.strip_prefix("tasks.").unwrap_or(name);
-            self.services.contains(&(*vni, format!("{}_{service}", stack.to_ascii_lowercase())))
+            self.services.contains_key(&(*vni, format!("{}_{service}", stack.to_ascii_lowercase())))
         };
         find(Some(stack)).or_else(|| if places.iter().any(is_own) { None } else { find(None) })
     }
@@ -108,9 +112,27 @@ impl Names {
             }
             Some(address)
         });
-        let addresses: BTreeSet<IpAddr> = addresses.collect();
+        self.with_ipv6(vni, addresses.collect(), &plain)
+    }
+
+    /// The virtual IPs of this name, whether or not they lead to a task.
+    fn idle(&self, vni: u32, stack: Option<&str>, name: &str) -> Option<Vec<IpAddr>> {
+        let numbers = self.services.get(&(vni, name.to_owned()))?.iter();
+        let named = numbers.filter_map(|number| self.virtual_ips.get(number));
+        let named = named.filter(|it| stack.is_none_or(|stack| it.stack == stack));
+        let addresses = named.filter_map(|it| it.address.parse().ok());
+        self.with_ipv6(vni, addresses.collect(), &BTreeSet::new())
+    }
+
+    /// The addresses, then the IPv6 addresses of those that are not `plain`. `None` for none.
+    fn with_ipv6(
+        &self,
+        vni: u32,
+        addresses: BTreeSet<IpAddr>,
+        plain: &BTreeSet<IpAddr>,
+    ) -> Option<Vec<IpAddr>> {
         let subnet6 = self.networks.get(&vni).and_then(|network| network.subnet6.parse().ok());
-        let beside = addresses.difference(&plain).filter_map(|address| match address {
+        let beside = addresses.difference(plain).filter_map(|address| match address {
             IpAddr::V4(address) => Some(IpAddr::V6(ipv6_of(subnet6?, *address))),
             IpAddr::V6(_) => None,
         });
@@ -164,13 +186,10 @@ impl Names {
             }
             Some(Item::VirtualIp(virtual_ip)) => {
                 if let Some(old) = self.virtual_ips.remove(&virtual_ip.number) {
-                    self.forget_address(old.vni, &old.address, &old.name);
-                    self.services.remove(&(old.vni, old.name.to_ascii_lowercase()));
+                    self.forget_service(&old);
                 }
                 if !change.remove {
-                    self.learn_address(virtual_ip.vni, &virtual_ip.address, &virtual_ip.name);
-                    self.services.insert((virtual_ip.vni, virtual_ip.name.to_ascii_lowercase()));
-                    self.virtual_ips.insert(virtual_ip.number, virtual_ip.clone());
+                    self.learn_service(virtual_ip);
                 }
             }
             Some(Item::Backend(backend)) => {
@@ -183,6 +202,25 @@ impl Names {
             }
             _ => {}
         }
+    }
+
+    fn learn_service(&mut self, virtual_ip: &RouteVirtualIp) {
+        for key in service_names(virtual_ip) {
+            self.services.entry(key).or_default().insert(virtual_ip.number);
+        }
+        self.learn_address(virtual_ip.vni, &virtual_ip.address, &virtual_ip.name);
+        self.virtual_ips.insert(virtual_ip.number, virtual_ip.clone());
+    }
+
+    fn forget_service(&mut self, virtual_ip: &RouteVirtualIp) {
+        for key in service_names(virtual_ip) {
+            let Some(named) = self.services.get_mut(&key) else { continue };
+            named.remove(&virtual_ip.number);
+            if named.is_empty() {
+                self.services.remove(&key);
+            }
+        }
+        self.forget_address(virtual_ip.vni, &virtual_ip.address, &virtual_ip.name);
     }
 
     fn learn(&mut self, backend: &RouteBackend) {
@@ -225,6 +263,12 @@ impl Names {
     }
 }
 
+/// The keys of a virtual IP in [`Names::services`].
+fn service_names(virtual_ip: &RouteVirtualIp) -> impl Iterator<Item = (u32, String)> {
+    let names = std::iter::once(&virtual_ip.name).chain(&virtual_ip.aliases);
+    names.map(|name| (virtual_ip.vni, name.to_ascii_lowercase()))
+}
+
 /// All names of a backend, in lower case, each with whether it is the service's.
 fn all_names(backend: &RouteBackend) -> Vec<(String, bool)> {
     let Some(names) = &backend.names else { return Vec::new() };
@@ -237,223 +281,4 @@ fn all_names(backend: &RouteBackend) -> Vec<(String, bool)> {
 }
 
 #[cfg(test)]
-mod tests {
-    use shoal_api::BackendNames;
-
-    use super::*;
-
-    const FRONT: u32 = 4096;
-    const BACK: u32 = 4097;
-
-    fn backend(number: u32, service: &str, vni: u32, ring: u32) -> RouteBackend {
-        let names = BackendNames {
-            service: vec![service.into(), format!("{service}-alias")],
-            task: format!("{service}.{number}.task{number}id0123456789"),
-            ..BackendNames::default()
-        };
-        RouteBackend {
-            number,
-            task_id: format!("task{number}id0123456789"),
-            service: ring,
-            address: format!("10.1.0.{number}"),
-            vni,
-            names: Some(names),
-            ..RouteBackend::default()
-        }
-    }
-
-    fn put(names: &mut Names, item: Item) {
-        names.change(&AssignmentChange { remove: false, item: Some(item) });
-    }
-
-    fn remove(names: &mut Names, number: u32) {
-        let item = Item::Backend(RouteBackend { number, ..RouteBackend::default() });
-        names.change(&AssignmentChange { remove: true, item: Some(item) });
-    }
-
-    /// `web` on both networks, with an address on `front` alone.
-    fn names() -> Names {
-        let mut names = Names::default();
-        for (vni, name, internal) in [(FRONT, "Front", false), (BACK, "back", true)] {
-            let network = RouteNetwork { vni, name: name.into(), internal, ..Default::default() };
-            put(&mut names, Item::Network(network));
-        }
-        let (address, name) = ("10.1.0.200".to_owned(), "web".to_owned());
-        let virtual_ip =
-            RouteVirtualIp { number: 9, vni: FRONT, address, name, ..Default::default() };
-        put(&mut names, Item::VirtualIp(virtual_ip));
-        for item in [
-            backend(1, "web", FRONT, 9),
-            backend(2, "web", FRONT, 9),
-            backend(3, "web", BACK, 0),
-            backend(4, "web", BACK, 0),
-        ] {
-            put(&mut names, Item::Backend(item));
-        }
-        names
-    }
-
-    fn check(names: &Names, networks: &[u32], name: &str, expected: &[u8]) {
-        let found = names.lookup(networks, "", name).unwrap_or_default();
-        let expected: Vec<_> =
-            expected.iter().map(|last| IpAddr::from([10, 1, 0, *last])).collect();
-        assert_eq!(found, expected, "{name} on {networks:?}");
-    }
-
-    #[test]
-    fn a_task_is_found_by_its_host_name_unless_a_service_has_it() {
-        let mut names = names();
-        for (number, hostname) in [(5, "DB-1.example.org"), (6, "web"), (7, "db"), (8, "db")] {
-            let mut task = backend(number, "db-servers", FRONT, 0);
-            task.names.as_mut().unwrap().hostname = hostname.into();
-            put(&mut names, Item::Backend(task));
-        }
-        check(&names, &[FRONT], "db-1.example.org", &[5]);
-        check(&names, &[FRONT], "db", &[7, 8]);
-        check(&names, &[FRONT], "web", &[200]);
-        remove(&mut names, 7);
-        check(&names, &[FRONT], "db", &[8]);
-    }
-
-    #[test]
-    fn a_starting_task_has_its_own_names_and_not_its_services() {
-        let mut names = names();
-        let mut member = |number, hostname: &str, state| {
-            let mut task = backend(number, "kv", FRONT, 0);
-            task.names.as_mut().unwrap().hostname = hostname.into();
-            task.set_state(state);
-            put(&mut names, Item::Backend(task));
-        };
-        member(5, "kv-1", BackendState::Starting);
-        member(6, "kv-2", BackendState::Starting);
-        member(7, "kv-2", BackendState::Active);
-        check(&names, &[FRONT], "kv-1", &[5]);
-        check(&names, &[FRONT], "kv-2", &[7]);
-        check(&names, &[FRONT], "tasks.kv", &[7]);
-    }
-
-    #[test]
-    fn a_short_name_means_the_askers_own_stack_first() {
-        let mut names = names();
-        for (number, stack, vni) in [(5, "shop", BACK), (6, "test", FRONT), (7, "blog", FRONT)] {
-            let mut task = backend(number, &format!("{stack}_api"), vni, 0);
-            let own = task.names.as_mut().unwrap();
-            own.stack = stack.into();
-            own.service.push("api".into());
-            put(&mut names, Item::Backend(task));
-        }
-        let check = |names: &Names, stack, name, expected: &[u8]| {
-            let found = names.lookup(&[FRONT, BACK], stack, name).unwrap_or_default();
-            let expected = expected.iter().map(|last| IpAddr::from([10, 1, 0, *last]));
-            assert_eq!(found, expected.collect::<Vec<_>>(), "{name} in {stack}");
-        };
-        check(&names, "shop", "api", &[5]);
-        check(&names, "test", "tasks.api", &[6]);
-        check(&names, "test", "api.front", &[6]);
-        check(&names, "shop", "test_api", &[6]);
-        check(&names, "proxy", "api", &[6, 7]);
-        let idle =
-            RouteVirtualIp { number: 3, vni: BACK, name: "shop_api".into(), ..<_>::default() };
-        put(&mut names, Item::VirtualIp(idle));
-        remove(&mut names, 5);
-        check(&names, "shop", "api", &[]);
-    }
-
-    #[test]
-    fn a_services_name_means_its_address_or_its_tasks() {
-        let names = names();
-        check(&names, &[FRONT], "web", &[200]);
-        check(&names, &[FRONT], "WEB.", &[200]);
-        check(&names, &[FRONT], "web-alias", &[200]);
-        check(&names, &[FRONT], "tasks.web", &[1, 2]);
-        check(&names, &[FRONT], "tasks.web-alias", &[1, 2]);
-        check(&names, &[BACK], "web", &[3, 4]);
-        check(&names, &[BACK, FRONT], "web", &[3, 4]);
-        check(&names, &[BACK, FRONT], "web.front", &[200]);
-        check(&names, &[FRONT], "web.back", &[]);
-        check(&names, &[], "web", &[]);
-    }
-
-    #[test]
-    fn a_task_has_its_name_and_its_short_id() {
-        let names = names();
-        check(&names, &[FRONT], "web.1.task1id0123456789", &[1]);
-        check(&names, &[FRONT], "task1id01234", &[1]);
-        check(&names, &[BACK], "task3id01234.back", &[3]);
-        check(&names, &[FRONT], "tasks.task1id01234", &[]);
-        check(&names, &[FRONT], "task3id01234", &[]);
-    }
-
-    #[test]
-    fn names_come_and_go_with_the_tasks_that_take_new_connections() {
-        let mut names = names();
-        let mut leaving = backend(1, "web", FRONT, 9);
-        leaving.set_state(BackendState::Draining);
-        put(&mut names, Item::Backend(leaving));
-        check(&names, &[FRONT], "tasks.web", &[2]);
-        check(&names, &[FRONT], "web", &[200]);
-        remove(&mut names, 2);
-        check(&names, &[FRONT], "web", &[]);
-        put(&mut names, Item::Backend(backend(2, "db", FRONT, 0)));
-        check(&names, &[FRONT], "db", &[2]);
-        check(&names, &[FRONT], "web", &[]);
-        remove(&mut names, 3);
-        remove(&mut names, 4);
-        remove(&mut names, 2);
-        assert!(names.by_name.is_empty() && names.backends.is_empty());
-    }
-
-    #[test]
-    fn an_address_leads_to_a_name_on_its_own_network() {
-        let mut names = names();
-        let reverse = |names: &Names, last: u8, networks: &[u32]| {
-            names.reverse(networks, [10, 1, 0, last].into()).unwrap_or_default()
-        };
-        assert_eq!(reverse(&names, 1, &[FRONT]), "web.1.task1id0123456789.Front");
-        assert_eq!(reverse(&names, 200, &[FRONT]), "web.Front");
-        assert_eq!(reverse(&names, 1, &[BACK]), "");
-        // Its number and address went on to others before the news of its end came.
-        put(
-            &mut names,
-            Item::Backend(RouteBackend {
-                address: "10.1.0.1".into(),
-                ..backend(5, "db", FRONT, 0)
-            }),
-        );
-        remove(&mut names, 1);
-        assert_eq!(reverse(&names, 1, &[FRONT]), "db.5.task5id0123456789.Front");
-    }
-
-    #[test]
-    fn on_a_network_with_ipv6_each_address_has_one_that_ends_in_it() {
-        let mut names = names();
-        let subnet6 = "fd00:0:0:1::/64".to_owned();
-        let network = RouteNetwork { vni: BACK, name: "back".into(), subnet6, ..<_>::default() };
-        put(&mut names, Item::Network(network));
-        for number in [3, 4] {
-            let address6 = format!("fd00:0:0:1::10.1.0.{number}");
-            let with = RouteBackend { address6, ..backend(number, "web", BACK, 0) };
-            put(&mut names, Item::Backend(with));
-        }
-        let addresses = |text: &str| text.split(' ').map(|it| it.parse().unwrap()).collect();
-        let all = "10.1.0.3 10.1.0.4 fd00:0:0:1::10.1.0.3 fd00:0:0:1::10.1.0.4";
-        assert_eq!(names.lookup(&[BACK], "", "web"), Some(addresses(all)));
-        assert_eq!(names.lookup(&[FRONT], "", "web"), Some(addresses("10.1.0.200")));
-        let reverse = |text: &str| names.reverse(&[FRONT, BACK], text.parse().unwrap());
-        let name = "web.3.task3id0123456789.back";
-        assert_eq!(reverse("fd00:0:0:1::10.1.0.3").as_deref(), Some(name));
-        assert_eq!(reverse("fd00:0:0:2::10.1.0.3"), None);
-        // The other one's host has no IPv6.
-        put(&mut names, Item::Backend(backend(4, "web", BACK, 0)));
-        let but_one = "10.1.0.3 10.1.0.4 fd00:0:0:1::10.1.0.3";
-        assert_eq!(names.lookup(&[BACK], "", "web"), Some(addresses(but_one)));
-    }
-
-    #[test]
-    fn who_is_on_internal_networks_alone_hears_nothing_of_the_outside() {
-        let names = names();
-        assert!(names.has_egress(&[FRONT, BACK]));
-        assert!(!names.has_egress(&[BACK]));
-        assert!(names.covers(&[FRONT, BACK]) && !Names::default().covers(&[FRONT]));
-    }
-}
+mod tests;

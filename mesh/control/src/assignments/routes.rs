@@ -206,7 +206,16 @@ impl Routes {
     fn routes_of(&self, service: &Service, places: u64) -> Vec<(u32, RouteVirtualIp)> {
         let route = |virtual_ip: &VirtualIp| {
             let vni = *self.known_networks.get(&Id::of(&virtual_ip.network_id))?;
+            let spec = service.spec.as_ref().and_then(|spec| spec.task.as_ref());
+            let name = self.networks.get(vni).map(|network| &network.name);
+            let mut networks = spec.iter().flat_map(|spec| &spec.networks);
+            let config =
+                networks.find(|it| it.target == virtual_ip.network_id || Some(&it.target) == name);
+            let container = spec.and_then(|spec| spec.container.as_ref());
+            let stack = container.and_then(|it| it.labels.get(shoal_api::labels::STACK));
             let route = RouteVirtualIp {
+                aliases: config.map_or_else(Vec::new, |config| config.aliases.clone()),
+                stack: stack.cloned().unwrap_or_default(),
                 number: virtual_ip.number,
                 service_id: service.id.clone(),
                 vni,

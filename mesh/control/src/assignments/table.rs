@@ -148,6 +148,10 @@ impl<T> Default for RouteTable<T> {
 }
 
 impl<T: Route> RouteTable<T> {
+    pub(super) fn get(&self, number: u32) -> Option<&T> {
+        self.now.get(&number)
+    }
+
     /// Sets the object's route. It replaces the one with number `old`.
     pub(super) fn set(&mut self, owner: &str, old: u32, new: Option<(u32, T)>) {
         let number = new.as_ref().map_or(0, |(number, _)| *number);

@@ -2,6 +2,7 @@
 
 use std::net::TcpListener;
 
+use anyhow::ensure;
 use shoal_tests::cluster::Cluster;
 use shoal_tests::needs_root;
 
@@ -56,4 +57,33 @@ fn members_find_each_other_by_their_host_names_before_they_are_healthy() {
                  --health-interval 1s --health-start-period 60s --health-cmd";
     let flags = flags.split_whitespace().chain(["getent hosts kv-1 && getent hosts kv-2"]);
     assert_eq!(cluster.shells("kv", &flags.collect::<Vec<_>>()).len(), 2);
+}
+
+#[test]
+fn a_service_resolves_before_it_is_healthy_and_without_tasks() {
+    needs_root!();
+    let cluster = Cluster::up("nv", 1);
+    cluster.shoal(&["network", "create", "back"]);
+    let front = cluster.shells("front", &["--network", "back"]).remove(0);
+    let create = "service create --detach --name api --network name=back,alias=upstream \
+                  --health-cmd false --health-start-period 1h --stop-grace-period 1s";
+    let create = create.split_whitespace().chain([cluster.lab.image_of_tools(), "sleep", "1d"]);
+    cluster.shoal(&create.collect::<Vec<_>>());
+    let of = |name| addresses(&cluster, &front, name, FAMILIES[0]);
+    let own = cluster.wait("the name to resolve", 20, || of("api"));
+    assert_eq!(cluster.must(of("upstream")), own);
+    assert!(of("tasks.api").is_err(), "no task is healthy");
+
+    cluster.shoal(&["service", "scale", "--detach", "api=0"]);
+    cluster.wait("its task to end", 20, || {
+        ensure!(cluster.lab.tasks() == [front.clone()], "it runs");
+        Ok(())
+    });
+    assert_eq!([cluster.must(of("api")), cluster.must(of("upstream"))], [own.clone(), own]);
+
+    cluster.shoal(&["service", "rm", "api"]);
+    cluster.wait("the names to go", 20, || {
+        ensure!(of("api").is_err() && of("upstream").is_err(), "they resolve");
+        Ok(())
+    });
 }

@@ -18,6 +18,7 @@ fn db() -> Vec<Item> {
         places: 0,
         address: "10.1.0.2".into(),
         name: "db".into(),
+        ..RouteVirtualIp::default()
     };
     vec![
         node(1, "n1", "10.88.0.1"),
