@@ -87,3 +87,19 @@ fn a_service_resolves_before_it_is_healthy_and_without_tasks() {
         Ok(())
     });
 }
+
+#[test]
+fn peers_reach_a_task_with_a_published_port_at_the_address_of_its_host_name() {
+    needs_root!();
+    let cluster = Cluster::up("no", 1);
+    cluster.shoal(&["network", "create", "back"]);
+    let peer = cluster.shells("peer", &["--network", "back"]).remove(0);
+    let flags = ["--network", "back", "--publish", "8080:80"];
+    let (image, binary) = (cluster.lab.image_of_tools(), cluster.lab.binary().to_str().unwrap());
+    let create = ["service", "create", "--quiet", "--name", "member", "--update-monitor", "0s"];
+    cluster.shoal(&[&create[..], &flags, &[image, binary, "responder", "--port", "80"]].concat());
+    let member = tasks(&cluster, "member").remove(0);
+    let own = cluster.must(cluster.lab.run_in(&member, &["hostname", "-i"]));
+    let own = own.trim().parse().unwrap_or_else(|_| panic!("{own} is not one address"));
+    assert_eq!(cluster.must(at(&peer, own, 1)), ["member.1".to_owned()].into());
+}

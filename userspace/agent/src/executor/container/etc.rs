@@ -98,7 +98,9 @@ fn hosts(begin: String, task: &Task, container: &ContainerSpec, hostname: &str) 
         };
         writeln!(text, "{address}\t{}", names.trim()).expect("a string takes all");
     }
-    let own = task.attachments.iter().flat_map(|it| [&it.address, &it.address6]);
+    // Programs advertise these addresses, and no task reaches another on the ingress network.
+    let reached = task.attachments.iter().filter(|it| it.vni != 0 || !has_names(task));
+    let own = reached.flat_map(|it| [&it.address, &it.address6]);
     for address in own.filter(|address| !address.is_empty()) {
         let address = address.split('/').next().unwrap_or_default();
         writeln!(text, "{address}\t{hostname}").expect("a string takes all");
@@ -145,6 +147,16 @@ mod tests {
             text.ends_with("\n192.0.2.7\tdb db.local\n10.0.0.5\tweb-1\nfd00::a00:5\tweb-1\n"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn a_task_on_overlay_networks_is_not_named_by_its_ingress_address() {
+        let on = |vni, address: &str| Attachment { vni, address: address.into(), ..<_>::default() };
+        let attachments =
+            vec![on(0, "10.0.0.5/24"), on(4096, "10.0.1.5/24"), on(4097, "10.0.2.5/24")];
+        let task = Task { attachments, ..Task::default() };
+        let text = hosts(String::new(), &task, &ContainerSpec::default(), "web-1");
+        assert_eq!(text, "10.0.1.5\tweb-1\n10.0.2.5\tweb-1\n");
     }
 
     #[test]
