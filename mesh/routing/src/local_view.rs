@@ -18,6 +18,8 @@ pub enum Reach {
     Silent,
     /// It has not responded for so long that clients are better refused than left to wait.
     Lost,
+    /// The managers have declared it down. Only plans use this: probes never find it.
+    Down,
 }
 
 /// A backend that its own node knows to be of no use for new connections.
@@ -84,7 +86,7 @@ impl LocalView {
             let mut reach = self.nodes.get(&node_of(member.number)).copied();
             let mut is_leaving = member.state == BackendState::Draining;
             match condition(member) {
-                Some(Condition::Ended) => reach = Some(Reach::Lost),
+                Some(Condition::Ended) => reach = reach.max(Some(Reach::Lost)),
                 Some(Condition::Draining) => is_leaving = true,
                 Some(Condition::NotAccepting) => is_leaving |= ejects,
                 Some(Condition::Closed) | None => {}
@@ -100,10 +102,14 @@ impl LocalView {
         best.0
     }
 
+    /// The nodes that do not respond.
+    pub(crate) fn silent(&self) -> impl Iterator<Item = u16> {
+        self.nodes.iter().filter(|(_, reach)| **reach >= Reach::Silent).map(|(node, _)| *node)
+    }
+
     /// Whether this node reaches fewer than half of so many nodes, itself counted.
     pub(crate) fn is_in_minority(&self, nodes: usize) -> bool {
-        let silent = self.nodes.values().filter(|reach| **reach >= Reach::Silent).count();
-        nodes.saturating_sub(silent) * 2 < nodes
+        nodes.saturating_sub(self.silent().count()) * 2 < nodes
     }
 }
 

@@ -10,7 +10,7 @@
 //! service drain, they still get new connections until they are gone.
 //!
 //! The node's own [`LocalView`] takes further backends out of the rings. If it leaves a service
-//! none, the service's frontends refuse new connections.
+//! none, the service's frontends and virtual IPs refuse new connections.
 //!
 //! A port in host mode is a frontend on the task's own node only. It names the task instead of a
 //! ring.
@@ -50,6 +50,7 @@ mod former;
 mod frontends;
 mod health;
 mod host_network;
+mod outages;
 mod problem;
 mod rings;
 mod saved;
@@ -140,6 +141,8 @@ pub struct State {
     named: BTreeMap<u32, Backend>,
     problems: Vec<Problem>,
     local_view: LocalView,
+    /// The nodes that the last plan took for silent or down.
+    silent: BTreeSet<u16>,
     /// By service id.
     local_budgets: BTreeMap<String, u32>,
     /// Why the last plan has no health endpoint.
@@ -322,10 +325,12 @@ impl State {
         self.problems.clear();
         let (node, nodes) = self.plan_nodes(node_id);
         let (backends, mut members) = self.plan_backends(&nodes);
+        let view = self.view_with_outages();
+        self.silent = view.silent().collect();
         let mut unreached = BTreeMap::new();
         for (number, ring) in &mut members {
             let node_of = |backend| backends.get(&backend).map_or(0, |backend| backend.node);
-            unreached.extend(self.local_view.choose(ring, node_of).map(|reach| (*number, reach)));
+            unreached.extend(view.choose(ring, node_of).map(|reach| (*number, reach)));
         }
         let mut plan = Plan { index: self.index, node, nodes, backends, ..Plan::default() };
         plan.denied = self.denied.clone();
@@ -340,9 +345,10 @@ impl State {
                 .values_mut()
                 .chain(plan.bound.values_mut().filter(|it| it.has_ring()))
             {
-                let reach = unreached.get(&frontend.service.into());
-                serves_all &= reach.is_none();
-                frontend.flags |= if reach == Some(&Reach::Lost) { REFUSES_NEW } else { 0 };
+                let reach = unreached.get(&frontend.service.into()).copied();
+                // No other node reaches a host that is down, either.
+                serves_all &= reach.is_none_or(|reach| reach == Reach::Down);
+                frontend.flags |= if reach >= Some(Reach::Lost) { REFUSES_NEW } else { 0 };
             }
             self.plan_host_ports(&mut plan);
             self.plan_host_network(&mut plan);
@@ -350,6 +356,7 @@ impl State {
             frontends::mark_bound(&mut plan);
             self.plan_floating(&mut plan, is_healthy);
             self.plan_peers(&mut plan, &members);
+            self.refuse_unreachable_peers(&mut plan, &unreached);
         }
         self.rings.retain(|number, _| plan.rings.contains_key(number));
         self.named.clone_from(&plan.backends);

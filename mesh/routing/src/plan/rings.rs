@@ -16,13 +16,16 @@ pub(super) struct Ring {
     places: u64,
     members: Vec<Member>,
     policy: Policy,
+    /// The members whose nodes do not respond.
+    silent: BTreeSet<u32>,
     pub(super) slots: Arc<Vec<Slot>>,
 }
 
 impl Ring {
     /// One that was found in the kernel.
     pub(super) fn found(slots: Arc<Vec<Slot>>) -> Self {
-        Self { places: 0, members: Vec::new(), policy: Policy::default(), slots }
+        let (members, silent) = (Vec::new(), BTreeSet::new());
+        Self { places: 0, members, policy: Policy::default(), silent, slots }
     }
 }
 
@@ -145,9 +148,13 @@ impl State {
             before.is_some_and(|before| !now.is_some_and(|now| is_same(before, now)))
         };
         let others: BTreeSet<u32> = members.iter().map(|it| it.number).filter(is_other).collect();
+        let is_silent =
+            |it: &u32| plan.backends.get(it).is_some_and(|it| self.silent.contains(&it.node));
+        let silent: BTreeSet<u32> = members.iter().map(|it| it.number).filter(is_silent).collect();
         let held = self.rings.get(&key);
         let stands = |held: &&Ring| {
             (held.places, &held.members, &held.policy) == (places, &members, &policy)
+                && held.silent == silent
                 && others.is_empty()
         };
         if let Some(held) = held.filter(stands) {
@@ -159,9 +166,21 @@ impl State {
         // The only seed is the service's number, so that all nodes compute the same ring, but two
         // services with the same backends have different ones.
         let seed = ring::mix(assigned.number.into());
-        let slots = Arc::new(ring::next(before, &members, places, &policy, seed));
+        let mut slots = ring::next(before, &members, places, &policy, seed);
+        ask_last(&mut slots, &silent);
+        let slots = Arc::new(slots);
         plan.rings.insert(key, Arc::clone(&slots));
-        self.rings.insert(key, Ring { places, members, policy, slots });
+        self.rings.insert(key, Ring { places, members, policy, silent, slots });
+    }
+}
+
+/// Puts these previous owners behind the others: the daisy chain ends at a node that is silent.
+fn ask_last(ring: &mut [Slot], silent: &BTreeSet<u32>) {
+    for slot in ring {
+        let [first, second] = slot.previous_owners();
+        if second != 0 && silent.contains(&first) && !silent.contains(&second) {
+            *slot = Slot::new(slot.backend(), [second, first]);
+        }
     }
 }
 

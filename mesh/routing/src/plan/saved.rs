@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use shoal_api::assignment_change::Item;
 use shoal_api::{AssignmentChange, Assignments, AssignmentsType, RouteAddresses};
-use shoal_datapath::abi::{Backend, Frontend, HAS_LOCAL_RING, LEFT_TO_HOST, Peer, REFUSES_NEW};
+use shoal_datapath::abi::{
+    Backend, Frontend, HAS_LOCAL_RING, LEFT_TO_HOST, Peer, PeerKey, REFUSES_NEW,
+};
 
 use super::{Plan, State};
 
@@ -49,7 +51,7 @@ impl State {
             && placed(&plan).eq(placed(held))
             && (&plan.allowed, &plan.denied, &plan.limits)
                 == (&held.allowed, &held.denied, &held.limits)
-            && plan.peers.iter().eq(held.peers.iter().filter(|(_, it)| it.state < Peer::ENDED))
+            && plan.peers == assigned_peers(held, &plan)
             && assigned(&plan.frontends) == assigned(&held.frontends)
             && assigned(&plan.bound) == assigned(&held.bound);
         // The kernel's rings know the previous owners.
@@ -72,6 +74,18 @@ impl State {
 /// The backends without what the node decides by itself.
 fn placed(plan: &Plan) -> impl Iterator<Item = (u32, Backend)> {
     plan.backends.iter().map(|(number, backend)| (*number, Backend { affinity: 0, ..*backend }))
+}
+
+/// The overlay addresses that a kernel holds, without those of ended tasks, and as if it suspected
+/// no node.
+fn assigned_peers(held: &Plan, plan: &Plan) -> BTreeMap<PeerKey, Peer> {
+    let assigned = |(key, peer): (&PeerKey, &Peer)| {
+        let bare = Peer { state: 0, ..*peer };
+        let is_virtual_ip = peer.state == Peer::EXPIRED && plan.peers.get(key) == Some(&bare);
+        let peer = if is_virtual_ip { bare } else { *peer };
+        (peer.state < Peer::ENDED).then_some((*key, peer))
+    };
+    held.peers.iter().filter_map(assigned).collect()
 }
 
 /// The frontends without what the node decides by itself.

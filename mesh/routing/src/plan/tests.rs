@@ -10,6 +10,7 @@ use crate::keys::frontend_key;
 mod balancing;
 mod ingress;
 mod local_view;
+mod outages;
 mod overlay;
 mod previous_owners;
 
