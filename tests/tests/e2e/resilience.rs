@@ -2,6 +2,7 @@
 //! stopped for it.
 
 mod health;
+mod outages;
 mod scale;
 mod shutdown;
 mod tasks;

@@ -50,6 +50,7 @@ const MODULES: &[(&str, &[&str])] = &[
     ("regions", &["userspace/manager/", "userspace/transport/"]),
     ("resilience", &["probe", "suspicion", "local_view", "health", "accept_queue", "shutdown"]),
     ("resilience", &["evictor", "node_failure", "node_liveness", "dispatcher", "lab/power"]),
+    ("resilience", &["outages"]),
     ("schedule", &["orchestrator/"]),
     ("secrets", MANAGERS),
     ("fast_path", DATA_PLANE),

@@ -12,6 +12,7 @@
 mod drains;
 mod files;
 mod messages;
+mod outages;
 mod routes;
 mod slow_start;
 mod table;
@@ -136,7 +137,11 @@ impl AssignmentSets {
     }
 
     pub(crate) fn deadline(&self) -> Option<Timestamp> {
-        self.drains.deadline().into_iter().chain(self.routes.slow_starts.deadline()).min()
+        let Routes { slow_starts, outages, .. } = &self.routes;
+        [self.drains.deadline(), slow_starts.deadline(), outages.deadline()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Names the tasks that the next look stops although a node may still route to them. One line
@@ -182,6 +187,9 @@ impl AssignmentSets {
         }
         news.tasks.extend(std::iter::from_fn(|| self.routes.slow_starts.pop_due(now)));
         self.update_routes(store, &mut news);
+        for node in self.routes.outages.settle(now) {
+            news.tasks.extend(store.tasks_of_node(&node).filter(has_address).map(id_of));
+        }
         let pass = StorePass { store, held_by_all, now };
         let mut by_node: BTreeMap<Id, NodeChanges> = BTreeMap::new();
         for id in &news.tasks {

@@ -21,6 +21,7 @@ use crate::id::{Id, digest64};
 use crate::store::Store;
 
 use super::messages::Changes;
+use super::outages::Outages;
 use super::slow_start::SlowStarts;
 use super::table::RouteTable;
 
@@ -48,6 +49,7 @@ pub(super) struct Routes {
     /// The node labels that services prefer by, by service.
     preferences: BTreeMap<Id, String>,
     pub(super) slow_starts: SlowStarts,
+    pub(super) outages: Outages,
 }
 
 /// Number of the node, whether it is up, and whether its tasks have IPv6.
@@ -116,6 +118,7 @@ impl Routes {
     /// A node was created, changed or removed. Returns whether the routes of its tasks may change,
     /// too.
     pub(super) fn node(&mut self, id: &Id, node: Option<&Node>) -> bool {
+        self.outages.follow(id, node);
         let view = node
             .map(|node| NodeView(node.number, node.state() != NodeState::Down, gives_ipv6(node)));
         let before = match view {
@@ -243,7 +246,8 @@ impl Routes {
         if let Some(task) = task.filter(|task| !task.attachments.is_empty()) {
             self.reach(store, task);
         }
-        let mut routes = task.map(|task| backends(store, task)).unwrap_or_default();
+        let routes = task.map(|task| backends(store, task, self.outages.keeps(task)));
+        let mut routes = routes.unwrap_or_default();
         for (_, route) in routes.iter_mut().filter(|(_, it)| it.state() == BackendState::Active) {
             let of = task.and_then(|task| Some((store.service(&task.service_id)?, task)));
             route.cold = of.map_or(0, |(service, task)| self.slow_starts.cold(service, task, now));
@@ -338,9 +342,12 @@ fn route_of(store: &Store, address: &Address) -> RouteAddress {
 /// The routes to a task; none if it must not get packets. On overlay networks a task has them
 /// before it starts, so that its first requests are answered. A task that keeps its place in the
 /// ring has them on the ingress network, too.
-fn backends(store: &Store, task: &Task) -> Vec<(u32, RouteBackend)> {
+///
+/// * `is_kept` - the task keeps its routes through an [outage](super::outages).
+fn backends(store: &Store, task: &Task, is_kept: bool) -> Vec<(u32, RouteBackend)> {
     let state = match task.state() {
         _ if task.attachments.is_empty() => return Vec::new(),
+        _ if is_kept => BackendState::Draining,
         TaskState::Running if task.desired_state() <= TaskState::Complete => BackendState::Active,
         TaskState::Running => BackendState::Draining,
         state if (TaskState::Assigned..TaskState::Running).contains(&state) => {
@@ -348,7 +355,7 @@ fn backends(store: &Store, task: &Task) -> Vec<(u32, RouteBackend)> {
         }
         _ => return Vec::new(),
     };
-    let node = store.node(&task.node_id).filter(|node| node.state() != NodeState::Down);
+    let node = store.node(&task.node_id).filter(|node| is_kept || node.state() != NodeState::Down);
     let service = store.service(&task.service_id).map(|service| &**service);
     let Some(node) = node.filter(|_| service.is_some() || task.attached_container().is_some())
     else {
@@ -358,7 +365,7 @@ fn backends(store: &Store, task: &Task) -> Vec<(u32, RouteBackend)> {
     let place = if is_global { digest64(&task.node_id) } else { task.slot };
     let starts = state == BackendState::Starting;
     // The places of other services are numbered, so nodes know which are vacant.
-    let keeps_place = starts && is_global && task.by_update;
+    let keeps_place = is_kept || (starts && is_global && task.by_update);
     let route = |attachment: &Attachment| {
         let overlay = attachment.vni != 0;
         // A service that publishes nothing any more is reached on its overlay networks only.

@@ -22,6 +22,7 @@ mod long_life;
 mod membership;
 mod networks;
 mod node_input;
+mod outages;
 mod paused;
 mod ports;
 mod reaper;

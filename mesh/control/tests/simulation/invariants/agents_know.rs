@@ -2,8 +2,10 @@
 //! store has them. What it should know is computed here from the store alone.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use shoal_api::{BackendNames, BackendState, NodeState, RouteBackend, Task, TaskState};
+use shoal_api::time::Timestamp;
+use shoal_api::{BackendNames, BackendState, Node, NodeState, RouteBackend, Task, TaskState};
 use shoal_control::Store;
 
 use crate::agent::Agent;
@@ -11,7 +13,7 @@ use crate::oracle;
 use crate::world::World;
 
 pub fn check(world: &World) {
-    let expected = backends(&world.store);
+    let expected = backends(&world.store, world.now);
     let expected_services = ports_of_services(&world.store);
     for agent in world.agents.iter().filter(|agent| is_up_to_date(world, agent)) {
         assert_eq!(agent.backends, expected, "backends at {}", agent.node);
@@ -89,24 +91,35 @@ fn ports_of_services(store: &Store) -> BTreeMap<u32, Vec<shoal_api::PortConfig>>
     published.map(|service| (service.number, frontends(service))).collect()
 }
 
-fn backends(store: &Store) -> BTreeMap<u32, RouteBackend> {
+/// Whether a task on a node that is down has routes all the same.
+fn is_kept(store: &Store, task: &Task, node: &Node, now: Timestamp) -> bool {
+    let mut live = store.nodes().filter(|it| it.state() != NodeState::Down);
+    task.state() == TaskState::Running
+        && oracle::is_wanted(task)
+        && task.evicted.is_empty()
+        && node.silent_since().is_some_and(|since| now < since + Duration::from_mins(5))
+        && live.all(|it| it.description.as_ref().is_none_or(|it| it.feature_level >= 5))
+}
+
+fn backends(store: &Store, now: Timestamp) -> BTreeMap<u32, RouteBackend> {
     let mut backends = BTreeMap::new();
     let there = TaskState::Assigned..=TaskState::Running;
     for task in store.tasks().filter(|task| there.contains(&task.state())) {
         // The node was removed, and its tasks are being given up.
         let Some(node) = store.node(&task.node_id) else { continue };
-        if node.state() == NodeState::Down {
+        let is_down = node.state() == NodeState::Down;
+        if is_down && !is_kept(store, task, node, now) {
             continue;
         }
         let service = store.service(&task.service_id).expect("services outlive their tasks");
-        let wanted = oracle::is_wanted(task);
+        let wanted = oracle::is_wanted(task) && !is_down;
         let starts = task.state() != TaskState::Running;
         let state = match wanted {
             _ if starts => BackendState::Starting,
             true => BackendState::Active,
             false => BackendState::Draining,
         };
-        let keeps_place = starts && task.by_update && oracle::is_global(service);
+        let keeps_place = is_down || (starts && task.by_update && oracle::is_global(service));
         for attachment in &task.attachments {
             let ingress = attachment.vni == 0;
             // A service without ports gets no packets on the ingress network.
