@@ -3,16 +3,11 @@
 //! They are reported, and fail a run only with `--strict`.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use super::step::Record;
 use crate::clients::{Flow, How, Incident, Kind};
 use crate::cluster::{Entry, Task, Tasks};
-use crate::plan::{Action, Feature, Host, Service, Step};
-
-/// The shortest outage after which a host may count as down: the last heartbeat before it may be a
-/// second old.
-const DOWN_AFTER: Duration = Duration::from_secs(2);
+use crate::plan::{Feature, Host, Service};
 
 /// What has happened to the rings, step by step.
 #[derive(Default)]
@@ -33,23 +28,6 @@ fn has_vacancy(slots: &BTreeSet<usize>) -> bool {
     slots.last().is_some_and(|last| *last > slots.len())
 }
 
-/// A host is not marked down while any other node reaches it.
-fn isolates(step: &Step, host: Host) -> bool {
-    let is_apart = |other: Host| {
-        other == host
-            || step.has(|it| it == Action::Block(host, other) || it == Action::Block(other, host))
-    };
-    step.actions.contains(&Action::Cut(host)) || Host::ALL.into_iter().all(is_apart)
-}
-
-/// Whether a flow's ingress node or its task's node may have been marked down, and kept running.
-fn may_be_down(record: &Record<'_>, entry: Entry, flow: &Flow) -> bool {
-    let outage =
-        record.times.blows.first().zip(record.times.ended).map(|(blow, end)| end - blow.start);
-    let hosts = [entry.host, record.census.get(&flow.task).map(|(task, _)| task.host)];
-    outage > Some(DOWN_AFTER) && hosts.into_iter().flatten().any(|it| isolates(record.step, it))
-}
-
 /// Spilling over changes a node's local ring, and cannot be seen from outside. Floating IPs do not
 /// use that ring, and a node without a task has nothing to spill.
 fn may_spill(record: &Record<'_>, entry: Entry) -> bool {
@@ -68,9 +46,6 @@ impl History {
         let changes = |flow| self.changes(record, *entry, flow);
         let is_daemon_away = Host::ALL.into_iter().any(|host| record.step.stops_daemon(host));
         match kind {
-            Kind::Broken(flow) if may_be_down(record, *entry, flow) => {
-                Some("issue 59: a host's outage resets connections to tasks that survive it")
-            }
             Kind::Broken(flow) | Kind::Stalled(flow) if changes(flow) > 1 => {
                 Some("issue 59: connections break or stall after several changes of a ring")
             }
@@ -128,12 +103,13 @@ impl History {
 #[cfg(test)]
 mod tests {
     use std::net::SocketAddr;
-    use std::time::Instant;
+    use std::time::{Duration, Instant};
 
     use super::*;
     use crate::actions::Times;
     use crate::clients::Census;
     use crate::plan::Host::{N1, N2, N3, N4};
+    use crate::plan::Step;
 
     /// An incident in the last of some steps, of a flow to the task on `n1` that is as old as they.
     struct Case {
@@ -215,9 +191,9 @@ mod tests {
     }
 
     #[test]
-    fn only_an_outage_that_can_mark_a_host_down_excuses_a_reset() {
-        assert!(web().is_known("cut n1 for 5s", Kind::Broken));
-        assert!(web().is_known("block n1 n2 + block n3 n1 + block n1 n4 for 5s", Kind::Broken));
+    fn no_outage_excuses_a_reset() {
+        assert!(!web().is_known("cut n1 for 5s", Kind::Broken));
+        assert!(!web().is_known("block n1 n2 + block n3 n1 + block n1 n4 for 5s", Kind::Broken));
         assert!(!web().is_known("cut n1 for 1s", Kind::Broken));
         assert!(!web().is_known("cut n2 for 5s", Kind::Broken));
         assert!(!web().is_known("block n1 n2 for 8s", Kind::Broken));
