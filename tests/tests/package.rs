@@ -31,7 +31,11 @@ fn daemon(machine: &Machine) -> Result<String> {
 
 /// What must not.
 fn task(machine: &Machine) -> Result<String> {
-    let tasks = machine.run("cat /sys/fs/cgroup/shoal/*/cgroup.procs")?;
+    // Each daemon replaces the name server.
+    let tasks = machine.run(
+        "for pid in $(cat /sys/fs/cgroup/shoal/*/cgroup.procs); do \
+         if grep -qsvx shoal-dns /proc/$pid/comm; then echo $pid; fi; done",
+    )?;
     ensure!(!tasks.is_empty(), "no task runs");
     Ok(tasks)
 }

@@ -15,6 +15,8 @@
 //!
 //! A clone costs a few pointers, so the name servers answer from a copy that does not change.
 
+mod changes;
+
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
@@ -176,7 +178,7 @@ impl Names {
     }
 
     /// Applies a change of the assignments.
-    pub(crate) fn change(&mut self, change: &AssignmentChange) {
+    pub fn change(&mut self, change: &AssignmentChange) {
         match &change.item {
             Some(Item::Network(network)) if change.remove => {
                 self.networks.remove(&network.vni);

@@ -185,6 +185,16 @@ impl Lab {
         (ours && is_alive(pid)).then_some(pid)
     }
 
+    /// The processes that answer the DNS queries of a host's tasks.
+    pub fn name_servers(&self, host: &str) -> Vec<i32> {
+        let mut found = self.cgroup(host).map(|cgroup| processes(&cgroup)).unwrap_or_default();
+        found.retain(|pid| {
+            let line = fs::read(format!("/proc/{pid}/cmdline"));
+            line.is_ok_and(|line| line.starts_with(b"shoal\0name-server\0"))
+        });
+        found
+    }
+
     /// Runs the CLI against a host's daemon and gives what it printed.
     ///
     /// # Errors

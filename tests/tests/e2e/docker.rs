@@ -39,6 +39,12 @@ fn containers_keep_their_api_socket_through_restarts_of_the_daemon() {
 }
 
 #[test]
+fn containers_resolve_names_while_the_daemon_is_restarted_killed_or_locked() {
+    needs_root!();
+    crate::networks::name_server::check(&cluster("dq", 1, 1), IMAGE, BINARY);
+}
+
+#[test]
 fn a_volume_is_copied_from_the_native_runtime_to_an_engine_and_back() {
     needs_root!();
     crate::volume_archives::check(&cluster("dx", 2, 2), IMAGE);

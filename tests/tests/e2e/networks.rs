@@ -2,6 +2,7 @@
 //! does.
 
 mod corners;
+pub mod name_server;
 mod names;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -18,6 +18,7 @@ use crate::executor::native::{self, Native};
 use crate::executor::{Controller, Executor, ExecutorError, KILL_TIMEOUT, RunState};
 use crate::host_shutdown;
 use crate::layout::{LEDGER, MANAGERS, ROUTES, STARTING, TASKS};
+use crate::name_server;
 use crate::observations::now_ns;
 
 /// Removes the tasks of a node whose agent does not run, and what the agent keeps on disk, as
@@ -35,9 +36,15 @@ pub async fn remove_tasks(
     images: Images,
     docker_socket: PathBuf,
 ) -> Result<(), StartError> {
-    let remove = |mut controller: Box<dyn Controller>, task, _| async move {
-        stop(&mut *controller, &task).await?;
-        controller.forget().await
+    let remove = |mut controller: Box<dyn Controller>, task: Task, _| {
+        let dir = state_dir.join(TASKS).join(&task.id);
+        async move {
+            let stopped = stop(&mut *controller, &task).await;
+            // A container of `docker run` goes on without its networks.
+            name_server::release(&dir).await;
+            stopped?;
+            controller.forget().await
+        }
     };
     end_each(state_dir, cgroup_root, images, docker_socket, remove).await?;
     remove_files(state_dir);

@@ -3,8 +3,8 @@
 //!
 //! [`Agent::start`] takes the data plane as a [`Lower`] and needs a tokio runtime. The session with
 //! the managers, the tasks and the data plane go on without each other: no manager means no news,
-//! not a stop. Whoever embeds it must route the hidden subcommand `shim` to [`shoal_shim::main`]
-//! before any thread starts.
+//! not a stop. Whoever embeds it must route the hidden subcommand `shim` to [`shoal_shim::main`],
+//! and [`name_server::VERB`] to [`name_server::main`], before any thread starts.
 
 mod accept_queue;
 mod backoff;
@@ -26,6 +26,7 @@ mod leaving;
 pub mod logs;
 mod lookup;
 mod managers;
+pub mod name_server;
 mod network;
 mod notifications;
 mod observations;
@@ -81,6 +82,7 @@ use crate::layout::{LEDGER, MANAGERS, STARTING, TASKS};
 pub use crate::leaving::{remove_tasks, stop_tasks};
 pub use crate::lookup::{LookupError, RunningTask, own_tasks, running_task};
 use crate::managers::Managers;
+use crate::name_server::NameServer;
 use crate::notifications::Notifications;
 use crate::observations::Observations;
 use crate::obstacle::Obstacles;
@@ -237,8 +239,11 @@ impl Agent {
         let eviction = DiskMonitor::watch(config.state_dir.clone());
         let engine = (config.runtime == Runtime::Docker).then_some(config.docker_socket);
         let obstacles = Arc::new(Obstacles::watch(config.state_dir.clone(), engine));
+        let cgroup = config.cgroup_root.map(|root| root.join(native::SHIMS));
+        let options = name_server::Options { program: config.shim_exe, cgroup };
+        let dns = NameServer::start(options, tasks.clone(), kernel.names());
         let mut worker =
-            Worker::new(node, executor, kernel.clone(), sinks, eviction, Arc::clone(&obstacles));
+            Worker::new(node, executor, kernel.clone(), dns, sinks, eviction, obstacles.clone());
         worker.adopt().map_err(error(&tasks))?;
         let data_path = DataPath::watch(own, kernel.clone(), peers.receiver());
         let ways = data_path.ways(&kernel, config.data_path_port);

@@ -17,7 +17,7 @@ use shoal_routing::keys::parse_mac;
 use shoal_routing::lower::EGRESS_ADDRESS;
 
 use crate::kernel::{Kernel, KernelError};
-use crate::resolver::{self, Resolver, Serving};
+use crate::name_server::{NameServer, Registration};
 
 /// The gateway beside [`EGRESS_ADDRESS`].
 const EGRESS_GATEWAY: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 1);
@@ -46,16 +46,15 @@ pub(crate) enum NetworkError {
     Resolver(io::Error),
 }
 
-/// Gives the task its networks. What is there already stays as it is; the name server answers until
-/// what this returns is dropped.
+/// Gives the task its networks. What is there already stays as it is.
 ///
-/// * `has_name_server` - whether the task asks one of its own.
+/// * `name_server` - if the task is to be registered there; with the task's first process.
 pub(crate) async fn attach(
     kernel: &Kernel,
     task: &Task,
     netns: &OwnedFd,
-    has_name_server: bool,
-) -> Result<Option<Serving>, NetworkError> {
+    name_server: Option<(&NameServer, u32)>,
+) -> Result<Option<Registration>, NetworkError> {
     let links = task_links(task)?;
     if task.attached_container().is_some() {
         // It may have been disconnected from a network.
@@ -65,11 +64,9 @@ pub(crate) async fn attach(
         let netns = netns.try_clone().map_err(NetworkError::Namespace)?;
         kernel.attach(link, netns).await?;
     }
-    if !has_name_server {
-        return Ok(None);
-    }
-    let resolver = Resolver::new(overlays(task), kernel.names(), resolver::servers(task));
-    resolver.in_stack(task.stack()).serve_in(netns).map(Some).map_err(NetworkError::Resolver)
+    let Some((name_server, pid)) = name_server else { return Ok(None) };
+    let registered = name_server.register(task, overlays(task), netns, pid).await;
+    registered.map(Some).map_err(NetworkError::Resolver)
 }
 
 /// The VNIs of a task's overlay networks.

@@ -1,41 +1,36 @@
-//! A task's name server: `127.0.0.11` inside the task's own network namespace.
+//! The answers of a task's name server, which is `127.0.0.11` in the task's network namespace.
 //!
 //! What [`Names`] know of the task's networks is answered from there, at once and also when no
 //! manager is up; they change together with the kernel's tables. Everything else is asked of the
 //! task's own servers or the host's, from the host, unless all networks of the task are internal.
 //!
-//! Here bytes become an answer; [`serving`] has the sockets that they come by.
+//! This is the request handler. [`wire`] decodes and encodes for it, [`serving`] has the sockets,
+//! and [`name_server`](crate::name_server) the process that it runs in.
 
-use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
 
-use hickory_proto::op::{
-    Edns, Header, Message, MessageType, Metadata, OpCode, Query, ResponseCode,
-};
+use async_trait::async_trait;
+use hickory_proto::op::{Message, Metadata, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::{PTR, SRV};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
-use hickory_proto::serialize::binary::{
-    BinDecodable as _, BinDecoder, BinEncodable as _, BinEncoder,
-};
+use hickory_server::net::runtime::Time;
+use hickory_server::server::{Request, RequestHandler, ResponseHandler, ResponseInfo};
 use parking_lot::Mutex;
 use rand::seq::SliceRandom as _;
 use shoal_api::Task;
 use shoal_routing::{NAME_SERVER, Names};
-use tokio::net;
 use tokio::sync::{Semaphore, watch};
-use tokio::time::timeout;
 
 use crate::host_dns::HostDns;
 
 #[cfg(any(test, feature = "fuzzing"))]
 mod example;
+mod forward;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
-mod serving;
-
-pub(crate) use serving::Serving;
+pub(crate) mod serving;
+mod wire;
 
 /// Where a task finds it.
 pub(crate) const ADDRESS: Ipv4Addr = Ipv4Addr::from_octets(NAME_SERVER);
@@ -45,10 +40,6 @@ const PORT: u16 = 53;
 /// How long an answer may be kept, in seconds: short, so that a client that remembers where tasks
 /// were does not go on asking those that are gone.
 const TTL: u32 = 5;
-/// Servers that a question goes to, one after the other.
-const SERVERS_MAX: usize = 3;
-/// How long each of them has for its answer.
-const SERVER_TIMEOUT: Duration = Duration::from_secs(4);
 /// Questions of one task that wait for others' answers; beyond that they fail at once.
 const WAITING_MAX: usize = 256;
 /// The same of all of a host's tasks, so that it keeps its memory, open files and two thirds of its
@@ -56,16 +47,6 @@ const WAITING_MAX: usize = 256;
 static WAITING_HERE: Semaphore = Semaphore::const_new(8_192);
 /// The most records of an answer: 64 KiB hold no more.
 const RECORDS_MAX: usize = 4_096;
-/// The most that one datagram carries by IPv4, in bytes.
-const DATAGRAM_MAX: u16 = 65_507;
-
-/// What a question came by. It goes on to other servers by the same: who hears that an answer was
-/// too long for UDP asks again over TCP.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Protocol {
-    Udp,
-    Tcp,
-}
 
 /// What a task's name server goes by.
 #[derive(Debug)]
@@ -124,40 +105,20 @@ impl Resolver {
         Arc::clone(&self.networks.lock())
     }
 
-    /// The answer to what a task sent, as bytes. There is none to an answer, which would only cause
-    /// another one, nor to what is too short to say what it is.
-    pub(crate) async fn respond(&self, asked: &[u8], by: Protocol) -> Option<Vec<u8>> {
-        let header = Header::read(&mut BinDecoder::new(asked)).ok()?;
-        if header.metadata.message_type == MessageType::Response {
-            return None;
-        }
-        let question = Message::from_vec(asked).unwrap_or_else(|error| {
-            tracing::debug!(%error, "a task's question cannot be read");
-            // It lacks the one query that it needs, and is answered so.
-            let Metadata { id, message_type, op_code, .. } = header.metadata;
-            Message::new(id, message_type, op_code)
-        });
-        let answer = self.answer(&question, asked, by).await;
-        let size_max = match by {
-            Protocol::Udp => question.max_payload().min(DATAGRAM_MAX),
-            Protocol::Tcp => u16::MAX,
-        };
-        write(&answer, size_max).or_else(|| {
-            let Metadata { id, op_code, .. } = answer.metadata;
-            write(&Message::error_msg(id, op_code, ResponseCode::ServFail), size_max)
-        })
+    /// Answers for the networks with these VNIs from now on.
+    pub(crate) fn set_networks(&self, networks: Vec<u32>) {
+        *self.networks.lock() = networks.into();
     }
 
-    async fn answer(&self, question: &Message, asked: &[u8], by: Protocol) -> Message {
-        let mut answer = answer_to(question);
-        let query = match question.queries.as_slice() {
+    /// The response's header and records; [`wire::send`] adds the rest.
+    async fn answer(&self, request: &Request) -> Message {
+        let mut answer = answer_to(&request.metadata);
+        let query = match request.queries.queries() {
             // Changes of zones and notices of them are for others, who may believe this host.
-            _ if question.metadata.op_code != OpCode::Query => Err(ResponseCode::NotImp),
+            _ if request.metadata.op_code != OpCode::Query => Err(ResponseCode::NotImp),
             // RFC 6891, section 6.1.3.
-            _ if question.edns.as_ref().is_some_and(|edns| edns.version() > 0) => {
-                Err(ResponseCode::BADVERS)
-            }
-            [query] => Ok(query),
+            _ if request.version() > 0 => Err(ResponseCode::BADVERS),
+            [query] => Ok(query.original()),
             _ => Err(ResponseCode::FormErr),
         };
         let found = query.map(|query| self.known(query));
@@ -179,8 +140,8 @@ impl Resolver {
             _ if !covered => ResponseCode::ServFail,
             _ if !outside => ResponseCode::NXDomain,
             (_, Err(_)) => ResponseCode::ServFail,
-            (_, Ok(_waits)) => match self.ask_others(question, asked, by).await {
-                Some(reply) => return pass_on(answer, reply),
+            (_, Ok(_waits)) => match forward::ask_each(&self.servers, request).await {
+                Some(reply) => return reply,
                 None => ResponseCode::ServFail,
             },
         };
@@ -239,59 +200,25 @@ impl Resolver {
         }
         Some((answers, additionals))
     }
+}
 
-    /// The first useful answer, else the last one.
-    async fn ask_others(&self, question: &Message, asked: &[u8], by: Protocol) -> Option<Message> {
-        let servers =
-            if self.servers.is_empty() { HostDns::read().servers } else { self.servers.clone() };
-        let mut last = None;
-        for server in servers.into_iter().take(SERVERS_MAX) {
-            match timeout(SERVER_TIMEOUT, ask(server, question, asked, by)).await {
-                Ok(Ok(reply)) => {
-                    let code = reply.metadata.response_code;
-                    let useful = !matches!(code, ResponseCode::ServFail | ResponseCode::Refused);
-                    last = Some(reply);
-                    if useful {
-                        break;
-                    }
-                }
-                Ok(Err(error)) => tracing::debug!(%server, %error, "no answer from a name server"),
-                Err(_) => tracing::debug!(%server, "a name server does not answer"),
-            }
-        }
-        last
+#[async_trait]
+impl RequestHandler for Resolver {
+    async fn handle_request<R: ResponseHandler, T: Time>(
+        &self,
+        request: &Request,
+        response_handle: R,
+    ) -> ResponseInfo {
+        wire::send(request, &self.answer(request).await, response_handle).await
     }
 }
 
 /// An answer that says nothing yet.
-fn answer_to(question: &Message) -> Message {
-    let mut answer = Message::response(question.metadata.id, question.metadata.op_code);
-    answer.metadata = Metadata::response_from_request(&question.metadata);
+fn answer_to(question: &Metadata) -> Message {
+    let mut answer = Message::response(question.id, question.op_code);
+    answer.metadata = Metadata::response_from_request(question);
     answer.metadata.recursion_available = true;
-    answer.queries = question.queries.clone();
-    answer.edns = question.edns.as_ref().map(|asked| {
-        let mut edns = Edns::new();
-        edns.set_max_payload(question.max_payload()).set_dnssec_ok(asked.flags().dnssec_ok);
-        edns
-    });
     answer
-}
-
-/// What another server said, as an answer to who asked here.
-fn pass_on(mut answer: Message, reply: Message) -> Message {
-    let Message { metadata, answers, authorities, additionals, .. } = reply;
-    answer.metadata = metadata;
-    (answer.answers, answer.authorities, answer.additionals) = (answers, authorities, additionals);
-    answer
-}
-
-/// A message as bytes. What does not fit is left out, and the message says so.
-fn write(message: &Message, size_max: u16) -> Option<Vec<u8>> {
-    let mut bytes = Vec::new();
-    let mut encoder = BinEncoder::new(&mut bytes);
-    encoder.set_max_size(size_max);
-    message.emit(&mut encoder).ok()?;
-    Some(bytes)
 }
 
 fn record(name: Name, address: IpAddr) -> Record {
@@ -300,52 +227,6 @@ fn record(name: Name, address: IpAddr) -> Record {
         IpAddr::V6(address) => RData::AAAA(address.into()),
     };
     Record::from_rdata(name, TTL, data)
-}
-
-/// Passes the question on as it is.
-async fn ask(
-    server: SocketAddr,
-    question: &Message,
-    asked: &[u8],
-    by: Protocol,
-) -> io::Result<Message> {
-    let reply = if by == Protocol::Udp {
-        let any = match server {
-            SocketAddr::V4(_) => SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),
-            SocketAddr::V6(_) => SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)),
-        };
-        let socket = net::UdpSocket::bind(any).await?;
-        socket.connect(server).await?;
-        socket.send(asked).await?;
-        let mut reply = vec![0; question.max_payload().into()];
-        loop {
-            let length = socket.recv(&mut reply).await?;
-            // Whatever else comes here is somebody's guess: the answer may still be on its way.
-            match read_reply(question, &reply[..length]) {
-                Err(error) => tracing::debug!(%server, %error, "passed over"),
-                answer => return answer,
-            }
-        }
-    } else {
-        let mut stream = net::TcpStream::connect(server).await?;
-        serving::write(&mut stream, asked).await?;
-        serving::read(&mut stream).await?
-    };
-    read_reply(question, &reply)
-}
-
-/// Reads what answers this very question, by its number and its words (RFC 5452, section 9.1).
-fn read_reply(question: &Message, reply: &[u8]) -> io::Result<Message> {
-    let reply = Message::from_vec(reply).map_err(io::Error::other)?;
-    // A server that cannot read a question may leave it out.
-    let is_asked = reply.queries.is_empty() || reply.queries == question.queries;
-    if reply.metadata.id != question.metadata.id
-        || reply.metadata.message_type != MessageType::Response
-        || !is_asked
-    {
-        return Err(io::Error::other("this is no answer to the question"));
-    }
-    Ok(reply)
 }
 
 #[cfg(test)]

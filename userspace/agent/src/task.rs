@@ -28,12 +28,13 @@ use crate::executor::{Controller, Executor, ExecutorError, Exit, RunState};
 use crate::handshakes;
 use crate::host_shutdown::{self, ShutdownSignal};
 use crate::kernel::{Kernel, KernelError};
+use crate::name_server::{NameServer, Registration};
 use crate::network::{self, NetworkError};
 use crate::observations::{Observations, now_ns};
 use crate::obstacle::Obstacles;
 use crate::readiness;
 use crate::reporter::Reporter;
-use crate::resolver::{self, Serving};
+use crate::resolver;
 use crate::secrets::Secrets;
 use crate::usage::MeasuredTasks;
 use crate::volumes::{VolumeGuard, Volumes};
@@ -66,8 +67,9 @@ pub(crate) struct TaskLoop {
     pub(crate) kernel: Kernel,
     /// Seen as of the task's last attachment.
     pub(crate) paths: watch::Receiver<Option<TaskPaths>>,
-    /// Answers the task's questions for names, to its end.
-    pub(crate) name_server: Option<Serving>,
+    pub(crate) name_server: NameServer,
+    /// With the name server, to the task's end.
+    pub(crate) registration: Option<Registration>,
     pub(crate) sinks: Sinks,
     pub(crate) secrets: Secrets,
     pub(crate) eviction: Arc<DiskMonitor>,
@@ -123,8 +125,6 @@ impl TaskLoop {
             self.end(end);
         }
         self.sinks.conditions.set(&self.task.id, Some(Condition::Ended));
-        // It would keep the task's namespace.
-        self.name_server = None;
         self.clean().await;
     }
 
@@ -305,8 +305,8 @@ impl TaskLoop {
                     is_awaited = false;
                     self.observe(TaskStatus { err: String::new(), ..self.status.clone() });
                 }
-                name_server = &mut attached, if attaching => {
-                    self.attached(name_server);
+                registration = &mut attached, if attaching => {
+                    self.attached(registration);
                     attaching = false;
                 }
                 Ok(()) = self.paths.changed(), if !attaching => {
@@ -422,7 +422,6 @@ impl TaskLoop {
         }
         wait(&mut *self.controller, &self.task.id).await;
         self.forget().await;
-        self.name_server = None;
         self.clean().await;
         drop(writer);
         end
@@ -449,17 +448,26 @@ impl TaskLoop {
         }
     }
 
+    /// The task's first process; 0 if it is not known.
+    async fn pid(&mut self) -> u32 {
+        match self.controller.inspect().await {
+            Ok(RunState::Created { pid } | RunState::Running { pid }) => pid,
+            _ => 0,
+        }
+    }
+
     /// Gives the prepared task its networks.
     async fn attach_new(&mut self) -> Result<(), String> {
         let mut backoff = Backoff::new(RETRY.0, RETRY.1);
         let mut tries = 1;
-        let has_name_server = resolver::is_needed(&self.task);
+        let pid = if resolver::is_needed(&self.task) { Some(self.pid().await) } else { None };
         loop {
             let netns = self.controller.netns().await.map_err(|error| error.to_string())?;
             self.paths.mark_unchanged();
-            match network::attach(&self.kernel, &self.task, &netns, has_name_server).await {
-                Ok(name_server) => {
-                    self.attached(name_server);
+            let name_server = pid.map(|pid| (&self.name_server, pid));
+            match network::attach(&self.kernel, &self.task, &netns, name_server).await {
+                Ok(registration) => {
+                    self.attached(registration);
                     return Ok(());
                 }
                 Err(error) if tries == ATTACH_TRIES => return Err(error.to_string()),
@@ -469,21 +477,22 @@ impl TaskLoop {
         }
     }
 
-    /// Sees to it that a running task has its networks, however long that takes. Gives its name
-    /// server, if it had none.
+    /// Sees to it that a running task has its networks, however long that takes. Registers it
+    /// with the name server, if it was not.
     fn attach_again(
         &self,
         netns: Option<OwnedFd>,
-    ) -> impl Future<Output = Option<Serving>> + use<> {
+    ) -> impl Future<Output = Option<Registration>> + use<> {
         let (kernel, task) = (self.kernel.clone(), self.task.clone());
         // The task was told whom to ask when it began, and its host may ask others by now.
-        let needs_name_server = self.name_server.is_none() && task.predefined_network().is_none();
+        let is_new = self.registration.is_none() && task.predefined_network().is_none();
+        let (name_server, pid) = (self.name_server.clone(), self.status.pid);
         async move {
-            let netns = netns?;
+            let (netns, name_server) = (netns?, is_new.then_some((&name_server, pid)));
             let mut backoff = Backoff::new(RETRY.0, RETRY.1);
             loop {
-                match network::attach(&kernel, &task, &netns, needs_name_server).await {
-                    Ok(name_server) => return name_server,
+                match network::attach(&kernel, &task, &netns, name_server).await {
+                    Ok(registration) => return registration,
                     Err(NetworkError::Kernel(KernelError::Stopped)) => return None,
                     Err(error) => {
                         tracing::warn!(task.id = %task.id, %error, "network not attached again");
@@ -495,16 +504,19 @@ impl TaskLoop {
     }
 
     /// The task has its interfaces: names follow them.
-    fn attached(&mut self, name_server: Option<Serving>) {
-        match &self.name_server {
-            Some(serving) => serving.set_networks(network::overlays(&self.task)),
-            None => self.name_server = name_server,
+    fn attached(&mut self, registration: Option<Registration>) {
+        match &self.registration {
+            Some(known) => known.set_networks(network::overlays(&self.task)),
+            None => self.registration = registration,
         }
         self.controller.attached(&self.task);
     }
 
     /// Takes away what an ended task left in the kernel; does not give up.
     async fn clean(&mut self) {
+        // Its sockets would keep the task's namespace.
+        self.registration = None;
+        self.name_server.release(&self.task.id).await;
         let mut backoff = Backoff::new(RETRY.0, RETRY.1);
         loop {
             let removed = self.controller.remove().await.map_err(|error| error.to_string());

@@ -21,6 +21,7 @@ use crate::eviction::DiskMonitor;
 use crate::executor::{Executor, KILL_TIMEOUT, api_socket};
 use crate::host_shutdown::ShutdownSignal;
 use crate::kernel::Kernel;
+use crate::name_server::NameServer;
 use crate::obstacle::Obstacles;
 use crate::secrets::Secrets;
 use crate::task::{Sinks, TaskLoop};
@@ -35,6 +36,7 @@ pub(crate) struct Worker {
     node: NodeFacts,
     executor: Arc<dyn Executor>,
     kernel: Kernel,
+    name_server: NameServer,
     sinks: Sinks,
     eviction: Arc<DiskMonitor>,
     obstacles: Arc<Obstacles>,
@@ -50,6 +52,7 @@ impl Worker {
         node: NodeFacts,
         executor: Arc<dyn Executor>,
         kernel: Kernel,
+        name_server: NameServer,
         sinks: Sinks,
         eviction: DiskMonitor,
         obstacles: Arc<Obstacles>,
@@ -60,6 +63,7 @@ impl Worker {
             node,
             executor,
             kernel,
+            name_server,
             sinks,
             eviction,
             obstacles,
@@ -195,6 +199,7 @@ impl Worker {
         let (sinks, secrets) = (self.sinks.clone(), self.secrets.clone());
         let (eviction, obstacles) = (Arc::clone(&self.eviction), Arc::clone(&self.obstacles));
         let (volumes, shutdown) = (self.volumes.clone(), self.shutdown.clone());
+        let name_server = self.name_server.clone();
         let take_over = move |status| TaskLoop {
             task: task.clone(),
             refusal: refusal.clone(),
@@ -204,7 +209,8 @@ impl Worker {
             controller: executor.controller(&task),
             kernel: kernel.clone(),
             paths: kernel.task_paths(),
-            name_server: None,
+            name_server: name_server.clone(),
+            registration: None,
             sinks: sinks.clone(),
             secrets: secrets.clone(),
             eviction: Arc::clone(&eviction),
@@ -332,7 +338,9 @@ mod tests {
         let kernel = Kernel::start(NoKernel, Setup::new("n", dir));
         let eviction = DiskMonitor::watch(dir.to_owned());
         let obstacles = Arc::new(Obstacles::watch(dir.to_owned(), None));
-        Worker::new(NodeFacts::default(), Arc::new(executor), kernel, sinks, eviction, obstacles)
+        let names = NameServer::start(<_>::default(), dir.to_owned(), kernel.names());
+        let node = NodeFacts::default();
+        Worker::new(node, Arc::new(executor), kernel, names, sinks, eviction, obstacles)
     }
 
     #[tokio::test]

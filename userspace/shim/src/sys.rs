@@ -210,12 +210,15 @@ pub(super) fn read_with_descriptor(
     read_with_descriptors(socket, buffer).map(|(length, mut all)| (length, all.pop()))
 }
 
-/// Reads a message, and up to two descriptors that came with it.
-pub(super) fn read_with_descriptors(
+/// Reads a message, and up to eight descriptors that came with it.
+///
+/// # Errors
+/// Those of `recvmsg`; `ENOBUFS` if descriptors were lost.
+pub fn read_with_descriptors(
     socket: BorrowedFd<'_>,
     buffer: &mut [u8],
 ) -> nix::Result<(usize, Vec<OwnedFd>)> {
-    let mut space = nix::cmsg_space!([RawFd; 2]);
+    let mut space = nix::cmsg_space!([RawFd; 8]);
     let mut words = [IoSliceMut::new(buffer)];
     let flags = MsgFlags::MSG_CMSG_CLOEXEC;
     let message = recvmsg::<()>(socket.as_raw_fd(), &mut words, Some(&mut space), flags)?;

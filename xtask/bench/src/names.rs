@@ -3,7 +3,7 @@
 //! `dnsperf` asks it from inside the task, as the task's own programs would. Beside it stands a
 //! server in the same place that does nothing but send the question back: what the machine and
 //! `dnsperf` itself cost. On a busy machine only the CPU time of an answer means something:
-//! the daemon waits for its turn like all others.
+//! the server waits for its turn like all others.
 
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::Path;
@@ -72,11 +72,13 @@ pub fn run(args: &Args) -> Result<ExitCode> {
         lab.shoal("n1", &[&create[..], &task].concat())?;
         let task = lab.tasks().into_iter().next().context("web has no tasks")?;
         let (echo, own) = (task.inside(echo)?, i32::try_from(std::process::id())?);
-        let (server, daemon) = ((SERVER, 53).into(), lab.daemon_pid("n1").context("no daemon")?);
+        // The daemon of a release before 0.3.0 answers itself.
+        let process = lab.name_servers("n1").pop().or_else(|| lab.daemon_pid("n1"));
+        let (server, process) = ((SERVER, 53).into(), process.context("no name server")?);
         let mut ways = [
             Way::new("an echo", "web A", echo, own),
-            Way::new("a service's name", "web A", server, daemon),
-            Way::new("its ten tasks' addresses", "tasks.web A", server, daemon),
+            Way::new("a service's name", "web A", server, process),
+            Way::new("its ten tasks' addresses", "tasks.web A", server, process),
         ];
         for round in 1..=args.rounds {
             eprintln!("bench: round {round} of {}", args.rounds);

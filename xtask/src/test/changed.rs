@@ -41,7 +41,7 @@ const MODULES: &[(&str, &[&str])] = &[
     ("mesh", DATA_PLANE),
     ("monitoring", &["metrics", "dashboard", "examples/monitoring/"]),
     ("networks", DATA_PLANE),
-    ("networks", &["resolver", "control/src/networks"]),
+    ("networks", &["resolver", "name_server", "routing/src/names", "control/src/networks"]),
     ("on_call", MANAGERS),
     ("on_call", &["docs/troubleshooting.md"]),
     ("priority", &["priority", "cgroup"]),

@@ -1,8 +1,14 @@
-//! The shim alone: what `shoal shim --dir DIR` runs, without the rest of the daemon.
+//! The shim and the name server alone, without the rest of the daemon.
 //!
 //! This crate's tests start it as the daemon starts itself.
 
-fn main() {
+use shoal_agent::name_server;
+
+fn main() -> std::io::Result<()> {
     // Called as `shoal-shim shim --dir DIR`, as the daemon calls `/proc/self/exe`.
-    shoal_shim::main(std::env::args_os().skip(2))
+    let mut arguments = std::env::args_os();
+    if arguments.nth(1).is_some_and(|verb| verb == name_server::VERB) {
+        return name_server::main();
+    }
+    shoal_shim::main(arguments)
 }

@@ -3,6 +3,8 @@
 //! Each function panics when something is wrong. Compiled with the feature `fuzzing` only.
 
 use futures::FutureExt as _;
+use hickory_proto::op::{Edns, MessageType};
+use hickory_server::net::xfer::Protocol;
 
 use super::example::{FRONT, names};
 use super::*;
@@ -37,9 +39,12 @@ pub fn question(bytes: &[u8], by_tcp: bool) {
 /// # Panics
 /// What the task is told cannot be read.
 pub fn reply(bytes: &[u8]) {
-    let asked = ask_for("example.org.", RecordType::A);
-    let Ok(reply) = read_reply(&asked, bytes) else { return };
-    let told = write(&pass_on(answer_to(&asked), reply), u16::MAX);
+    let asked = ask_for("example.org.", RecordType::A).to_vec().expect("it is small");
+    let request = wire::decode(&asked, Protocol::Tcp).expect("a good question");
+    let Ok(reply) = forward::read_reply(&request, bytes) else { return };
+    let response = wire::Encoded::new(u16::MAX);
+    wire::send(&request, &reply, response.clone()).now_or_never().expect("it waits for nothing");
+    let told = response.take();
     assert!(told.is_none_or(|told| Message::from_vec(&told).is_ok()));
 }
 
@@ -63,7 +68,9 @@ pub fn seeds() -> (Vec<Vec<u8>>, Vec<u8>) {
     edns.set_max_payload(1232).set_dnssec_ok(true);
     questions[0].set_edns(edns);
     questions[3].metadata.op_code = OpCode::Update;
-    let mut answer = answer_to(&ask_for("example.org.", RecordType::A));
+    let asked = ask_for("example.org.", RecordType::A);
+    let mut answer = answer_to(&asked.metadata);
+    answer.queries = asked.queries;
     let name = answer.queries[0].name().clone();
     answer.add_answer(record(name, ADDRESS.into()));
     (questions.iter().map(bytes).collect(), bytes(&answer))

@@ -5,29 +5,28 @@
 //! else is answered before the next question is read: a flood keeps one thread busy and no other
 //! task waiting.
 //!
-//! The messages are `hickory-proto`'s. `hickory-server` (0.26) is not used, because it has none of
-//! these limits: it starts a task for every datagram and every connection, however many there are.
-//! It also answers the questions of a connection one after the other.
+//! The listeners of `hickory-server` (0.26) are not used, because they have none of these limits:
+//! they start a task for every datagram and every connection, however many there are. They also
+//! answer the questions of a connection one after the other.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
-use std::os::fd::{AsFd as _, OwnedFd};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use nix::sched::{CloneFlags, setns};
+use hickory_server::net::xfer::Protocol;
 use shoal_loops::{End, supervise};
-use shoal_routing::NAME_SERVER_PORT;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net;
 use tokio::net::tcp::OwnedReadHalf;
+use tokio::sync::oneshot;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
 
-use super::{ADDRESS, Protocol, Resolver};
+use super::Resolver;
 
 /// The longest question by UDP, in bytes; a longer one cannot be read. Those of clients have less
 /// than 512.
@@ -41,60 +40,55 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Between two tries where the kernel gives nothing: its reason, such as too many open files,
 /// lasts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a server that finishes goes on with its connections and forwarded questions. Three
+/// silent servers take 12 s.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A name server that answers until it is dropped.
 pub(crate) struct Serving {
-    resolver: Arc<Resolver>,
-    _loops: JoinSet<()>,
+    loops: JoinSet<()>,
+    /// The loops read their sockets until these are dropped.
+    reading: [oneshot::Sender<()>; 2],
 }
 
 impl Serving {
-    /// Answers for the networks with these VNIs from now on.
-    pub(crate) fn set_networks(&self, networks: Vec<u32>) {
-        *self.resolver.networks.lock() = networks.into();
-    }
-}
-
-impl Resolver {
-    /// Answers in the task's namespace, whose loopback must be up and lead questions here: port 53
-    /// itself stays free for the task.
-    ///
-    /// # Errors
-    /// When a task listens on [`NAME_SERVER_PORT`] of all its addresses, which no protocol has.
-    pub(crate) fn serve_in(self, netns: &OwnedFd) -> io::Result<Serving> {
-        // A thread of its own: it ends in the other namespace.
-        let bind = || {
-            setns(netns.as_fd(), CloneFlags::CLONE_NEWNET)?;
-            let address = (ADDRESS, NAME_SERVER_PORT);
-            io::Result::Ok((UdpSocket::bind(address)?, TcpListener::bind(address)?))
-        };
-        let (udp, tcp) = std::thread::scope(|scope| {
-            let thread = std::thread::Builder::new().spawn_scoped(scope, bind)?;
-            thread.join().map_err(|_| io::Error::other("a thread ended early"))?
-        })?;
-        self.serve(udp, tcp)
-    }
-
-    pub(super) fn serve(self, udp: UdpSocket, tcp: TcpListener) -> io::Result<Serving> {
+    pub(crate) fn start(
+        resolver: Arc<Resolver>,
+        udp: UdpSocket,
+        tcp: TcpListener,
+    ) -> io::Result<Self> {
         udp.set_nonblocking(true)?;
         tcp.set_nonblocking(true)?;
-        let resolver = Arc::new(self);
-        let mut serving = JoinSet::new();
-        let datagrams = datagrams(net::UdpSocket::from_std(udp)?, Arc::clone(&resolver));
-        serving.spawn(supervise("names-by-udp", datagrams));
-        let connections = connections(net::TcpListener::from_std(tcp)?, Arc::clone(&resolver));
-        serving.spawn(supervise("names-by-tcp", connections));
-        Ok(Serving { resolver, _loops: serving })
+        let (udp, tcp) = (net::UdpSocket::from_std(udp)?, net::TcpListener::from_std(tcp)?);
+        let ((reads_udp, udp_end), (reads_tcp, tcp_end)) = (oneshot::channel(), oneshot::channel());
+        let mut loops = JoinSet::new();
+        loops.spawn(supervise("names-by-udp", datagrams(udp, Arc::clone(&resolver), udp_end)));
+        loops.spawn(supervise("names-by-tcp", connections(tcp, resolver, tcp_end)));
+        Ok(Self { loops, reading: [reads_udp, reads_tcp] })
+    }
+
+    /// Answers what it has begun. New questions stay in the sockets, for whoever else has them.
+    pub(crate) async fn finish(self) {
+        drop(self.reading);
+        let _late = timeout(FINISH_TIMEOUT, self.loops.join_all()).await;
     }
 }
 
-async fn datagrams(socket: net::UdpSocket, resolver: Arc<Resolver>) -> End {
+async fn datagrams(
+    socket: net::UdpSocket,
+    resolver: Arc<Resolver>,
+    mut end: oneshot::Receiver<()>,
+) -> End {
     let socket = Arc::new(socket);
     let mut waiting = JoinSet::new();
     let mut buffer = vec![0; QUESTION_MAX];
     loop {
         while waiting.try_join_next().is_some() {}
-        let (length, client) = match socket.recv_from(&mut buffer).await {
+        let received = tokio::select! {
+            received = socket.recv_from(&mut buffer) => received,
+            _ = &mut end => break,
+        };
+        let (length, client) = match received {
             Ok(received) => received,
             Err(error) => {
                 tracing::debug!(%error, "a task's name server hears nothing");
@@ -116,6 +110,8 @@ async fn datagrams(socket: net::UdpSocket, resolver: Arc<Resolver>) -> End {
             waiting.spawn(async move { send(&socket, client, answer.await).await });
         }
     }
+    while waiting.join_next().await.is_some() {}
+    End::Told
 }
 
 async fn send(socket: &net::UdpSocket, client: SocketAddr, answer: Option<Vec<u8>>) {
@@ -126,14 +122,23 @@ async fn send(socket: &net::UdpSocket, client: SocketAddr, answer: Option<Vec<u8
     }
 }
 
-async fn connections(listener: net::TcpListener, resolver: Arc<Resolver>) -> End {
+async fn connections(
+    listener: net::TcpListener,
+    resolver: Arc<Resolver>,
+    mut end: oneshot::Receiver<()>,
+) -> End {
     let mut open = JoinSet::new();
     loop {
         while open.try_join_next().is_some() {}
         if open.len() >= CONNECTIONS_MAX {
             open.join_next().await;
         }
-        match listener.accept().await {
+        let accepted = tokio::select! {
+            biased;
+            _ = &mut end => break,
+            accepted = listener.accept() => accepted,
+        };
+        match accepted {
             Ok((stream, _)) => {
                 let resolver = Arc::clone(&resolver);
                 open.spawn(async move {
@@ -148,6 +153,9 @@ async fn connections(listener: net::TcpListener, resolver: Arc<Resolver>) -> End
             }
         }
     }
+    drop(listener);
+    while open.join_next().await.is_some() {}
+    End::Told
 }
 
 /// Answers until the client goes or takes too long. An answer waits for no other: one slow name

@@ -3,16 +3,21 @@
 use std::net::{TcpListener, UdpSocket};
 
 use futures::FutureExt as _;
+use hickory_proto::op::{Edns, MessageType};
+use hickory_server::net::xfer::Protocol;
 use shoal_api::{ContainerSpec, DnsConfig, RouteNetwork, TaskSpec};
+use tokio::net;
 
 use super::example::{FRONT, many, names, names_in};
+use super::serving::Serving;
 use super::*;
 
 /// A name server at a loopback address of its own.
 fn serve(resolver: Resolver) -> (SocketAddr, Serving) {
     let udp = UdpSocket::bind("127.0.0.1:0").unwrap();
     let address = udp.local_addr().unwrap();
-    let serving = resolver.serve(udp, TcpListener::bind(address).unwrap()).unwrap();
+    let serving =
+        Serving::start(resolver.into(), udp, TcpListener::bind(address).unwrap()).unwrap();
     (address, serving)
 }
 
@@ -20,7 +25,8 @@ async fn query(server: SocketAddr, name: &str, of: RecordType, protocol: Protoco
     let mut question = Message::query();
     question.metadata.recursion_desired = true;
     question.add_query(Query::query(Name::from_ascii(name).unwrap(), of));
-    ask(server, &question, &question.to_vec().unwrap(), protocol).await.unwrap()
+    let request = wire::decode(&question.to_vec().unwrap(), protocol).unwrap();
+    forward::ask(server, &request).await.unwrap()
 }
 
 fn data(message: &Message) -> Vec<String> {
@@ -129,9 +135,10 @@ async fn what_is_no_question_is_refused_and_an_answer_is_not_answered() {
     let answer = good(|question| question.metadata.message_type = MessageType::Response);
     assert_eq!(code(&answer).await, None);
     let circle = [&plain[..12], &[0xc0, 12, 0, 1, 0, 1]].concat();
+    let into_header = [&plain[..12], &[0xc0, 11, 0, 1, 0, 1]].concat();
     let two = good(|question| question.queries.extend(question.queries.clone()));
     let cut = &plain[..plain.len() - 1];
-    for bad in [&circle, &two, &good(|question| question.queries.clear()), cut] {
+    for bad in [&circle, &into_header, &two, &good(|question| question.queries.clear()), cut] {
         assert_eq!(code(bad).await, Some(ResponseCode::FormErr), "{bad:x?}");
     }
     let update = good(|question| question.metadata.op_code = OpCode::Update);
@@ -229,13 +236,31 @@ async fn an_answer_to_another_question_is_passed_over() {
         let asked = Message::from_vec(&asked[..length]).unwrap();
         // The first one has guessed the number, but not the name.
         for name in ["forged.", "right."] {
-            let mut reply = answer_to(&asked);
+            let mut reply = answer_to(&asked.metadata);
             reply.queries = question(0, name).queries;
             upstream.send_to(&reply.to_vec().unwrap(), client).unwrap();
         }
     });
     let reply = query(server, "right.", RecordType::A, Protocol::Udp).await;
     assert_eq!(reply.queries[0].name().to_ascii(), "right.");
+}
+
+#[tokio::test]
+async fn a_server_that_finishes_answers_what_it_has_forwarded() {
+    let upstream = net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let mut resolver = Resolver::new(vec![FRONT], names("web", false), &[]);
+    resolver.servers = vec![upstream.local_addr().unwrap()];
+    let (server, serving) = serve(resolver);
+    let asking = tokio::spawn(query(server, "outside.", RecordType::A, Protocol::Udp));
+    let mut asked = [0; 512];
+    let (length, client) = upstream.recv_from(&mut asked).await.unwrap();
+    let mut finished = Box::pin(serving.finish());
+    assert!((&mut finished).now_or_never().is_none());
+    tokio::task::yield_now().await;
+    let reply = answer_to(&Message::from_vec(&asked[..length]).unwrap().metadata);
+    upstream.send_to(&reply.to_vec().unwrap(), client).await.unwrap();
+    assert_eq!(asking.await.unwrap().metadata.response_code, ResponseCode::NoError);
+    finished.await;
 }
 
 #[test]

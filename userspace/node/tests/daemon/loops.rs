@@ -11,7 +11,7 @@ use shoal_tests::needs_root;
 use crate::hosts::{Hosts, until};
 
 /// All that a manager with a task runs for as long as it lives.
-const LOOPS: [&str; 29] = [
+const LOOPS: [&str; 28] = [
     "address",
     "announcer",
     "attached-containers",
@@ -29,8 +29,7 @@ const LOOPS: [&str; 29] = [
     "links",
     "local-socket",
     "manager",
-    "names-by-tcp",
-    "names-by-udp",
+    "name-server",
     "neighbours",
     "obstacles",
     "pacemaker",

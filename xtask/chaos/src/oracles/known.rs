@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use super::step::Record;
-use crate::clients::{Flow, How, Incident, Kind};
+use crate::clients::{Flow, Incident, Kind};
 use crate::cluster::{Entry, Task, Tasks};
 use crate::plan::{Feature, Host, Service};
 
@@ -44,18 +44,12 @@ impl History {
         Incident { entry, kind, .. }: &Incident,
     ) -> Option<&'static str> {
         let changes = |flow| self.changes(record, *entry, flow);
-        let is_daemon_away = Host::ALL.into_iter().any(|host| record.step.stops_daemon(host));
         match kind {
             Kind::Broken(flow) | Kind::Stalled(flow) if changes(flow) > 1 => {
                 Some("issue 59: connections break or stall after several changes of a ring")
             }
             Kind::Moved(flow) if changes(flow) > 0 => {
                 Some("issue 59: UDP sessions and sticky clients move when a ring changes")
-            }
-            Kind::Unresolved | Kind::Failed { how: How::Late, .. }
-                if entry.service == Service::Edge && is_daemon_away =>
-            {
-                Some("issue 59: DNS queries fail while a daemon is down")
             }
             _ => None,
         }

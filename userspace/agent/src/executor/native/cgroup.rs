@@ -17,8 +17,8 @@ use nix::sys::statfs::{CGROUP2_SUPER_MAGIC, statfs};
 use super::limits::{Limits, Setting, Version};
 use crate::executor::ExecutorError;
 
-/// The shims' own cgroup; no task's id is that short.
-const SHIMS: &str = "shims";
+/// The cgroup of the shims and the name server; no task's id is that short.
+pub(crate) const SHIMS: &str = "shims";
 /// A killed process leaves its cgroup when it has been waited for.
 const EMPTY_POLL: Duration = Duration::from_millis(10);
 /// About five seconds; what is not gone by then hangs in the kernel.

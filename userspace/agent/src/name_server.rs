@@ -1,0 +1,254 @@
+//! The daemon's side of the name server, a process that answers all tasks of the node and outlives
+//! the daemon.
+//!
+//! The daemon opens each task's sockets and passes them on, with the names. It keeps a copy, so
+//! that queries wait while it replaces a server that has crashed. Each daemon starts its own
+//! server, which takes the tasks over from the former one (`handover.rs`) and so upgrades it.
+
+mod channel;
+mod handover;
+mod process;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use rustix::fs::{fstat, stat};
+use rustix::process::{Pid, PidfdFlags, pidfd_open};
+use shoal_loops::{End, supervise};
+use shoal_routing::Names;
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
+use tokio::net::UnixStream;
+use tokio::process::{Child, Command};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+use tracing::{Level, debug, warn};
+
+use self::channel::{Scope, Update};
+use self::handover::Sockets;
+pub(crate) use self::handover::release;
+pub use self::process::main;
+use crate::backoff::Backoff;
+
+/// The hidden subcommand that must lead to [`main`]. Its one argument is a filter for the log,
+/// which goes to standard error with the level first.
+pub const VERB: &str = "name-server";
+/// First and longest delay before a server is started again. Clients wait for 5 s by default.
+const RESTART: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(2));
+
+/// How the server is started.
+#[derive(Debug, Default)]
+pub(crate) struct Options {
+    /// Binary that has the subcommand [`VERB`].
+    pub(crate) program: PathBuf,
+    /// Where the server runs, so that stopping the daemon's unit leaves it alone.
+    pub(crate) cgroup: Option<PathBuf>,
+}
+
+/// A handle to the loop that keeps a server running while tasks need one.
+#[derive(Clone, Debug)]
+pub(crate) struct NameServer {
+    tasks: watch::Sender<Tasks>,
+    tasks_dir: PathBuf,
+}
+
+/// A task that this daemon keeps served. Dropping it does not stop the answers: [`release`] does.
+#[derive(Debug)]
+pub(crate) struct Registration {
+    tasks: watch::Sender<Tasks>,
+    key: u64,
+}
+
+/// By [`Scope::key`].
+type Tasks = BTreeMap<u64, Arc<Entry>>;
+
+#[derive(Clone, Debug)]
+struct Entry {
+    scope: Scope,
+    sockets: Arc<Sockets>,
+    process: Option<Arc<OwnedFd>>,
+    /// A connection to the server that had the sockets before.
+    predecessor: Option<Arc<OwnedFd>>,
+}
+
+impl NameServer {
+    pub(crate) fn start(
+        options: Options,
+        tasks_dir: PathBuf,
+        names: watch::Receiver<Names>,
+    ) -> Self {
+        let (tasks, registered) = watch::channel(Tasks::new());
+        tokio::spawn(supervise("name-server", keep_running(options, registered, names)));
+        Self { tasks, tasks_dir }
+    }
+
+    /// Has a task's queries answered.
+    ///
+    /// * `networks` - VNIs of its overlay networks.
+    /// * `pid` - its first process, or 0 if that is not known.
+    pub(crate) async fn register(
+        &self,
+        task: &shoal_api::Task,
+        networks: Vec<u32>,
+        netns: &OwnedFd,
+        pid: u32,
+    ) -> io::Result<Registration> {
+        static KEYS: AtomicU64 = AtomicU64::new(0);
+        let (sockets, predecessor) = Sockets::open(&self.tasks_dir.join(&task.id), netns).await?;
+        let process = process_in(netns, pid);
+        let key = KEYS.fetch_add(1, Ordering::Relaxed);
+        let scope = Scope {
+            key,
+            networks,
+            stack: task.stack().to_owned(),
+            servers: crate::resolver::servers(task).to_vec(),
+            has_process: process.is_some(),
+        };
+        let (process, predecessor) = (process.map(Arc::new), predecessor.map(Arc::new));
+        let entry = Entry { scope, sockets: Arc::new(sockets), process, predecessor };
+        self.tasks.send_modify(|tasks| drop(tasks.insert(key, Arc::new(entry))));
+        Ok(Registration { tasks: self.tasks.clone(), key })
+    }
+
+    /// Stops the answers to a task that has ended, whichever daemon registered it.
+    pub(crate) async fn release(&self, task_id: &str) {
+        release(&self.tasks_dir.join(task_id)).await;
+    }
+}
+
+impl Registration {
+    /// Answers for the networks with these VNIs from now on.
+    pub(crate) fn set_networks(&self, networks: Vec<u32>) {
+        self.tasks.send_modify(|tasks| {
+            if let Some(entry) = tasks.get_mut(&self.key) {
+                Arc::make_mut(entry).scope.networks = networks;
+            }
+        });
+    }
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        self.tasks.send_modify(|tasks| drop(tasks.remove(&self.key)));
+    }
+}
+
+/// A pidfd, unless the number has passed to a process outside the task: its exit would end the
+/// task's answers.
+fn process_in(netns: &OwnedFd, pid: u32) -> Option<OwnedFd> {
+    let process = pidfd_open(Pid::from_raw(pid.try_into().ok()?)?, PidfdFlags::empty()).ok()?;
+    let found = stat(format!("/proc/{pid}/ns/net")).ok()?;
+    (found.st_ino == fstat(netns).ok()?.st_ino).then_some(process)
+}
+
+async fn keep_running(
+    options: Options,
+    mut tasks: watch::Receiver<Tasks>,
+    mut names: watch::Receiver<Names>,
+) -> End {
+    let mut backoff = Backoff::new(RESTART.0, RESTART.1);
+    while tasks.wait_for(|tasks| !tasks.is_empty()).await.is_ok() {
+        let begun = Instant::now();
+        let served = async { feed(spawn(&options).await?, &mut tasks, &mut names).await };
+        if let Err(error) = served.await {
+            warn!(%error, "the name server has failed; another is started");
+            if begun.elapsed() > RESTART.1 {
+                backoff.reset();
+            }
+            sleep(backoff.next_delay()).await;
+        }
+    }
+    End::Told
+}
+
+/// Starts a server, and returns the channel to it.
+async fn spawn(options: &Options) -> io::Result<UnixStream> {
+    let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
+    let is_verbose = tracing::enabled!(target: "shoal_agent::resolver", Level::DEBUG);
+    let mut command = Command::new(&options.program);
+    command.arg0("shoal").args([VERB, if is_verbose { "warn,shoal_agent=debug" } else { "warn" }]);
+    command.env_clear().current_dir("/");
+    command.stdin(OwnedFd::from(theirs)).stdout(Stdio::null()).stderr(Stdio::piped());
+    let server = command.spawn()?;
+    let pid = server.id().unwrap_or_default();
+    tokio::spawn(relay_log(server));
+    if let Some(cgroup) = options.cgroup.as_ref().filter(|cgroup| cgroup.exists())
+        && let Err(error) = tokio::fs::write(cgroup.join("cgroup.procs"), pid.to_string()).await
+    {
+        warn!(%error, "the name server stays in the daemon's cgroup");
+    }
+    ours.set_nonblocking(true)?;
+    UnixStream::from_std(ours)
+}
+
+/// The server has no log of its own: it must not hold the daemon's output open.
+async fn relay_log(mut server: Child) {
+    if let Some(log) = server.stderr.take() {
+        let mut lines = BufReader::new(log).lines();
+        while let Ok(Some(line)) = lines.next_line().await {
+            match line.strip_prefix("DEBUG ") {
+                Some(line) => debug!(target: "shoal_agent::resolver", "name server: {line}"),
+                None => warn!("name server: {}", line.trim()),
+            }
+        }
+    }
+    if let Ok(status) = server.wait().await
+        && !status.success()
+    {
+        warn!(%status, "the name server has exited");
+    }
+}
+
+/// Keeps a new server up to date, until no task is registered.
+async fn feed(
+    mut server: UnixStream,
+    tasks: &mut watch::Receiver<Tasks>,
+    names: &mut watch::Receiver<Names>,
+) -> io::Result<()> {
+    let (mut told, mut served) = (Names::default(), Tasks::new());
+    loop {
+        // In this order, the names are at least as new as the tasks.
+        let registered = tasks.borrow_and_update().clone();
+        let known = names.borrow_and_update().clone();
+        if registered.is_empty() {
+            return Ok(());
+        }
+        let changes = known.changes_since(&told);
+        if !changes.is_empty() {
+            channel::send(&mut server, &Update { names: changes, task: None }, &[]).await?;
+        }
+        told = known;
+        served.retain(|key, _| registered.contains_key(key));
+        for (key, entry) in registered {
+            let descriptors = match served.get(&key) {
+                Some(old) if old.scope.networks == entry.scope.networks => continue,
+                Some(_) => Vec::new(),
+                // Until a manager is reached, the former server may know more than this daemon.
+                None if entry.predecessor.is_some() && !told.covers(&entry.scope.networks) => {
+                    continue;
+                }
+                None => {
+                    let more = entry.process.iter().chain(&entry.predecessor);
+                    let sockets = entry.sockets.descriptors().into_iter();
+                    sockets.chain(more.map(AsRawFd::as_raw_fd)).collect()
+                }
+            };
+            let update = Update { names: Vec::new(), task: Some(entry.scope.clone()) };
+            channel::send(&mut server, &update, &descriptors).await?;
+            served.insert(key, entry);
+        }
+        tokio::select! {
+            changed = tasks.changed() => if changed.is_err() {
+                return Ok(());
+            },
+            Ok(()) = names.changed() => {}
+            // It never writes.
+            _ = server.read_u8() => return Err(io::Error::other("it has closed its channel")),
+        }
+    }
+}

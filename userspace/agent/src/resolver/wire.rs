@@ -1,0 +1,130 @@
+//! Between bytes and the request handler: what `hickory-server` does only in its own listeners.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use hickory_proto::op::{Edns, Header, HeaderCounts, Message, MessageType, OpCode, ResponseCode};
+use hickory_proto::rr::Record;
+use hickory_proto::serialize::binary::{BinDecodable as _, BinDecoder, BinEncoder};
+use hickory_server::net::NetError;
+use hickory_server::net::runtime::TokioTime;
+use hickory_server::net::xfer::Protocol;
+use hickory_server::server::{Request, RequestHandler as _, ResponseHandler, ResponseInfo};
+use hickory_server::zone_handler::{MessageResponse, MessageResponseBuilder};
+use parking_lot::Mutex;
+
+use super::{ADDRESS, Resolver, answer_to};
+
+/// The most that one datagram carries by IPv4, in bytes.
+const DATAGRAM_MAX: u16 = 65_507;
+/// Bytes of a query after its labels: the root, the type and the class.
+const QUERY_TAIL: usize = 5;
+
+/// Keeps a response as bytes. What does not fit is left out, and the response says so.
+///
+/// hickory's own handle needs a channel, and would exceed a datagram if a client offers 64 KiB.
+#[derive(Clone)]
+pub(super) struct Encoded {
+    size_max: u16,
+    bytes: Arc<Mutex<Option<Vec<u8>>>>,
+}
+
+impl Resolver {
+    /// The answer to what a task sent, as bytes. There is none to an answer, which would only cause
+    /// another one, nor to what is too short to say what it is.
+    pub(crate) async fn respond(&self, asked: &[u8], by: Protocol) -> Option<Vec<u8>> {
+        let Header { metadata, counts } = Header::read(&mut BinDecoder::new(asked)).ok()?;
+        if metadata.message_type == MessageType::Response {
+            return None;
+        }
+        let refuse = |code| {
+            let mut answer = answer_to(&metadata);
+            answer.metadata.response_code = code;
+            answer.to_vec().ok()
+        };
+        let request = if counts.queries == 1 { decode(asked, by) } else { None };
+        let Some(request) = request else {
+            let is_query = metadata.op_code == OpCode::Query;
+            return refuse(if is_query { ResponseCode::FormErr } else { ResponseCode::NotImp });
+        };
+        let response = Encoded::new(match by {
+            Protocol::Udp => request.max_payload().min(DATAGRAM_MAX),
+            _ => u16::MAX,
+        });
+        self.handle_request::<_, TokioTime>(&request, response.clone()).await;
+        response.take().or_else(|| refuse(ResponseCode::ServFail))
+    }
+}
+
+/// `None` for what cannot be read.
+pub(super) fn decode(asked: &[u8], by: Protocol) -> Option<Request> {
+    // The socket tells which task asks, so the source is of no use.
+    let request = Request::from_bytes(asked.to_vec(), (ADDRESS, 0).into(), by)
+        .inspect_err(|error| tracing::debug!(%error, "a task's question cannot be read"))
+        .ok()?;
+    // The response repeats the query's bytes. A pointer in them can only lead into the header,
+    // which the response changes.
+    let labels = request.queries.queries().first()?.original().name().iter();
+    let length = labels.map(|label| 1 + label.len()).sum::<usize>() + QUERY_TAIL;
+    (request.queries.as_bytes().len() == length).then_some(request)
+}
+
+/// Responds with the header and the records of `answer`, the request's query, and EDNS if the
+/// request has it.
+pub(super) async fn send(
+    request: &Request,
+    answer: &Message,
+    mut to: impl ResponseHandler,
+) -> ResponseInfo {
+    let edns = request.edns.as_ref().map(|asked| {
+        let mut edns = Edns::new();
+        edns.set_max_payload(request.max_payload()).set_dnssec_ok(asked.flags().dnssec_ok);
+        edns
+    });
+    let response = MessageResponseBuilder::new(&request.queries, edns.as_ref()).build(
+        answer.metadata,
+        &answer.answers,
+        &answer.authorities,
+        [],
+        &answer.additionals,
+    );
+    to.send_response(response).await.unwrap_or_else(|error| {
+        tracing::debug!(%error, "an answer cannot be encoded");
+        let mut metadata = answer.metadata;
+        metadata.response_code = ResponseCode::ServFail;
+        Header { metadata, counts: HeaderCounts::default() }.into()
+    })
+}
+
+impl Encoded {
+    pub(super) fn new(size_max: u16) -> Self {
+        Self { size_max, bytes: Arc::default() }
+    }
+
+    /// `None` if no response could be encoded.
+    pub(super) fn take(&self) -> Option<Vec<u8>> {
+        self.bytes.lock().take()
+    }
+}
+
+#[async_trait]
+impl ResponseHandler for Encoded {
+    async fn send_response<'a>(
+        &mut self,
+        response: MessageResponse<
+            '_,
+            'a,
+            impl Iterator<Item = &'a Record> + Send + 'a,
+            impl Iterator<Item = &'a Record> + Send + 'a,
+            impl Iterator<Item = &'a Record> + Send + 'a,
+            impl Iterator<Item = &'a Record> + Send + 'a,
+        >,
+    ) -> Result<ResponseInfo, NetError> {
+        let mut bytes = Vec::new();
+        let mut encoder = BinEncoder::new(&mut bytes);
+        encoder.set_max_size(self.size_max);
+        let info = response.destructive_emit(&mut encoder)?;
+        *self.bytes.lock() = Some(bytes);
+        Ok(info)
+    }
+}
