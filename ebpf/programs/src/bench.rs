@@ -54,8 +54,19 @@ pub fn sink_tc(ctx: TcContext) -> i32 {
 /// Forwards test packets with one array lookup, new MACs and a redirect.
 #[classifier]
 pub fn redirect_tc(ctx: TcContext) -> i32 {
+    redirect(&ctx, |head| head[48..50] == MARKER)
+}
+
+/// The same for all of TCP over IPv4.
+#[classifier]
+pub fn redirect_tcp_tc(ctx: TcContext) -> i32 {
+    redirect(&ctx, |head| head[12..14] == [8, 0] && head[23] == 6)
+}
+
+#[inline(always)]
+fn redirect(ctx: &TcContext, is_wanted: impl FnOnce(&[u8; 54]) -> bool) -> i32 {
     let Some(head) = head::<54>(ctx.data(), ctx.data_end()) else { return TC_ACT_UNSPEC };
-    let hop = HOPS.get(head[31].into()).filter(|_| head[48..50] == MARKER);
+    let hop = HOPS.get(head[31].into()).filter(|_| is_wanted(head));
     let Some(&[interface, is_peer, a, b, c]) = hop else { return TC_ACT_UNSPEC };
     // SAFETY: the head has room for the MACs, and the helpers take numbers.
     unsafe {

@@ -26,6 +26,7 @@ mod names;
 mod overlay;
 mod programs;
 mod raft;
+mod redirect;
 mod report;
 mod scale;
 mod start;

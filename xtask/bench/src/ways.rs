@@ -1,6 +1,6 @@
 //! The ways from the client to a task behind two hosts.
 //!
-//! Hosts 3 and 4 run no daemon and carry three ways to a plain task; of the others, each two run
+//! Hosts 3 and 4 run no daemon and carry four ways to a plain task; of the others, each two run
 //! Shoal in another way and nothing else. So no way pays for another's programs, and all have the
 //! same topology: client, ingress host, backend host, task, and back through the ingress host, but
 //! for the straight answers.
@@ -11,11 +11,14 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use aya::Ebpf;
 use clap::ValueEnum;
 use shoal_tests::lab::daemon::MANAGER_PORT;
 use shoal_tests::lab::plain::{TASK, TASK_ADDR};
 use shoal_tests::lab::tasks::Task;
 use shoal_tests::lab::{CLIENT, Lab, http, netns, switch, wait_for};
+
+use crate::redirect::around_plain_task;
 
 /// Where the responder listens, one for each way: a proxy and address translation both come from
 /// the ingress host's address, and a connection that is not forgotten yet at the task would refuse
@@ -92,11 +95,13 @@ pub enum Way {
     Nftables,
     /// A proxy in TCP mode at the ingress host.
     Haproxy,
+    /// A TC program on both hosts that only sets MACs and redirects: no program can be faster.
+    Redirect,
 }
 
 impl Way {
     /// Every way; the first is what the others are compared with.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Direct,
         Self::Shoal,
         Self::Ipv6,
@@ -104,6 +109,7 @@ impl Way {
         Self::Dsr,
         Self::Nftables,
         Self::Haproxy,
+        Self::Redirect,
     ];
 
     /// Its name in tables.
@@ -116,6 +122,7 @@ impl Way {
             Self::Dsr => "shoal, dsr",
             Self::Nftables => "nftables",
             Self::Haproxy => "haproxy",
+            Self::Redirect => "redirect",
         }
     }
 
@@ -147,6 +154,8 @@ pub struct Ways<'a> {
     servers: Vec<Server>,
     /// While it is measured.
     proxy: Option<Server>,
+    /// The same.
+    redirect: Option<[Ebpf; 2]>,
 }
 
 /// A process that ends with this value.
@@ -203,6 +212,7 @@ impl<'a> Ways<'a> {
             interfaces: vec![eth0("n3"), eth0("n4"), eth0(CLIENT)],
             servers: Vec::new(),
             proxy: None,
+            redirect: None,
         };
         ways.plain()?;
         for Cluster { way, hosts, .. } in clusters() {
@@ -294,7 +304,7 @@ impl<'a> Ways<'a> {
     /// Where the client finds the task by this way.
     pub fn target(&self, way: Way) -> Result<Target> {
         Ok(match way {
-            Way::Direct => Ports::DIRECT.at(TASK_ADDR),
+            Way::Direct | Way::Redirect => Ports::DIRECT.at(TASK_ADDR),
             Way::Shoal | Way::Ipv6 | Way::Xdp | Way::Dsr => {
                 let target = self.shoal.iter().find(|(of, _)| *of == way);
                 target.context("no cluster was made")?.1
@@ -329,6 +339,7 @@ impl<'a> Ways<'a> {
                 )?;
                 self.proxy = Some(proxy);
             }
+            Way::Redirect => self.redirect = Some(around_plain_task(self.lab, ["n3", "n4"])?),
         }
         self.wait_until_answers(way)
     }
@@ -338,7 +349,7 @@ impl<'a> Ways<'a> {
         if way == Way::Nftables {
             self.lab.run("n3", &["nft", "delete", "table", "ip", "bench"])?;
         }
-        self.proxy = None;
+        (self.proxy, self.redirect) = (None, None);
         Ok(())
     }
 

@@ -8,15 +8,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use aya::Ebpf;
-use aya::maps::{Array, MapData, PerCpuArray};
-use aya::programs::{TcAttachType, XdpMode, tc};
+use aya::maps::{MapData, PerCpuArray};
+use aya::programs::XdpMode;
 use shoal_datapath::abi::{Mac, NO_PREVIOUS_OWNERS, VNI_INGRESS, VNI_RETURN};
 use shoal_tests::lab::netns::{self, Netns};
 use shoal_tests::lab::{CLIENT, Lab, SWITCH, http, wait_for};
 use shoal_tests::testbed::kernel;
 use shoal_tests::testbed::packet::{Packet, frame};
 
-use super::sender::{CLIENTS, Sender, Template, link};
+use super::sender::{CLIENTS, Sender, Template};
+use crate::redirect::{Hop, attach_tc, mac};
 
 /// Those of all ways, and one that stays idle.
 pub const HOSTS: usize = 10;
@@ -226,15 +227,10 @@ impl Rig {
         }
         if way == Way::Redirect {
             self.attach(&netns, "eth0", "redirect_tc")?;
-            let map = self.programs.map_mut("HOPS").context("no map")?;
-            let mut hops = Array::<_, [u8; 20]>::try_from(map)?;
             for second in [98, 99].into_iter().chain(128..=255) {
-                let (interface, to) =
-                    if second == 99 { ("task", task_mac) } else { ("eth0", router) };
-                let index = u32::try_from(netns::inside(&netns, || link(interface))??.ifindex())?;
-                let is_peer = u32::from(second == 99);
-                let hop = [&index.to_ne_bytes()[..], &is_peer.to_ne_bytes(), &to, &own].concat();
-                hops.set(second, <[u8; 20]>::try_from(&hop[..])?, 0)?;
+                let is_peer = second == 99;
+                let (interface, to) = if is_peer { ("task", task_mac) } else { ("eth0", router) };
+                Hop { netns: &netns, interface, is_peer, to }.store(&mut self.programs, second)?;
             }
         }
         let template =
@@ -254,15 +250,13 @@ impl Rig {
 
     fn attach(&mut self, netns: &Path, interface: &str, program: &str) -> Result<()> {
         let programs = &mut self.programs;
+        if !program.ends_with("_xdp") {
+            return attach_tc(programs, netns, interface, program);
+        }
         let attached = netns::inside(netns, || {
-            if program.ends_with("_xdp") {
-                kernel::xdp(programs, program)?.attach(interface, XdpMode::Driver)?;
-            } else {
-                // For kernels without tcx. It may be there already.
-                let _ = tc::qdisc_add_clsact(interface);
-                kernel::tc(programs, program)?.attach(interface, TcAttachType::Ingress)?;
-            }
-            anyhow::Ok(())
+            anyhow::Ok(
+                kernel::xdp(programs, program)?.attach(interface, XdpMode::Driver).map(drop)?,
+            )
         });
         attached?.with_context(|| format!("cannot attach {program} to {interface}"))
     }
@@ -287,10 +281,6 @@ pub fn add_filters(lab: &Lab) -> Result<()> {
         })?;
     }
     Ok(())
-}
-
-fn mac(netns: &Path, interface: &str) -> Result<Mac> {
-    netns::inside(netns, || link(interface))??.addr().context("no MAC")
 }
 
 fn text(mac: Mac) -> String {

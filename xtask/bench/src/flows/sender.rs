@@ -6,9 +6,8 @@ use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use nix::errno::Errno;
-use nix::ifaddrs::getifaddrs;
 use nix::sys::socket::{
     AddressFamily, LinkAddr, MsgFlags, MultiHeaders, SockFlag, SockType, bind, sendmmsg, socket,
 };
@@ -16,6 +15,7 @@ use shoal_datapath::abi::Mac;
 use shoal_tests::testbed::packet::{Packet, checksum, frame};
 
 use super::PER_CLIENT;
+use crate::redirect::link;
 
 /// The clients' network.
 pub const CLIENTS: &str = "10.128.0.0/9";
@@ -114,11 +114,4 @@ impl Sender {
             sent += u32::try_from(batch.len())?;
         }
     }
-}
-
-/// Index and MAC of an interface of the calling thread's namespace.
-pub fn link(interface: &str) -> Result<LinkAddr> {
-    let own = getifaddrs()?.filter(|it| it.interface_name == interface);
-    let mut links = own.filter_map(|it| it.address?.as_link_addr().copied());
-    links.next().with_context(|| format!("no interface {interface}"))
 }
