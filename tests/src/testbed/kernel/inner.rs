@@ -21,11 +21,12 @@ impl Loaded {
         self.fill_inner_hash(maps::PUBLISHED, world.published.clone().into_iter())?;
         // Once it is there, it stays for later cases.
         let has_bitmap = world.has_deny_bitmap || self.inner.contains_key(&(maps::DENY_BITMAP, 0));
-        if has_bitmap && !world.denied.is_empty() {
+        if has_bitmap && !world.denied.is_empty() && world.denied != self.in_bitmap {
             let create = || reopened(Array::<_, DenyRow>::create(DENY_ROWS, 0)?.map());
             let mut bitmap =
                 Array::<_, DenyRow>::try_from(self.inner(maps::DENY_BITMAP, 0, create)?)?;
             (0..).zip(&world.deny_bitmap()).try_for_each(|(at, row)| bitmap.set(at, row, 0))?;
+            self.in_bitmap.clone_from(&world.denied);
         }
         Ok(())
     }

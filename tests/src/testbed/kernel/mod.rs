@@ -5,7 +5,7 @@ mod inner;
 mod outcome;
 mod test_run;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use aya::{Ebpf, EbpfLoader};
 use aya_log::EbpfLogger;
 use log::{Log, Metadata, Record};
 use parking_lot::Mutex;
-use shoal_datapath::abi::{FLOWS_PER_SET, Stage, maps, programs, tail_calls};
+use shoal_datapath::abi::{Client, FLOWS_PER_SET, Stage, maps, programs, tail_calls};
 use shoal_datapath::trace::{self, Event, Filter};
 use shoal_datapath::{Reason, Verdict};
 
@@ -77,6 +77,8 @@ pub struct Loaded {
     stages: Vec<u32>,
     /// The inner maps but for rings, by the outer map's name and their index.
     inner: BTreeMap<(&'static str, u32), Map>,
+    /// What the deny bitmap was made of: an emulated kernel is slow to write its 2 MiB.
+    in_bitmap: BTreeSet<(u32, Client)>,
     flow_log: RingBuf<MapData>,
     /// What the programs tell, if they do.
     events: Option<RingBuf<MapData>>,
@@ -167,6 +169,7 @@ impl Loaded {
             ebpf,
             flow_log,
             inner: BTreeMap::new(),
+            in_bitmap: BTreeSet::new(),
             world: None,
             placement: Placement::Sets,
             stages: Vec::new(),
