@@ -11,7 +11,7 @@ use crate::{
     tunnel::slow_path::SlowPath,
     tunnel::{TunnelTables, source_check},
     wire::bytes::{MacWords, mac_words, take, take_mac},
-    wire::ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, V6},
+    wire::ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, V4, V6},
     wire::layout::{IP, eth, ipv4, ipv6, ports, tcp, udp, vxlan},
     wire::packet::{Packet, Tunnel, put_frame},
     wire::protocol::{Protocol, RST, TCP, UDP},
@@ -26,8 +26,13 @@ pub(crate) type VxlanHeaders = [u8; vxlan::LEN];
 #[inline(always)]
 pub(crate) fn decapsulate<O: Family, P: Skb, T: TunnelTables>(packet: &mut P, tables: &T) -> bool {
     let Some(node) = source_check::named_node::<O, _, _>(packet, tables) else { return false };
-    // Up to the inner TCP flags.
-    packet.reach(overhead::<O>() + eth::BYTES + V6::HEADER + Protocol::Tcp.header());
+    // Up to the inner TCP flags and no further: pulling payload copies the head of a shared buffer.
+    let inner_headers = |ip| overhead::<O>() + eth::BYTES + ip + Protocol::Tcp.header();
+    packet.reach(inner_headers(V4::HEADER));
+    if packet.bytes(O::TRANSPORT + vxlan::FRAME + eth::TYPE) == Some(&ETHERTYPE_IPV6.to_be_bytes())
+    {
+        packet.reach(inner_headers(V6::HEADER));
+    }
     if !source_check::is_from(packet, node, tables) {
         cold_path();
         if vxlan_headers::<O, _>(packet).is_some()
