@@ -21,8 +21,8 @@ use aya_ebpf::{
 use shoal_datapath::{
     MacWords, Reason,
     abi::{
-        ADDRESSES_MAX, Address, BACKENDS_MAX, BACKENDS_PAGE, BIG_RING_SIZE, Backend, COUNTERS_MAX,
-        CachedEndpoint, Config, Counter, ELSEWHERE, ENDPOINTS_MAX, Endpoint, EndpointKey,
+        ADDRESSES_MAX, Address, BACKENDS_MAX, BACKENDS_PAGE, BIG_RING_SIZE, Backend,
+        CachedEndpoint, Config, Counter, Counters, ELSEWHERE, ENDPOINTS_MAX, Endpoint, EndpointKey,
         FRONTENDS_MAX, Frontend, NODES_MAX, Node, Peer, PeerKey, RING_SIZE, RINGS_MAX, Rejection,
         Request, Ring, SERVICES_MAX, SERVICES_PAGE, Slot, UPLINKS_MAX, Uplink,
     },
@@ -37,7 +37,7 @@ use shoal_datapath::{
 };
 
 use self::inner::{InnerArray, InnerHash, InnerPerCpu};
-use crate::{clock, notes, routes::words};
+use crate::{clock, notes, opaque::opaque, routes::words};
 
 #[btf_map]
 static FRONTENDS: Array<Frontend, { FRONTENDS_MAX as usize }> = Array::new();
@@ -75,7 +75,7 @@ static HANDOVER: PerCpuArray<Request, 1> = PerCpuArray::new();
 #[btf_map]
 static REJECTION: PerCpuArray<Rejection, 1> = PerCpuArray::new();
 #[btf_map]
-static COUNTERS: PerCpuArray<Counter, { COUNTERS_MAX as usize }> = PerCpuArray::new();
+static COUNTERS: PerCpuArray<Counters, 1> = PerCpuArray::new();
 #[btf_map]
 static SERVICES: ArrayOfMaps<
     InnerPerCpu<{ size_of::<Counter>() }, { SERVICES_PAGE as usize }>,
@@ -240,9 +240,9 @@ impl StageTables for Maps {
     #[inline(always)]
     fn count(&self, reason: Reason, add: Counter) {
         notes::reason(reason);
-        if let Some(counter) = COUNTERS.get_ptr_mut(reason.index()) {
+        if let Some(counters) = COUNTERS.get_ptr_mut(0) {
             // SAFETY: this CPU's value, which nobody else uses meanwhile.
-            increase(unsafe { &mut *counter }, add);
+            increase(wrapping_at(unsafe { &mut *counters }, reason.index()), add);
         }
     }
 
@@ -256,6 +256,13 @@ impl StageTables for Maps {
             increase(unsafe { counter.as_mut() }, add);
         }
     }
+}
+
+/// An element, with a bound that the verifier sees and the optimiser cannot remove.
+#[inline(always)]
+fn wrapping_at<T, const N: usize>(all: &mut [T; N], index: u32) -> &mut T {
+    const { assert!(N.is_power_of_two()) };
+    &mut all[opaque(index.into()) as usize % N]
 }
 
 #[inline(always)]

@@ -5,7 +5,9 @@
 //! control block, and what was decided is noted there besides being done. As the daemon loads the
 //! programs, the verifier removes those branches.
 
-use core::mem::offset_of;
+mod control_block;
+mod route_lookup;
+mod tunnel_key;
 
 use aya_ebpf::{
     EbpfContext as _, Global,
@@ -13,38 +15,27 @@ use aya_ebpf::{
         __sk_buff, BPF_F_ADJ_ROOM_DECAP_L3_IPV4, BPF_F_ADJ_ROOM_DECAP_L3_IPV6,
         BPF_F_ADJ_ROOM_ENCAP_L2_ETH, BPF_F_ADJ_ROOM_ENCAP_L3_IPV4, BPF_F_ADJ_ROOM_ENCAP_L3_IPV6,
         BPF_F_ADJ_ROOM_ENCAP_L4_UDP, BPF_F_ADJ_ROOM_FIXED_GSO, BPF_F_INGRESS, BPF_F_MARK_MANGLED_0,
-        BPF_F_PSEUDO_HDR, BPF_F_TUNINFO_IPV6, BPF_F_ZERO_CSUM_TX, BPF_FIB_LKUP_RET_FWD_DISABLED,
-        TC_ACT_SHOT, TC_ACT_UNSPEC,
-        bpf_func_id::{
-            BPF_FUNC_skb_adjust_room, BPF_FUNC_skb_change_tail, BPF_FUNC_skb_set_tunnel_key,
-        },
-        bpf_tunnel_key,
+        BPF_F_PSEUDO_HDR, TC_ACT_SHOT, TC_ACT_UNSPEC,
+        bpf_func_id::{BPF_FUNC_skb_adjust_room, BPF_FUNC_skb_change_tail},
     },
     helpers::{
         bpf_csum_update, bpf_l4_csum_replace, bpf_redirect, bpf_redirect_neigh, bpf_redirect_peer,
         bpf_set_hash, bpf_skb_adjust_room, bpf_skb_change_head, bpf_skb_change_proto,
-        bpf_skb_change_tail, bpf_skb_change_type, bpf_skb_get_tunnel_key, bpf_skb_load_bytes,
-        bpf_skb_set_tunnel_key, bpf_skb_store_bytes,
+        bpf_skb_change_tail, bpf_skb_change_type, bpf_skb_load_bytes, bpf_skb_store_bytes,
     },
     programs::TcContext,
 };
 use shoal_datapath::{
-    Action, NO_ROUTE, Packet, RouteQuery, Skb as _, Tunnel, Verdict,
-    abi::{Address, Config, OVERHEAD, other_routes_bit},
+    Action, NO_ROUTE, Packet, Skb as _, Tunnel, Verdict,
+    abi::{Address, Config, OVERHEAD},
     tunnel::outer::overhead,
-    wire::ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, V4, V6, is_mapped, mapped, unmapped},
+    wire::ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, V4, V6, mapped, unmapped},
     wire::protocol::Protocol,
-    wire::{
-        layout::{IP, eth, ipv4, ipv6},
-        packet::ethertype,
-    },
+    wire::{layout::eth, packet::ethertype},
 };
 
-use crate::{
-    notes,
-    opaque::{is_zero, opaque_ref},
-    routes::{FibLookup, OTHER_ROUTES, route_to_node, words},
-};
+use self::{control_block::note, route_lookup::ask_routes};
+use crate::{notes, opaque::is_zero, routes::route_to_node};
 
 /// One when the test bed has loaded the programs. Any other value means "no"; this one occurs
 /// nowhere else, because the compiler lets equal constants share their memory, and whoever looked
@@ -79,33 +70,6 @@ const PACKET_OTHERHOST: u32 = 3;
 
 /// Bytes that `bpf_skb_change_proto` adds or removes: what IPv6's header has more than IPv4's.
 const IPV6_MORE: i32 = 20;
-
-/// Words of the control block. What `ingress_tc` took out of a tunnel has VNI, remote address and
-/// number of segments there.
-///
-/// In tests it holds these of every packet, in and out; what is redirected how, and where to, which
-/// on the way in is where the routes lead; whether the frame is another host's or tagged, for
-/// which VLAN, which node it was verified to be from, whether it was decrypted, and whether the
-/// kernel refused to decapsulate it.
-mod note {
-    pub const VNI: usize = 0;
-    pub const REMOTE: usize = 1;
-    pub const KIND: usize = 2;
-    /// Kind of what `ingress_tc` took out of a tunnel: a number that nobody else leaves there.
-    pub const INSIDE: u32 = 0x5ea1_1de5;
-    /// The same for `decrypted_tc`.
-    pub const DECRYPTED: u32 = INSIDE & !1;
-    pub const SEGMENTS: usize = 3;
-    pub const INTERFACE: usize = 3;
-    pub const FRAME: usize = 4;
-    pub const OTHER_HOST: u32 = 1;
-    pub const TAGGED: u32 = 2;
-    pub const DECAP_REFUSED: u32 = 4;
-    pub const WAS_DECRYPTED: u32 = 8;
-    pub const VERIFIED: u32 = 4;
-    pub const WAS_DECAPSULATED: u32 = 1 << 19;
-    pub const VLAN: u32 = 20;
-}
 
 /// A packet in the kernel's stack.
 pub struct Skb {
@@ -180,41 +144,6 @@ impl Skb {
                 TC_ACT_SHOT
             }
         }
-    }
-
-    /// Notes the tunnel that a packet is put in; gives its far end.
-    #[inline(always)]
-    fn note_tunnel(&mut self, vni: u32, remote: &Address) -> u32 {
-        let remote = u32::from_be_bytes(unmapped(remote));
-        notes::tunnel(vni, remote);
-        if TEST.load() == 1 {
-            self.note(note::VNI, vni);
-            self.note(note::REMOTE, remote);
-        }
-        remote
-    }
-
-    /// Notes where a packet was sent.
-    #[inline(always)]
-    fn note_way(&mut self, action: Action, interface: u32) {
-        notes::verdict(action, interface);
-        if TEST.load() == 1 {
-            self.note(note::KIND, action as u32);
-            self.note(note::INTERFACE, interface);
-        }
-    }
-
-    #[inline(always)]
-    fn noted(&self, word: usize) -> u32 {
-        // SAFETY: the context is valid as long as the program runs; `word` is below five. Volatile,
-        // because the verifier refuses a context's field whose offset is computed.
-        unsafe { (&raw const (*self.ctx.skb.skb).cb[word]).read_volatile() }
-    }
-
-    #[inline(always)]
-    fn note(&mut self, word: usize, value: u32) {
-        // SAFETY: as above.
-        unsafe { (&raw mut (*self.ctx.skb.skb).cb[word]).write_volatile(value) };
     }
 
     #[inline(always)]
@@ -330,21 +259,7 @@ impl shoal_datapath::Skb for Skb {
             let tunnel = Tunnel { vni, remote: mapped(remote.to_be_bytes()) };
             return if vni == 0 { None } else { Some(tunnel) };
         }
-        let mut key = TunnelKey::default();
-        // SAFETY: the helper writes at most the size that it is told.
-        let mut get = |flags| unsafe {
-            bpf_skb_get_tunnel_key(self.skb(), key.as_mut_ptr(), TunnelKey::SIZE, flags) == 0
-        };
-        // It answers only for tunnels of the family that it is asked for.
-        let remote = if get(0) {
-            mapped((key.remote[0] as u32).to_be_bytes())
-        } else if get(BPF_F_TUNINFO_IPV6.into()) && key.remote[0] != 0 {
-            (u128::from(key.remote[1]) << 64 | u128::from(key.remote[0])).to_le_bytes()
-        } else {
-            // An IPv4-mapped source would pass for that IPv4 node, around IPv4's firewall.
-            return None;
-        };
-        Some(Tunnel { vni: key.vni, remote })
+        self.tunnel_key()
     }
 
     #[inline(always)]
@@ -574,61 +489,10 @@ impl Skb {
         unsafe { bpf_skb_change_proto(self.skb(), ethertype.to_be(), 0) == 0 }
     }
 
-    #[inline(never)] // the key takes 48 bytes of stack
-    fn set_tunnel_key(mut self, vni: u32, node: &Address, local: &Address) -> bool {
-        // Or the compiler passes the addresses by value, in more registers than BPF has.
-        let (node, local) = (opaque_ref(node), opaque_ref(local));
-        let remote = self.note_tunnel(vni, node);
-        // IPv6 has no header checksum, and firewalls drop its datagrams without one of their own.
-        let (remote, local, flags) = if is_mapped(local) {
-            (
-                [remote.into(), 0],
-                [u32::from_be_bytes(unmapped(local)).into(), 0],
-                BPF_F_ZERO_CSUM_TX,
-            )
-        } else {
-            (words(node), words(local), BPF_F_TUNINFO_IPV6)
-        };
-        let mut key = TunnelKey { pad: 0, vni, remote, tos_ttl_label: 64 << 8, local };
-        // SAFETY: the helper reads at most the size that it is told.
-        let rc = unsafe {
-            bpf_skb_set_tunnel_key(self.skb(), key.as_mut_ptr(), TunnelKey::SIZE, flags.into())
-        };
-        is_done(BPF_FUNC_skb_set_tunnel_key, rc)
-    }
-
-    #[inline(never)] // a lookup takes 64 bytes of stack
-    fn find_neighbour<F: Family>(self, from: u32, interface: u32, macs: &mut [u32; 3]) -> bool {
-        let Some(mut lookup) = self.route_query::<F>(from) else { return false };
-        let is_found = lookup.ask(&self.ctx) == 0 && lookup.interface == interface;
-        *macs = lookup.mac_words();
-        is_found
-    }
-
     /// The same packet, by value: a reference would keep this one on the stack.
     #[inline(always)]
     pub fn alias(&self) -> Self {
         Self { ctx: TcContext::new(self.skb()) }
-    }
-
-    /// A route lookup for the packet's addresses.
-    #[inline(always)]
-    fn route_query<F: Family>(&self, from: u32) -> Option<FibLookup> {
-        let [source, destination] = F::addresses(self)?;
-        let (source, destination) = (F::wide(source), F::wide(destination));
-        Some(FibLookup::of(
-            &RouteQuery { source, destination, length: 0, ethertype: F::ETHERTYPE },
-            from,
-        ))
-    }
-
-    /// Whether a route may lead to the packet's destination by another than the default uplink.
-    #[inline(always)]
-    fn has_other_routes<F: Family>(&self) -> bool {
-        let at = IP + if F::IS_IPV6 { ipv6::DESTINATION } else { ipv4::DESTINATION };
-        let prefix = self.bytes(at).map_or(0, |prefix| u16::from_be_bytes(*prefix));
-        let (entry, bit) = other_routes_bit(F::IS_IPV6, prefix);
-        OTHER_ROUTES.get(entry).is_some_and(|bits| bits & bit != 0)
     }
 
     #[inline(always)]
@@ -654,47 +518,6 @@ fn is_done(helper: u32, rc: i64) -> bool {
         notes::refused(helper, rc as i32);
     }
     rc == 0
-}
-
-/// `struct bpf_tunnel_key` from `vni` on. The padding aligns the other fields, which the compiler
-/// writes in words: the verifier refuses misaligned ones on the stack.
-#[repr(C)]
-#[derive(Default)]
-struct TunnelKey {
-    pad: u32,
-    vni: u32,
-    remote: [u64; 2],
-    tos_ttl_label: u64,
-    local: [u64; 2],
-}
-
-impl TunnelKey {
-    const SIZE: u32 = size_of::<bpf_tunnel_key>() as u32;
-
-    #[inline(always)]
-    fn as_mut_ptr(&mut self) -> *mut bpf_tunnel_key {
-        const { assert!(offset_of!(Self, vni) + Self::SIZE as usize == size_of::<Self>()) };
-        (&raw mut *self).wrapping_byte_add(offset_of!(Self, vni)).cast()
-    }
-}
-
-/// The interface that the routes lead a packet to; 0 where the kernel does not say, because
-/// somebody has turned forwarding off at `from`.
-///
-/// * `sourced` - whether its source address has a say. If not, no route is [`NO_ROUTE`], else 0.
-#[inline(never)] // a lookup takes 64 bytes of a stack that has no more room for it
-fn ask_routes<F: Family>(skb: Skb, from: u32, sourced: bool) -> u32 {
-    let Some(mut lookup) = skb.route_query::<F>(from) else { return 0 };
-    if !sourced {
-        lookup.source = [0; 2];
-    }
-    let result = lookup.ask(&skb.ctx);
-    // Written wherever there is a route, also if its next hop is not resolved yet (Linux 5.12).
-    match lookup.interface {
-        interface if interface != from => interface,
-        _ if sourced || result == i64::from(BPF_FIB_LKUP_RET_FWD_DISABLED) => 0,
-        _ => NO_ROUTE,
-    }
 }
 
 /// UDP's checksum of zero means "none": it stays, and no computed one becomes it.

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use aya::Ebpf;
 use aya::maps::{Array, HashMap, IterableMap as _, Map, MapData, MapError, PerCpuArray};
-use shoal_datapath::abi::Counter;
+use shoal_datapath::abi::{Counter, Counters, maps};
 
 use crate::error::Error;
 
@@ -48,6 +48,18 @@ pub(crate) fn sum(
         (packets + counter.packets, bytes + counter.bytes)
     };
     Ok(values.iter().fold((0, 0), add))
+}
+
+/// The counters of all reasons, over all CPUs.
+pub(crate) fn by_reason(map: &PerCpuArray<MapData, Counters>) -> Result<Counters, Error> {
+    let mut sums = [Counter::default(); _];
+    for of_cpu in map.get(&0, 0).map_err(failed(maps::COUNTERS))?.iter() {
+        for (sum, counter) in sums.iter_mut().zip(of_cpu) {
+            sum.packets += counter.packets;
+            sum.bytes += counter.bytes;
+        }
+    }
+    Ok(sums)
 }
 
 /// Removes a key; that it is gone already is no error.

@@ -9,7 +9,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use aya::maps::{Array, HashMap, IterableMap as _, MapData, PerCpuArray, PerCpuHashMap, RingBuf};
 use parking_lot::Mutex;
 use shoal_datapath::abi::{
-    Config, Connections, Counter, ENDPOINTS_MAX, Endpoint, EndpointKey, FLOW_LOG_BYTES,
+    Config, Connections, Counter, Counters, ENDPOINTS_MAX, Endpoint, EndpointKey, FLOW_LOG_BYTES,
     FlowLogState, FlowRecord, SNAT_PORT_MIN, SnatEntry, SnatKey, TaskKey, maps,
 };
 use shoal_datapath::{Reason, holds_port};
@@ -19,7 +19,7 @@ use tracing::debug;
 use crate::error::Error;
 use crate::flow_table::FlowTable;
 use crate::inner_maps::ServiceReader;
-use crate::maps::{failed, io_failed, open, remove, sum};
+use crate::maps::{by_reason, failed, io_failed, open, remove};
 use crate::sys;
 
 /// For how many seconds one call of [`Meter::log_flows`] keeps the log on.
@@ -29,7 +29,7 @@ const LEASE: u32 = 5;
 pub(crate) struct MapMeter {
     connections: PerCpuHashMap<MapData, TaskKey, Connections>,
     pub(crate) services: Mutex<ServiceReader>,
-    reasons: PerCpuArray<MapData, Counter>,
+    reasons: PerCpuArray<MapData, Counters>,
     config: Array<MapData, Config>,
     endpoints: HashMap<MapData, EndpointKey, Endpoint>,
     flows: FlowTable,
@@ -124,8 +124,7 @@ impl Meter for MapMeter {
     }
 
     fn reason(&self, reason: Reason) -> Option<Counter> {
-        let (packets, bytes) = sum(&self.reasons, reason.index(), maps::COUNTERS).ok()?;
-        Some(Counter { packets, bytes })
+        Some(by_reason(&self.reasons).ok()?[reason.index() as usize])
     }
 
     fn occupancy(&self) -> Option<Occupancy> {

@@ -17,7 +17,7 @@ use aya::util::nr_cpus;
 use parking_lot::Mutex;
 use shoal_datapath::Reason;
 use shoal_datapath::abi::{
-    Address, BACKENDS_MAX, BIG_RING_SIZE, Backend, Config, Connections, Counter, Endpoint,
+    Address, BACKENDS_MAX, BIG_RING_SIZE, Backend, Config, Connections, Counters, Endpoint,
     EndpointKey, FLOATING, FRONTENDS_MAX, Frontend, HAS_LOCAL_RING, LEFT_TO_HOST, Mac, Peer,
     PeerKey, RING_SIZE, SERVES, Slot, SnatEntry, SnatKey, TaskKey, maps, ring_key,
 };
@@ -30,7 +30,7 @@ use crate::endpoint_cache::EndpointCache;
 use crate::error::Error;
 use crate::flow_table::FlowTable;
 use crate::inner_maps::{Backends, GrowingHash, ServiceCounters};
-use crate::maps::{failed, fd, gone, io_failed, open, remove, sum, take};
+use crate::maps::{by_reason, failed, fd, gone, io_failed, open, remove, take};
 use crate::rings::Rings;
 use crate::screening::Screening;
 use crate::sys;
@@ -58,7 +58,7 @@ pub(crate) struct Tables {
     snat_unanswered: HashMap<MapData, SnatKey, SnatEntry>,
     published: GrowingHash<u64, u16>,
     pub(crate) settings: Settings,
-    counters: PerCpuArray<MapData, Counter>,
+    counters: PerCpuArray<MapData, Counters>,
     services: ServiceCounters,
     probes: Arc<Array<MapData, u64>>,
 }
@@ -343,18 +343,14 @@ impl Tables {
 
     /// Packets that were counted for a reason.
     pub(crate) fn packets(&self, reason: Reason) -> Result<u64, Error> {
-        Ok(sum(&self.counters, reason.index(), maps::COUNTERS)?.0)
+        Ok(by_reason(&self.counters)?[reason.index() as usize].packets)
     }
 
     /// Packets and bytes by reason, for the reasons that occurred.
     pub(crate) fn counters(&self) -> Result<BTreeMap<String, (u64, u64)>, Error> {
-        let mut counters = BTreeMap::new();
-        for reason in Reason::ALL {
-            let sum = sum(&self.counters, reason.index(), maps::COUNTERS)?;
-            if sum != (0, 0) {
-                counters.insert(reason.name().to_owned(), sum);
-            }
-        }
-        Ok(counters)
+        let sums = by_reason(&self.counters)?;
+        let all = Reason::ALL.iter().map(|reason| (reason.name(), sums[reason.index() as usize]));
+        let occurred = all.filter(|(_, sum)| sum.packets != 0);
+        Ok(occurred.map(|(name, sum)| (name.to_owned(), (sum.packets, sum.bytes))).collect())
     }
 }

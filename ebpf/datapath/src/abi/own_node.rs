@@ -1,6 +1,7 @@
 //! Node configuration and counters, as the programs see them.
 
 use super::frontends::LEFT_TO_HOST;
+use super::sizes::COUNTERS_MAX;
 use super::wire::Address;
 
 /// `CONFIG[0]`: what one node's programs must know about themselves.
@@ -111,6 +112,10 @@ pub struct Counter {
     /// Bytes from the inner Ethernet header on.
     pub bytes: u64,
 }
+
+/// `COUNTERS[0]`, by [`Reason`](crate::Reason). One value, because the kernel reaches each value of
+/// a per-CPU array through a pointer of its own, which is one more cache miss.
+pub type Counters = [Counter; COUNTERS_MAX as usize];
 
 /// Flag of one of the node's own addresses: clients reach frontends there.
 pub const SERVES: u32 = 1;

@@ -56,7 +56,7 @@ pub const COUNTERS_MAX: u32 = 128;
 pub const FRAGMENTS_MAX: u32 = 8_192;
 /// Entries of `NEXT_HOPS`, for each CPU.
 pub const NEXT_HOPS_MAX: u32 = 2_048;
-/// Entries of `IP_IDS`, for each CPU.
+/// Counters in the one value of `IP_IDS`, for each CPU.
 pub const IP_IDS_MAX: u32 = 1_024;
 /// Entries of `OTHER_MACS` for each node.
 pub const OTHER_MAC_WAYS: u32 = 4;

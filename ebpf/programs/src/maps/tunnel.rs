@@ -15,7 +15,7 @@ use shoal_datapath::{
     word::Word,
 };
 
-use super::{Aligned, Maps, NODES};
+use super::{Aligned, Maps, NODES, wrapping_at};
 use crate::{
     atomic::{Atomic, word_at},
     skb::TEST,
@@ -32,7 +32,7 @@ static PROBES: Array<u64, { NODES_MAX as usize }> = Array::new();
 #[btf_map]
 static OTHER_MACS: Array<[u64; 2], { (NODES_MAX * OTHER_MAC_WAYS) as usize }> = Array::new();
 #[btf_map]
-static IP_IDS: PerCpuArray<u32, { IP_IDS_MAX as usize }> = PerCpuArray::new();
+static IP_IDS: PerCpuArray<[u32; IP_IDS_MAX as usize], 1> = PerCpuArray::new();
 #[btf_map]
 static NEXT_HOPS: PerCpuArray<NextHop, { NEXT_HOPS_MAX as usize }> = PerCpuArray::new();
 
@@ -62,11 +62,11 @@ impl TunnelTables for Maps {
     #[inline(always)]
     fn ip_id(&self, index: u32, segments: u32) -> u16 {
         // The test bed expects the same bytes on every CPU.
-        let Some(counter) = IP_IDS.get_ptr_mut(index).filter(|_| TEST.load() != 1) else {
+        let Some(counters) = IP_IDS.get_ptr_mut(0).filter(|_| TEST.load() != 1) else {
             return 0;
         };
         // SAFETY: this CPU's value, which nobody else uses meanwhile. The helper takes nothing.
-        unsafe { take_ids(&mut *counter, segments, || bpf_get_prandom_u32()) }
+        unsafe { take_ids(wrapping_at(&mut *counters, index), segments, || bpf_get_prandom_u32()) }
     }
 
     #[inline(always)]

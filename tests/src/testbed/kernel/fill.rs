@@ -7,7 +7,6 @@ use anyhow::{Context as _, Result, anyhow, bail};
 use aya::maps::lpm_trie::{Key, LpmTrie};
 use aya::maps::{Array, ArrayOfMaps, HashMap, MapData, PerCpuValues};
 use aya::util::nr_cpus;
-use shoal_datapath::Reason;
 use shoal_datapath::abi::{
     BIG_RING_SIZE, BoundKey, CachedEndpoint, Client, Config, Counter, EndpointKey, Frontend, Mac,
     RING_SIZE, Ring, Slot, maps, node_hint,
@@ -83,9 +82,7 @@ impl Loaded {
         clients::fill(&mut self.ebpf, world)?;
         self.fill_rings::<RING_SIZE>(maps::RINGS, &old, world)?;
         self.fill_rings::<BIG_RING_SIZE>(maps::BIG_RINGS, &old, world)?;
-        let reasons = Reason::ALL.iter().map(|reason| reason.index());
-        self.clear_counters(maps::COUNTERS, reasons)?;
-        self.clear_counters(maps::SERVICES, services(&old).chain(services(world)))
+        self.clear_counters(services(&old).chain(services(world)))
     }
 
     fn fill_trie(
@@ -153,14 +150,11 @@ impl Loaded {
         replace_entries(self.hash(name)?, new)
     }
 
-    fn clear_counters(
-        &mut self,
-        name: &'static str,
-        keys: impl Iterator<Item = u32>,
-    ) -> Result<()> {
+    fn clear_counters(&mut self, services: impl Iterator<Item = u32>) -> Result<()> {
         let cpus = nr_cpus().map_err(|(path, error)| anyhow!("{path}: {error}"))?;
-        for key in keys {
-            let (mut counters, key) = self.counters(name, key)?;
+        self.counters()?.set(0, PerCpuValues::try_from(vec![[Counter::default(); _]; cpus])?, 0)?;
+        for service in services {
+            let (mut counters, key) = self.service_counter(service)?;
             counters.set(key, PerCpuValues::try_from(vec![Counter::default(); cpus])?, 0)?;
         }
         Ok(())

@@ -2,7 +2,9 @@
 
 use anyhow::{Context as _, Result};
 use aya::maps::{Array, ArrayOfMaps, HashMap, IterableMap as _, Map, MapData, PerCpuArray};
-use shoal_datapath::abi::{BACKENDS_PAGE, Backend, Counter, GROWING_MIN, SERVICES_PAGE, maps};
+use shoal_datapath::abi::{
+    BACKENDS_PAGE, Backend, Counter, Counters, GROWING_MIN, SERVICES_PAGE, maps,
+};
 use shoal_datapath::lb::deny_bitmap::{DENY_ROWS, DenyRow};
 
 use super::Loaded;
@@ -31,17 +33,18 @@ impl Loaded {
         Ok(())
     }
 
-    /// The map that has a counter of `COUNTERS` or `SERVICES`, and its index there.
-    pub(super) fn counters(
+    /// The page of `SERVICES` that has a service's counter, and its index there.
+    pub(super) fn service_counter(
         &mut self,
-        name: &'static str,
-        index: u32,
+        service: u32,
     ) -> Result<(PerCpuArray<&mut MapData, Counter>, u32)> {
-        if name == maps::COUNTERS {
-            return Ok((self.ebpf.map_mut(name).context(name)?.try_into()?, index));
-        }
         let create = || reopened(PerCpuArray::<_, Counter>::create(SERVICES_PAGE, 0)?.map());
-        Ok((self.inner(name, index / SERVICES_PAGE, create)?.try_into()?, index % SERVICES_PAGE))
+        let page = self.inner(maps::SERVICES, service / SERVICES_PAGE, create)?;
+        Ok((page.try_into()?, service % SERVICES_PAGE))
+    }
+
+    pub(super) fn counters(&mut self) -> Result<PerCpuArray<&mut MapData, Counters>> {
+        Ok(self.ebpf.map_mut(maps::COUNTERS).context(maps::COUNTERS)?.try_into()?)
     }
 
     fn fill_inner_hash<K: aya::Pod, V: aya::Pod>(

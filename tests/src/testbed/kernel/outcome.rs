@@ -14,30 +14,22 @@ use crate::testbed::{Case, Outcome, clients, connections, flow_maps, rates};
 impl Loaded {
     /// The packets that were counted for a reason.
     pub(in crate::testbed) fn packets(&mut self, reason: Reason) -> Result<u64> {
-        Ok(self.counter(maps::COUNTERS, reason.index())?.unwrap_or_default().packets)
+        Ok(self.reasons()?.get(&reason).map_or(0, |counter| counter.packets))
     }
 
-    /// Sum of a counter over all CPUs; `None` when it is zero.
-    fn counter(&mut self, map: &'static str, index: u32) -> Result<Option<Counter>> {
-        let (counters, index) = self.counters(map, index)?;
-        let mut sum = Counter::default();
-        for counter in counters.get(&index, 0)?.iter() {
-            sum.packets += counter.packets;
-            sum.bytes += counter.bytes;
-        }
-        Ok((sum != Counter::default()).then_some(sum))
+    /// The counters that are not zero.
+    fn reasons(&mut self) -> Result<BTreeMap<Reason, Counter>> {
+        let cpus = self.counters()?.get(&0, 0)?;
+        let of = |reason: Reason| sum(cpus.iter().map(|all| &all[reason.index() as usize]));
+        Ok(Reason::ALL.iter().filter_map(|reason| Some((*reason, of(*reason)?))).collect())
     }
 
     pub(super) fn outcome(&mut self, case: &Case, run: Run) -> Result<Outcome> {
-        let mut reasons = BTreeMap::new();
-        for reason in Reason::ALL {
-            if let Some(counter) = self.counter(maps::COUNTERS, reason.index())? {
-                reasons.insert(*reason, counter);
-            }
-        }
+        let reasons = self.reasons()?;
         let mut services = BTreeMap::new();
         for service in super::services(&case.world) {
-            if let Some(counter) = self.counter(maps::SERVICES, service)? {
+            let (counters, index) = self.service_counter(service)?;
+            if let Some(counter) = sum(counters.get(&index, 0)?.iter()) {
                 services.insert(u16::try_from(service)?, counter);
             }
         }
@@ -134,4 +126,13 @@ impl Loaded {
         let own = own.into_iter().flat_map(|index| [index, index + 1]);
         self.take_entries(maps::SLOW_PATHS, case.world.slow_paths.keys().copied().chain(own))
     }
+}
+
+/// Sum of a counter over all CPUs; `None` when it is zero.
+fn sum<'a>(of_cpus: impl Iterator<Item = &'a Counter>) -> Option<Counter> {
+    let sum = of_cpus.fold(Counter::default(), |sum, it| Counter {
+        packets: sum.packets + it.packets,
+        bytes: sum.bytes + it.bytes,
+    });
+    (sum != Counter::default()).then_some(sum)
 }
