@@ -20,7 +20,7 @@ impl<'a> Database<'a> {
         let home = crate::programs::postgres()?;
         let [server, initdb, psql] =
             ["postgres", "initdb", "psql"].map(|it| home.join("bin").join(it));
-        let programs = [&*server, &initdb, "/usr/bin/setpriv".as_ref()];
+        let programs = [&*server, &initdb, &psql, "/usr/bin/setpriv".as_ref()];
         let shared = std::path::Path::new("/usr/share/postgresql")
             .join(home.file_name().context("a version")?);
         let image = cluster.lab.image_of_programs(
