@@ -6728,7 +6728,7 @@ pub struct RouteBackend {
     #[prost(string, tag = "12")]
     pub address6: ::prost::alloc::string::String,
     /// A starting task that an update of a global service has made: its place stays in the ring, though
-    /// the task before it may be gone.
+    /// the task before it may be gone. With `DRAINING`: a task that is kept on a node that is down.
     #[prost(bool, tag = "13")]
     pub keeps_place: bool,
     /// It runs beside the task of its place, and gets only the canaries' share.
