@@ -6,13 +6,14 @@
 //! server, which takes the tasks over from the former one (`handover.rs`) and so upgrades it.
 
 mod channel;
+mod former;
 mod handover;
 mod process;
 
 use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,6 +27,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
 use tokio::sync::watch;
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use tracing::{Level, debug, warn};
 
@@ -34,9 +36,10 @@ use self::handover::Sockets;
 pub(crate) use self::handover::release;
 pub use self::process::main;
 use crate::backoff::Backoff;
+use crate::executor::native::raise_weight;
 
-/// The hidden subcommand that must lead to [`main`]. Its one argument is a filter for the log,
-/// which goes to standard error with the level first.
+/// The hidden subcommand that must lead to [`main`]. Its first argument is a filter for the log,
+/// which goes to standard error with the level first. The second only identifies the node.
 pub const VERB: &str = "name-server";
 /// First and longest delay before a server is started again. Clients wait for 5 s by default.
 const RESTART: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(2));
@@ -83,7 +86,8 @@ impl NameServer {
         names: watch::Receiver<Names>,
     ) -> Self {
         let (tasks, registered) = watch::channel(Tasks::new());
-        tokio::spawn(supervise("name-server", keep_running(options, registered, names)));
+        let running = keep_running(options, tasks_dir.clone(), registered, names);
+        tokio::spawn(supervise("name-server", running));
         Self { tasks, tasks_dir }
     }
 
@@ -99,7 +103,13 @@ impl NameServer {
         pid: u32,
     ) -> io::Result<Registration> {
         static KEYS: AtomicU64 = AtomicU64::new(0);
-        let (sockets, predecessor) = Sockets::open(&self.tasks_dir.join(&task.id), netns).await?;
+        let opened = Sockets::open(&self.tasks_dir.join(&task.id), netns).await;
+        if opened.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::TimedOut) {
+            // That frees the port for the caller's next try.
+            let tasks_dir = self.tasks_dir.clone();
+            spawn_blocking(move || former::kill(&tasks_dir)).await??;
+        }
+        let (sockets, predecessor) = opened?;
         let process = process_in(netns, pid);
         let key = KEYS.fetch_add(1, Ordering::Relaxed);
         let scope = Scope {
@@ -148,13 +158,15 @@ fn process_in(netns: &OwnedFd, pid: u32) -> Option<OwnedFd> {
 
 async fn keep_running(
     options: Options,
+    tasks_dir: PathBuf,
     mut tasks: watch::Receiver<Tasks>,
     mut names: watch::Receiver<Names>,
 ) -> End {
     let mut backoff = Backoff::new(RESTART.0, RESTART.1);
     while tasks.wait_for(|tasks| !tasks.is_empty()).await.is_ok() {
         let begun = Instant::now();
-        let served = async { feed(spawn(&options).await?, &mut tasks, &mut names).await };
+        let served =
+            async { feed(spawn(&options, &tasks_dir).await?, &mut tasks, &mut names).await };
         if let Err(error) = served.await {
             warn!(%error, "the name server has failed; another is started");
             if begun.elapsed() > RESTART.1 {
@@ -167,11 +179,13 @@ async fn keep_running(
 }
 
 /// Starts a server, and returns the channel to it.
-async fn spawn(options: &Options) -> io::Result<UnixStream> {
+async fn spawn(options: &Options, tasks_dir: &Path) -> io::Result<UnixStream> {
     let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
     let is_verbose = tracing::enabled!(target: "shoal_agent::resolver", Level::DEBUG);
     let mut command = Command::new(&options.program);
     command.arg0("shoal").args([VERB, if is_verbose { "warn,shoal_agent=debug" } else { "warn" }]);
+    // A later daemon finds the server by it, if the server hangs.
+    command.arg(tasks_dir);
     command.env_clear().current_dir("/");
     command.stdin(OwnedFd::from(theirs)).stdout(Stdio::null()).stderr(Stdio::piped());
     let server = command.spawn()?;
@@ -181,6 +195,9 @@ async fn spawn(options: &Options) -> io::Result<UnixStream> {
         && let Err(error) = tokio::fs::write(cgroup.join("cgroup.procs"), pid.to_string()).await
     {
         warn!(%error, "the name server stays in the daemon's cgroup");
+    }
+    if let Some(cgroup) = &options.cgroup {
+        raise_weight(cgroup);
     }
     ours.set_nonblocking(true)?;
     UnixStream::from_std(ours)

@@ -5,6 +5,7 @@
 //! of the executor first, so a restarted daemon goes on where the last one was. The network is
 //! there before the command runs and goes after it has ended.
 
+use std::convert::Infallible;
 use std::os::fd::OwnedFd;
 use std::pin::pin;
 use std::sync::Arc;
@@ -226,6 +227,15 @@ impl TaskLoop {
         let mut health = self.health(false);
         let mut desired = self.desired.clone();
         let evicted = self.evicted();
+        let netns = if adopted { self.controller.netns().await.ok() } else { None };
+        let attached = self.attach_again(netns, pid);
+        // Its health check may need names that the former name server does not know.
+        let registers = async {
+            if let Some(registration) = attached.await {
+                self.registration = Some(registration);
+            }
+            std::future::pending::<Infallible>().await
+        };
         let serves = async {
             // Only where nothing else tells: Traefik's own service often names a dummy port.
             if health.is_none() && self.task.ports.is_empty() {
@@ -238,6 +248,7 @@ impl TaskLoop {
             }
         };
         let missing = tokio::select! {
+            never = registers => match never {},
             serves = serves => match serves {
                 Ok(missing) => missing,
                 Err(unhealthy) => return self.stop_unhealthy(unhealthy).await,
@@ -262,7 +273,7 @@ impl TaskLoop {
     async fn running(&mut self, adopted: bool, mut health: Option<Monitor>) -> End {
         let netns = if adopted { self.controller.netns().await.ok() } else { None };
         let mut attaching = netns.is_some();
-        let mut attached = pin!(self.attach_again(netns));
+        let mut attached = pin!(self.attach_again(netns, self.status.pid));
         let mut desired = self.desired.clone();
         let mut evicted = pin!(self.evicted());
         let (pid, ports) = (self.status.pid, self.task.ports.clone());
@@ -312,12 +323,12 @@ impl TaskLoop {
                 Ok(()) = self.paths.changed(), if !attaching => {
                     let netns = self.controller.netns().await.ok();
                     attaching = netns.is_some();
-                    attached.set(self.attach_again(netns));
+                    attached.set(self.attach_again(netns, pid));
                 }
                 attachments = reconnected(self.desired.clone(), &self.task) => {
                     if let Ok(netns) = self.controller.netns().await {
                         self.task.attachments = attachments;
-                        attached.set(self.attach_again(Some(netns)));
+                        attached.set(self.attach_again(Some(netns), pid));
                         attaching = true;
                     } else if let RunState::Ended(exit) = self.run_state().await {
                         return End::exited(exit);
@@ -482,11 +493,12 @@ impl TaskLoop {
     fn attach_again(
         &self,
         netns: Option<OwnedFd>,
+        pid: u32,
     ) -> impl Future<Output = Option<Registration>> + use<> {
         let (kernel, task) = (self.kernel.clone(), self.task.clone());
         // The task was told whom to ask when it began, and its host may ask others by now.
         let is_new = self.registration.is_none() && task.predefined_network().is_none();
-        let (name_server, pid) = (self.name_server.clone(), self.status.pid);
+        let name_server = self.name_server.clone();
         async move {
             let (netns, name_server) = (netns?, is_new.then_some((&name_server, pid)));
             let mut backoff = Backoff::new(RETRY.0, RETRY.1);

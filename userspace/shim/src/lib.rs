@@ -52,7 +52,7 @@ pub use mounts::inside;
 use protocol::{COMPLAINTS, CONFIG, Config, EXIT, LAYER, LOCK, SOCKET};
 pub use remount::{has_mounted, remount_socket};
 use shoal_images::remove_tree;
-pub use sys::read_with_descriptors;
+pub use sys::{close_inherited, read_with_descriptors};
 
 /// How long the namespaces and the root may take to make.
 const SET_UP_SECONDS: i64 = 20;

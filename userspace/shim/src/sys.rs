@@ -92,6 +92,14 @@ pub(super) fn close_from(first: RawFd) -> io::Result<()> {
     result(rc)
 }
 
+/// Closes every descriptor but the standard streams. Call it before the process opens any.
+///
+/// # Errors
+/// Those of `close_range`.
+pub fn close_inherited() -> io::Result<()> {
+    close_from(FIRST)
+}
+
 /// Closes every descriptor but the standard streams and `kept`; none of them may be used after it.
 pub(super) fn close_all_but(kept: Option<&OwnedFd>) -> io::Result<()> {
     let Some(kept) = kept.map(AsRawFd::as_raw_fd) else { return close_from(FIRST) };

@@ -202,3 +202,31 @@ fn a_name_server_that_crashes_is_replaced_and_none_outlives_its_tasks() {
     cluster.shoal(&["leave", "--force"]);
     no_server(&cluster, "n1");
 }
+
+#[test]
+fn a_restart_replaces_the_server_of_a_starting_task_even_if_it_hangs() {
+    needs_root!();
+    let cluster = Cluster::up("nhg", 1);
+    let lab = &cluster.lab;
+    cluster.shoal(&["network", "create", "back"]);
+    let create = "service create --detach --name web --network back --health-cmd false \
+                  --health-start-period 1h --stop-grace-period 1s";
+    let create: Vec<_> = create.split_whitespace().collect();
+    cluster.shoal(&[&create[..], &[lab.image_of_tools(), "sleep", "1d"]].concat());
+    let task = cluster.wait("the task to start", 30, || {
+        let listed = lab.shoal("n1", &["service", "ps", "web"])?;
+        ensure!(listed.to_lowercase().contains("starting"), "{listed}");
+        lab.tasks().pop().context("none runs")
+    });
+    let mut server = next_server(&cluster, "n1", 0);
+    for (name, hangs) in [("late", false), ("later", true)] {
+        cluster.must(lab.stop("n1", Signal::SIGTERM));
+        if hangs {
+            kill(Pid::from_raw(server), Signal::SIGSTOP).unwrap();
+        }
+        cluster.must(lab.start("n1"));
+        server = next_server(&cluster, "n1", server);
+        cluster.wait("a leader", 30, || lab.shoal("n1", &["node", "ls"]));
+        learns(&cluster, &task, name);
+    }
+}

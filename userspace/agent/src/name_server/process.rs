@@ -31,11 +31,13 @@ const NOBODY: u32 = 65_534;
 const THREADS: usize = 4;
 
 /// Runs the name server, whose standard input is the channel from its daemon. Must be called
-/// before the process has a second thread.
+/// before the process has a second thread or has opened a file.
 ///
 /// # Errors
 /// It cannot start, or cannot take a task. A daemon that still runs starts another.
 pub fn main() -> io::Result<()> {
+    // It outlives the daemon, and must not keep what that inherited open.
+    shoal_shim::close_inherited()?;
     setsid()?;
     prctl::set_name(c"shoal-dns")?;
     // The inherited priority does not count for a new session.

@@ -22,7 +22,7 @@ use shoal_loops::{End, supervise};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net;
 use tokio::net::tcp::OwnedReadHalf;
-use tokio::sync::oneshot;
+use tokio::sync::watch;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
 
@@ -47,8 +47,8 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(15);
 /// A name server that answers until it is dropped.
 pub(crate) struct Serving {
     loops: JoinSet<()>,
-    /// The loops read their sockets until these are dropped.
-    reading: [oneshot::Sender<()>; 2],
+    /// The loops read their sockets until this is dropped.
+    reading: watch::Sender<()>,
 }
 
 impl Serving {
@@ -60,11 +60,12 @@ impl Serving {
         udp.set_nonblocking(true)?;
         tcp.set_nonblocking(true)?;
         let (udp, tcp) = (net::UdpSocket::from_std(udp)?, net::TcpListener::from_std(tcp)?);
-        let ((reads_udp, udp_end), (reads_tcp, tcp_end)) = (oneshot::channel(), oneshot::channel());
+        let reading = watch::Sender::new(());
+        let (udp_end, tcp_end) = (reading.subscribe(), reading.subscribe());
         let mut loops = JoinSet::new();
         loops.spawn(supervise("names-by-udp", datagrams(udp, Arc::clone(&resolver), udp_end)));
         loops.spawn(supervise("names-by-tcp", connections(tcp, resolver, tcp_end)));
-        Ok(Self { loops, reading: [reads_udp, reads_tcp] })
+        Ok(Self { loops, reading })
     }
 
     /// Answers what it has begun. New questions stay in the sockets, for whoever else has them.
@@ -77,7 +78,7 @@ impl Serving {
 async fn datagrams(
     socket: net::UdpSocket,
     resolver: Arc<Resolver>,
-    mut end: oneshot::Receiver<()>,
+    mut end: watch::Receiver<()>,
 ) -> End {
     let socket = Arc::new(socket);
     let mut waiting = JoinSet::new();
@@ -86,7 +87,7 @@ async fn datagrams(
         while waiting.try_join_next().is_some() {}
         let received = tokio::select! {
             received = socket.recv_from(&mut buffer) => received,
-            _ = &mut end => break,
+            _ = end.changed() => break,
         };
         let (length, client) = match received {
             Ok(received) => received,
@@ -125,7 +126,7 @@ async fn send(socket: &net::UdpSocket, client: SocketAddr, answer: Option<Vec<u8
 async fn connections(
     listener: net::TcpListener,
     resolver: Arc<Resolver>,
-    mut end: oneshot::Receiver<()>,
+    mut end: watch::Receiver<()>,
 ) -> End {
     let mut open = JoinSet::new();
     loop {
@@ -135,14 +136,14 @@ async fn connections(
         }
         let accepted = tokio::select! {
             biased;
-            _ = &mut end => break,
+            _ = end.changed() => break,
             accepted = listener.accept() => accepted,
         };
         match accepted {
             Ok((stream, _)) => {
-                let resolver = Arc::clone(&resolver);
+                let (resolver, stop) = (Arc::clone(&resolver), end.clone());
                 open.spawn(async move {
-                    if let Err(error) = converse(stream, &resolver).await {
+                    if let Err(error) = converse(stream, &resolver, stop).await {
                         tracing::debug!(%error, "a task's connection to its name server ends");
                     }
                 });
@@ -158,15 +159,23 @@ async fn connections(
     End::Told
 }
 
-/// Answers until the client goes or takes too long. An answer waits for no other: one slow name
-/// holds up nobody (RFC 7766, section 6.2.1.1).
-async fn converse(stream: net::TcpStream, resolver: &Resolver) -> io::Result<()> {
+/// Answers until the client goes or takes too long, or the server stops. An answer waits for no
+/// other: one slow name holds up nobody (RFC 7766, section 6.2.1.1).
+async fn converse(
+    stream: net::TcpStream,
+    resolver: &Resolver,
+    mut stop: watch::Receiver<()>,
+) -> io::Result<()> {
     let (from, mut to) = stream.into_split();
     let mut reading = Box::pin(next(from));
     let (mut answers, mut end) = (FuturesUnordered::new(), None);
-    while end.is_none() || !answers.is_empty() {
+    let (mut has_asked, mut is_reading) = (false, true);
+    while is_reading || !answers.is_empty() {
         tokio::select! {
-            (from, question) = &mut reading, if end.is_none() && answers.len() < AT_ONCE => {
+            // A client may not retry if a new connection closes without any response.
+            _ = stop.changed(), if is_reading && has_asked => is_reading = false,
+            (from, question) = &mut reading, if is_reading && answers.len() < AT_ONCE => {
+                (has_asked, is_reading) = (true, question.is_ok());
                 match question {
                     Ok(question) => {
                         let answer = async move { resolver.respond(&question, Protocol::Tcp).await };
@@ -182,7 +191,16 @@ async fn converse(stream: net::TcpStream, resolver: &Resolver) -> io::Result<()>
             },
         }
     }
-    end.map_or(Ok(()), Err)
+    if let Some(error) = end {
+        return Err(error);
+    }
+    // Closing with unread queries would reset the connection and discard unsent responses.
+    to.shutdown().await?;
+    loop {
+        let (from, question) = (&mut reading).await;
+        question?;
+        reading.set(next(from));
+    }
 }
 
 /// The next question, and what it was read from.

@@ -246,6 +246,21 @@ async fn an_answer_to_another_question_is_passed_over() {
 }
 
 #[tokio::test]
+async fn a_server_that_finishes_closes_a_connection_that_its_client_keeps_open() {
+    let (server, running) = serve(Resolver::new(vec![FRONT], names("web", true), &[]));
+    let mut stream = net::TcpStream::connect(server).await.unwrap();
+    serving::write(&mut stream, &question(1, "web.").to_vec().unwrap()).await.unwrap();
+    serving::read(&mut stream).await.unwrap();
+    let finished = tokio::spawn(running.finish());
+    // Shorter than the idle timeout.
+    let deadline = std::time::Duration::from_secs(5);
+    let closed = tokio::time::timeout(deadline, serving::read(&mut stream)).await.unwrap();
+    assert_eq!(closed.unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
+    drop(stream);
+    finished.await.unwrap();
+}
+
+#[tokio::test]
 async fn a_server_that_finishes_answers_what_it_has_forwarded() {
     let upstream = net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let mut resolver = Resolver::new(vec![FRONT], names("web", false), &[]);

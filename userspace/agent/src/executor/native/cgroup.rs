@@ -19,6 +19,9 @@ use crate::executor::ExecutorError;
 
 /// The cgroup of the shims and the name server; no task's id is that short.
 pub(crate) const SHIMS: &str = "shims";
+/// Ten times a task's. Not the maximum, because a task that floods its log or the name server
+/// spends this share too.
+const SHIMS_WEIGHT: &str = "1000";
 /// A killed process leaves its cgroup when it has been waited for.
 const EMPTY_POLL: Duration = Duration::from_millis(10);
 /// About five seconds; what is not gone by then hangs in the kernel.
@@ -159,7 +162,21 @@ impl Trees {
                 }
             }
         }
+        if controller == "cpu" {
+            raise_weight(&self.root.join(SHIMS));
+        }
         true
+    }
+}
+
+/// Keeps busy tasks from starving the name server: its `nice` value counts only within its cgroup.
+pub(crate) fn raise_weight(shims: &Path) {
+    // It exists only while the `cpu` controller is enabled.
+    let file = shims.join("cpu.weight");
+    if file.exists()
+        && let Err(error) = fs::write(&file, SHIMS_WEIGHT)
+    {
+        tracing::warn!(file = %file.display(), %error, "busy tasks may delay DNS responses");
     }
 }
 
@@ -276,6 +293,18 @@ mod tests {
         assert_eq!(remove_empty(&task).await, Ok(()));
         assert!(!task.exists());
         assert_eq!(remove_empty(&task).await, Ok(()));
+    }
+
+    #[test]
+    fn the_name_server_outweighs_a_task_once_the_cpu_controller_is_enabled() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path().to_owned();
+        let weight = root.join(SHIMS).join("cpu.weight");
+        fs::create_dir(root.join(SHIMS)).unwrap();
+        fs::write(root.join("cgroup.controllers"), "cpu").unwrap();
+        fs::write(&weight, "100").unwrap();
+        assert!(Trees { mount: root.clone(), root, old: BTreeMap::new() }.enable("cpu"));
+        assert_eq!(fs::read_to_string(weight).unwrap(), SHIMS_WEIGHT);
     }
 
     #[test]
