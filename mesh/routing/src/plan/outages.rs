@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_api::{BackendState, RouteBackend};
-use shoal_datapath::abi::{Peer, PeerKey};
+use shoal_datapath::abi::Peer;
 
-use super::{Plan, State, parse_address};
+use super::{Plan, State};
 use crate::local_view::{LocalView, Reach};
 
 fn is_down(backend: &RouteBackend) -> bool {
@@ -42,11 +42,9 @@ impl State {
         // address. But there the programs would reset those of the service's own tasks.
         let own = plan.backends.values().filter(|backend| backend.node == plan.node);
         let own: BTreeSet<u32> = own.map(|backend| backend.service.into()).collect();
-        let lost = unreached.iter().filter(|(ring, it)| **it == Reach::Lost && !own.contains(ring));
-        for virtual_ip in lost.filter_map(|(ring, _)| self.virtual_ips.get(ring)) {
-            let Some(address) = parse_address(&virtual_ip.address) else { continue };
-            let key = PeerKey { address, vni: virtual_ip.vni, pad: 0 };
-            plan.peers.entry(key).and_modify(|peer| peer.state = Peer::EXPIRED);
-        }
+        let is_lost = |ring| unreached.get(&ring) == Some(&Reach::Lost) && !own.contains(&ring);
+        // Without a backend: virtual IPs, and the addresses of ended tasks, which lead there too.
+        let to_rings = plan.peers.values_mut().filter(|peer| peer.backend == 0);
+        to_rings.filter(|peer| is_lost(peer.ring.into())).for_each(|it| it.state = Peer::EXPIRED);
     }
 }

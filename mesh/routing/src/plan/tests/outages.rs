@@ -125,6 +125,17 @@ fn a_virtual_ip_refuses_new_connections_once_all_its_tasks_are_lost() {
 }
 
 #[test]
+fn an_ended_tasks_address_refuses_new_connections_once_its_service_is_lost() {
+    let mut state = web_on(&[2, 3]);
+    let before = state.plan("n1");
+    let (key, _) = before.peers.iter().find(|(_, peer)| peer.backend == 12).unwrap();
+    then(&mut state, task(2, Active, false).into_iter().map(|(_, item)| (true, item)).collect());
+    assert_eq!(state.plan("n1").peers[key].state, Peer::ENDED);
+    assert_eq!(suspecting(&mut state, &[(3, Reach::Lost)]).peers[key].state, Peer::EXPIRED);
+    assert_eq!(suspecting(&mut state, &[]).peers[key].state, Peer::ENDED);
+}
+
+#[test]
 fn a_previous_owner_on_a_silent_node_is_asked_last() {
     let mut state = web_on(&[1]);
     for node in 2..=4 {
