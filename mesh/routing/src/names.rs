@@ -122,8 +122,9 @@ impl Names {
         let numbers = self.services.get(&(vni, name.to_owned()))?.iter();
         let named = numbers.filter_map(|number| self.virtual_ips.get(number));
         let named = named.filter(|it| stack.is_none_or(|stack| it.stack == stack));
-        let addresses = named.filter_map(|it| it.address.parse().ok());
-        self.with_ipv6(vni, addresses.collect(), &BTreeSet::new())
+        let addresses: BTreeSet<_> = named.filter_map(|it| it.address.parse().ok()).collect();
+        // Its tasks may lack IPv6, and a proxy keeps the addresses that it got at startup.
+        self.with_ipv6(vni, addresses.clone(), &addresses)
     }
 
     /// The addresses, then the IPv6 addresses of those that are not `plain`. `None` for none.

@@ -248,6 +248,11 @@ fn on_a_network_with_ipv6_each_address_has_one_that_ends_in_it() {
     put(&mut names, Item::Backend(backend(4, "web", BACK, 0)));
     let but_one = "10.1.0.3 10.1.0.4 fd00:0:0:1::10.1.0.3";
     assert_eq!(names.lookup(&[BACK], "", "web"), Some(addresses(but_one)));
+    // Of a service without a task, nobody knows yet.
+    let (name, address) = ("idle".to_owned(), "10.1.0.201".to_owned());
+    let idle = RouteVirtualIp { number: 77, vni: BACK, name, address, ..<_>::default() };
+    put(&mut names, Item::VirtualIp(idle));
+    assert_eq!(names.lookup(&[BACK], "", "idle"), Some(addresses("10.1.0.201")));
 }
 
 #[test]
