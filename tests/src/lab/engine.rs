@@ -46,7 +46,10 @@ impl Lab {
     }
 
     /// Starts a host's engine if none answers, with [`IMAGE`].
-    pub(super) fn provide_engine(&self, host: &str) -> Result<()> {
+    ///
+    /// # Errors
+    /// It does not start, or takes no image.
+    pub fn provide_engine(&self, host: &str) -> Result<()> {
         if UnixStream::connect(self.engine_socket(host)).is_ok() {
             return Ok(());
         }

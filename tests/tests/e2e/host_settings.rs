@@ -76,6 +76,10 @@ fn a_host_changes_only_as_documented_and_is_as_before_when_it_has_left() {
     let shoal = |line: &str| cluster.shoal(&line.split(' ').collect::<Vec<_>>());
     sh(CLIENT, "sysctl -w net.ipv6.conf.all.forwarding=1");
     for host in hosts {
+        // What a Docker Engine changes is there before Shoal is.
+        if lab.has_engines() {
+            cluster.must(lab.provide_engine(host));
+        }
         sh(host, "sysctl -w net.ipv6.conf.eth0.accept_ra=1");
         cluster.wait("a learned default route", 20, || {
             lab.inside(CLIENT, advertise_router)??;
