@@ -11,7 +11,7 @@ use crate::{
     hash,
     wire::bytes::take,
     wire::ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family as _, V4, V6, mapped},
-    wire::layout::{IP, eth, ipv4, ipv6, ports},
+    wire::layout::{IP, eth, ipv4, ipv6, ports, vxlan},
     wire::protocol::{TCP, UDP},
 };
 
@@ -279,7 +279,8 @@ impl Filter {
         if event.draw > self.share || (self.drops == 1 && event.verdict != Action::Drop as u32) {
             return false;
         }
-        self.is_between(&event.before, event.length) || self.is_between(&event.after, event.length)
+        self.is_between(&event.before, event.length)
+            || sent_frame(event).is_some_and(|frame| self.is_between(frame, event.length))
     }
 
     /// Whether the packet goes between such a client and such a port, in either direction.
@@ -297,6 +298,21 @@ impl Filter {
         let low = (address[1] ^ self.address[1]) & self.mask[1];
         (high | low == 0) & is_port(self.client_port, port)
     }
+}
+
+/// A packet as it left, up to its ports, without the outer headers that TC has written.
+#[inline(always)]
+fn sent_frame(event: &Event) -> Option<&[u8; V6::TRANSPORT + ports::LEN]> {
+    let behind = |udp: usize| {
+        let is_vxlan = u32::from_be_bytes(take(&event.after, udp + vxlan::FLAGS)) == vxlan::VALID;
+        if is_vxlan { event.after[udp + vxlan::FRAME..].first_chunk() } else { None }
+    };
+    let inner = match u16::from_be_bytes(take(&event.after, eth::TYPE)) {
+        _ if event.left.vni == 0 => None,
+        ETHERTYPE_IPV6 => behind(V6::TRANSPORT),
+        _ => behind(V4::TRANSPORT),
+    };
+    inner.or(event.after.first_chunk())
 }
 
 #[inline(always)]

@@ -100,7 +100,9 @@ impl TracedPacket {
         // Where the tunnel's headers were written, the packet lies behind them.
         let inner =
             if has_outer_headers(event) { outer_headers(&event.after).0 + vxlan::FRAME } else { 0 };
-        let now = headers(&Head { bytes: &event.after[inner..], length: event.length });
+        // Behind outer IPv6 headers, the copy of an IPv6 packet ends with its ports.
+        let padded = [&event.after[inner..], &vec![0; inner]].concat();
+        let now = headers(&Head { bytes: &padded, length: event.length });
         let same = (now.source, now.destination) == (came.source, came.destination);
         let left = Some(now).filter(|now| !same && now.source.is_some());
         let from = if is_inside {
@@ -256,6 +258,36 @@ mod tests {
         assert_eq!(traced.from, Some([10, 88, 0, 2].into()));
         assert_eq!(traced.came.destination, Some("10.88.0.1:8080".parse().unwrap()));
         assert_eq!(traced.left, None);
+    }
+
+    /// A datagram from a port to 4000, in either family.
+    fn datagram(is_ipv6: bool, port: u16) -> Vec<u8> {
+        let ip = if is_ipv6 { V6::TRANSPORT } else { V4::TRANSPORT };
+        let mut packet = vec![0; ip + 8];
+        if is_ipv6 {
+            packet[12..14].copy_from_slice(&ETHERTYPE_IPV6.to_be_bytes());
+            (packet[14], packet[19], packet[20], packet[22]) = (0x60, 8, 17, 0xfd);
+        } else {
+            packet[12..14].copy_from_slice(&ETHERTYPE_IPV4.to_be_bytes());
+            (packet[14], packet[17], packet[23]) = (0x45, 28, 17);
+        }
+        packet[ip..ip + 4].copy_from_slice(&[port, 4000].map(u16::to_be_bytes).concat());
+        packet
+    }
+
+    #[test]
+    fn a_response_that_tc_encapsulates_is_found_and_told_by_its_published_port() {
+        for (outer, inner) in [(false, false), (false, true), (true, false), (true, true)] {
+            let vxlan = [8, 0, 0, 0, 0, 0, 2, 0].to_vec();
+            let mut after = [datagram(outer, 50_000), vxlan, datagram(inner, 8081)].concat();
+            after.truncate(128);
+            let mut event = event(&datagram(inner, 80), &after, 0);
+            event.left.vni = 2;
+            let finds = |port| Filter { port, ..Filter::ALL }.takes(&event);
+            assert_eq!([80, 8081, 50_000].map(finds), [true, true, false], "{outer} {inner}");
+            let left = TracedPacket::of(&event).left.unwrap();
+            assert_eq!(left.source.unwrap().port(), 8081, "{outer} {inner}");
+        }
     }
 
     #[test]

@@ -15,12 +15,13 @@ use crate::{
     tunnel::TunnelTables,
     tunnel::outer::{Outer, device_hash, has_checksum, overhead, put_inner_macs},
     wire::ip::{Family, Ip, V4, V6, is_mapped},
+    wire::layout::vxlan,
     wire::packet::macs_in_words,
 };
 use core::hint::cold_path;
 
-/// Sends a frame to a node as it is; `None` where the kernel refuses, or would send it past its
-/// VPN.
+/// Sends a frame to a node as it is; `None` where the kernel refuses, the outer packet would
+/// exceed 65,535 bytes, or it would be sent past its VPN.
 ///
 /// * `hash` - the flow's, so that its packets take one path.
 #[inline(always)]
@@ -67,6 +68,12 @@ pub(crate) fn by_device<P: Skb>(
     node: &Node,
     config: &Config,
 ) -> Option<Verdict> {
+    // The device would drop it uncounted. Only a sender on this host can make one that long.
+    let outer_ip = if is_mapped(&node.address) { V4::HEADER } else { 0 };
+    let outer_length = packet.length() + vxlan::FRAME as u32 + outer_ip;
+    if outer_length > u16::MAX.into() && packet.segment_size() == 0 {
+        return None;
+    }
     if config.flags & TUNNEL_IN_VPN != 0 {
         let interface = packet.tunnel_route(&node.address, config);
         if interface != 0 && interface != config.uplink {

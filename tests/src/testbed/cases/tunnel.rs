@@ -13,7 +13,7 @@ use shoal_datapath::{Reason, Verdict, hash};
 
 use super::super::{Case, Hook, packet::Packet, packet::frame, world::*};
 use super::fragments::{last, told};
-use super::{from_client, request};
+use super::{datagram, from_client, request};
 
 /// Has the same place as node 2's address among the hints for nodes' numbers.
 const ALIKE: Ipv4Addr = Ipv4Addr::new(10, 88, 16, 2);
@@ -62,6 +62,11 @@ fn left_to_device(name: &'static str, packet: &Packet, segments: u32) -> Case {
         .is(Verdict::redirect(VXLAN), Reason::TcForwarded)
         .leaves_through(VNI_INGRESS, THERE)
         .becomes(&to_task(packet))
+}
+
+/// A datagram with so many bytes of payload.
+fn huge(bytes: usize) -> Packet {
+    datagram(5353).payload(&vec![7; bytes])
 }
 
 /// What a task on the overlay network sends.
@@ -264,6 +269,11 @@ fn leaving() -> Vec<Case> {
             &request(8080),
             3,
         ),
+        left_to_device("an outer packet may have 65,535 bytes", &huge(65_457), 0),
+        Case::new(Hook::IngressTc, "but no more", &huge(65_458))
+            .when(next_hop)
+            .is(Verdict::DROP, Reason::TcRefused)
+            .becomes(&to_task(&huge(65_458))),
         left_to_device("a later part of a packet is the VXLAN device's", &last(from_client()), 0)
             .when(|world| {
                 world.fragments.extend([told(0xff_ffff, [CLIENT, HERE], (40_000, 5353))]);
