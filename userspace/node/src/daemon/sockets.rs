@@ -165,11 +165,14 @@ fn is_from_the_host(accepted: &std::io::Result<UnixStream>) -> bool {
     // Kernels before Linux 6.5 do not say: there the number alone counts.
     let process = getsockopt(stream, PeerPidfd).ok();
     // The caller may have ended before it was looked at, and its number be another process's.
-    let allowed = pid.is_some_and(shares_our_pids) && process.is_none_or(|process| lives(&process));
-    if !allowed {
+    let is_ours = pid.is_some_and(shares_our_pids);
+    if process.is_some_and(|process| !lives(&process)) {
+        return false;
+    }
+    if !is_ours {
         warn!(?pid, "refuses a caller from inside a task at the local socket");
     }
-    allowed
+    is_ours
 }
 
 /// Whether a process has not ended yet.
