@@ -36,7 +36,7 @@ use self::handover::Sockets;
 pub(crate) use self::handover::release;
 pub use self::process::main;
 use crate::backoff::Backoff;
-use crate::executor::native::raise_weight;
+use crate::priority::raise_weight;
 
 /// The hidden subcommand that must lead to [`main`]. Its first argument is a filter for the log,
 /// which goes to standard error with the level first. The second only identifies the node.

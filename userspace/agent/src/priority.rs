@@ -6,6 +6,7 @@
 //! It does not reach across cgroups: where the `cpu` controller has daemon and tasks in different
 //! ones, as under systemd, their weights decide (`CPUWeight=` of the daemon's unit).
 
+use std::path::Path;
 use std::{fs, io};
 
 use nix::unistd::{Pid, getsid};
@@ -16,6 +17,20 @@ use tracing::debug;
 /// As `nice` counts: nine times the share of a process at 0 (`sched_prio_to_weight` in Linux). Not
 /// the highest, which is left to those who must come before a cluster, as a watchdog.
 const OF_DAEMON: i32 = -10;
+/// Ten times a task's. Not the maximum, because a task that floods its log or the name server
+/// spends this share too.
+const SHIMS_WEIGHT: &str = "1000";
+
+/// Keeps busy tasks from starving the name server: its `nice` value counts only within its cgroup.
+pub(crate) fn raise_weight(shims: &Path) {
+    // It exists only while the `cpu` controller is enabled.
+    let file = shims.join("cpu.weight");
+    if file.exists()
+        && let Err(error) = fs::write(&file, SHIMS_WEIGHT)
+    {
+        tracing::warn!(file = %file.display(), %error, "busy tasks may delay DNS responses");
+    }
+}
 
 /// Raises the priority of this process: of its threads, and of those that they will start. What an
 /// operator chose by `nice` or `Nice=` stays.

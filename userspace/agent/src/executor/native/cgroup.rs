@@ -16,12 +16,10 @@ use nix::sys::statfs::{CGROUP2_SUPER_MAGIC, statfs};
 
 use super::limits::{Limits, Setting, Version};
 use crate::executor::ExecutorError;
+use crate::priority::raise_weight;
 
 /// The cgroup of the shims and the name server; no task's id is that short.
 pub(crate) const SHIMS: &str = "shims";
-/// Ten times a task's. Not the maximum, because a task that floods its log or the name server
-/// spends this share too.
-const SHIMS_WEIGHT: &str = "1000";
 /// A killed process leaves its cgroup when it has been waited for.
 const EMPTY_POLL: Duration = Duration::from_millis(10);
 /// About five seconds; what is not gone by then hangs in the kernel.
@@ -169,17 +167,6 @@ impl Trees {
     }
 }
 
-/// Keeps busy tasks from starving the name server: its `nice` value counts only within its cgroup.
-pub(crate) fn raise_weight(shims: &Path) {
-    // It exists only while the `cpu` controller is enabled.
-    let file = shims.join("cpu.weight");
-    if file.exists()
-        && let Err(error) = fs::write(&file, SHIMS_WEIGHT)
-    {
-        tracing::warn!(file = %file.display(), %error, "busy tasks may delay DNS responses");
-    }
-}
-
 fn apply(directory: &Path, setting: &Setting) -> Result<(), ExecutorError> {
     let file = directory.join(setting.file);
     if !setting.needed && !file.exists() {
@@ -304,7 +291,7 @@ mod tests {
         fs::write(root.join("cgroup.controllers"), "cpu").unwrap();
         fs::write(&weight, "100").unwrap();
         assert!(Trees { mount: root.clone(), root, old: BTreeMap::new() }.enable("cpu"));
-        assert_eq!(fs::read_to_string(weight).unwrap(), SHIMS_WEIGHT);
+        assert_eq!(fs::read_to_string(weight).unwrap(), "1000");
     }
 
     #[test]

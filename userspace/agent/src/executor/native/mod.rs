@@ -35,7 +35,7 @@ use shoal_shim::protocol::{self, CONFIG, Reply, Request, Source, Stage};
 use tokio::sync::Mutex;
 
 use self::cgroup::Cgroups;
-pub(crate) use self::cgroup::{SHIMS, raise_weight};
+pub(crate) use self::cgroup::SHIMS;
 pub(super) use self::check::check;
 use self::client::Client;
 use self::launcher::Launcher;
