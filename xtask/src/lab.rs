@@ -9,7 +9,7 @@ use clap::Subcommand;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use shoal_tests::lab::faults::Traffic;
 use shoal_tests::lab::underlay::Underlay;
-use shoal_tests::lab::{DEFAULT_PREFIX, Lab, registry};
+use shoal_tests::lab::{DEFAULT_PREFIX, Lab, command_line, registry};
 use shoal_tests::machines;
 
 use crate::shell::{need_root, root, target};
@@ -27,7 +27,7 @@ pub struct Args {
     /// Run this `shoal` instead of building one.
     #[arg(long, global = true, value_name = "PATH")]
     binary: Option<PathBuf>,
-    /// Give the nodes of a new lab no firewall.
+    /// With `up`: give the nodes no firewall.
     #[arg(long, global = true)]
     no_firewall: bool,
 }
@@ -113,7 +113,8 @@ enum Verb {
         /// `n1`, `n2`, …
         host: String,
     },
-    /// Kill a host, then bring up its link and start its daemon. Disk and firewall are kept.
+    /// Kill a host, then bring up its link and start its daemon. Its disk and its own network
+    /// configuration are kept; all that Shoal put into the kernel is lost.
     Reboot {
         /// `n1`, `n2`, …
         host: String,
@@ -138,6 +139,7 @@ pub fn run(args: Args) -> Result<ExitCode> {
         args.binary.map(|binary| binary.canonicalize().context("no such binary")).transpose()?;
     let built = || target().join("debug/shoal");
     let open = || {
+        need_root("a lab")?;
         let binary = given.clone().unwrap_or_else(built);
         Lab::open(&root(), &args.prefix).map(|lab| lab.with_binary(binary))
     };
@@ -169,7 +171,13 @@ pub fn run(args: Args) -> Result<ExitCode> {
             lab.kill_host(&host)?;
             lab.boot(&host)?;
         }
-        Verb::Open { port } => open()?.open_port(port)?,
+        Verb::Open { port } => {
+            let lab = open()?;
+            if lab.sh("n1", "nft list table inet firewall").is_err() {
+                eprintln!("lab: the nodes have no firewall, so every port is open already");
+            }
+            lab.open_port(port)?;
+        }
         Verb::Down { orphans: true } => down_orphans()?,
         Verb::Down { orphans: false } => {
             Lab::new(&root(), &args.prefix, 1)?.down()?;
@@ -238,6 +246,7 @@ fn up(
     let binary = binary.map_or_else(|| build::shoal(false), Ok)?;
     let mut lab = lab.with_binary(binary);
     lab.up()?;
+    eprintln!("lab: the hosts stay up until `{}`", command_line(prefix, "down"));
     let formed = if has_firewalls { lab.add_firewalls() } else { Ok(()) };
     let formed =
         formed.and_then(|()| lab.add_extra_addresses()).and_then(|()| lab.use_underlay(underlay));
@@ -248,9 +257,8 @@ fn up(
 }
 
 fn stays_up(prefix: &str, error: &anyhow::Error) -> anyhow::Error {
-    let which =
-        if prefix == DEFAULT_PREFIX { String::new() } else { format!(" --prefix {prefix}") };
-    anyhow::anyhow!("{error:#}\nThe hosts stay up: `cargo xtask lab{which} down` removes them.")
+    let down = command_line(prefix, "down");
+    anyhow::anyhow!("{error:#}\nThe hosts stay up: `{down}` removes them.")
 }
 
 fn status(lab: &Lab) -> String {

@@ -110,6 +110,15 @@ pub fn main() -> ExitCode {
 
 /// Parses the command line, does the work, and turns its error into a line and an exit code.
 pub fn parse_and_run<P: Parser>(work: impl FnOnce(P) -> Result<ExitCode>) -> ExitCode {
+    // `println!` panics when its reader has gone, as in `| head`.
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| match panic.payload_as_str() {
+        Some(text) if text.starts_with("failed printing to stdout") => {
+            eprintln!("error: {text}");
+            std::process::exit(1);
+        }
+        _ => report(panic),
+    }));
     match P::try_parse() {
         Ok(parsed) => end(work(parsed)),
         Err(error) => {

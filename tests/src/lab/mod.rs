@@ -89,6 +89,15 @@ pub struct Lab {
     owner: Option<Flock<File>>,
 }
 
+/// The command that applies a verb to the lab of this prefix.
+#[must_use]
+pub fn command_line(prefix: &str, verb: &str) -> String {
+    match prefix {
+        DEFAULT_PREFIX => format!("cargo xtask lab {verb}"),
+        _ => format!("cargo xtask lab --prefix {prefix} {verb}"),
+    }
+}
+
 impl Lab {
     /// Names a lab of `nodes` hosts under the workspace at `root`; touches nothing yet.
     ///
@@ -102,7 +111,7 @@ impl Lab {
         );
         ensure!(
             (1..=NODES_MAX).contains(&nodes),
-            "a lab has 1 to {NODES_MAX} hosts, not {nodes}: ask for fewer with --nodes"
+            "a lab has 1 to {NODES_MAX} hosts, not {nodes}: change --nodes"
         );
         let directory = match prefix {
             DEFAULT_PREFIX => "lab".to_owned(),
@@ -130,8 +139,9 @@ impl Lab {
         lab.nodes = (1..=NODES_MAX).take_while(|i| lab.netns(&format!("n{i}")).exists()).count();
         ensure!(
             lab.nodes > 0,
-            "no lab is up{}: start one with `cargo xtask lab up`",
-            if prefix == DEFAULT_PREFIX { String::new() } else { format!(" as {prefix:?}") }
+            "no lab is up{}: start one with `{}`",
+            if prefix == DEFAULT_PREFIX { String::new() } else { format!(" as {prefix:?}") },
+            command_line(prefix, "up")
         );
         lab.underlay = lab.stored_underlay()?;
         Ok(lab)
@@ -168,9 +178,10 @@ impl Lab {
     pub fn up(&self) -> Result<()> {
         if let Ok(held) = Self::open(&self.root, &self.prefix) {
             bail!(
-                "a lab of {} hosts is up already ({}-n1, …): `cargo xtask lab down` takes it away",
+                "a lab of {} hosts is up already ({}-n1, …): `{}` takes it away",
                 held.nodes,
-                self.prefix
+                self.prefix,
+                command_line(&self.prefix, "down")
             );
         }
         // What a crashed lab left may lack its hosts and still hold cgroups or mounts.

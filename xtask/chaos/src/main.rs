@@ -19,7 +19,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use serde_json::json;
-use xtask::shell::{need_root, target};
+use shoal_tests::lab::Lab;
+use xtask::shell::{need_root, root, target};
 use xtask::{guard, setup};
 
 use self::oracles::Violation;
@@ -28,7 +29,8 @@ use self::run::{Outcome, Runner};
 
 /// Run a sequence of commands, mistakes and faults on a real cluster, and check the guarantees.
 ///
-/// Exits with 0 if they held, 1 if one was violated, and 2 if the plan could not be run.
+/// Exits with 0 if they held, 1 if one was violated, 2 if the plan could not be run, and 125 if the
+/// arguments do not parse.
 #[derive(clap::Parser)]
 #[command(name = "cargo xtask chaos", bin_name = "cargo xtask chaos")]
 struct Cli {
@@ -100,10 +102,13 @@ impl Cli {
         let first = self.seed.unwrap_or_else(|| rand::random::<u32>().into());
         let plan = self.plan(first);
         plan.validate()?;
+        Lab::new(&root(), &self.prefix, 1)?;
         if self.dry_run {
+            let (seed, replay) = (self.steps.is_empty().then_some(first), self.command(&plan));
+            seed.inspect(|seed| eprintln!("seed {seed}"));
             match self.format {
-                Format::Text => println!("{}", self.command(&plan)),
-                Format::Json => println!("{}", json!({ "Replay": self.command(&plan) })),
+                Format::Text => println!("{replay}"),
+                Format::Json => println!("{}", json!({ "Seed": seed, "Replay": replay })),
             }
             return Ok(ExitCode::SUCCESS);
         }

@@ -313,7 +313,11 @@ impl FromStr for Action {
             ["block", from, to] => Self::Block(value(from)?, value(to)?),
             ["blackout"] => Self::Blackout,
             ["plant", oracle] => Self::Plant(value(oracle)?),
-            _ => bail!("{:?} is not an action: docs/design/chaos.md lists them", text.trim()),
+            _ => bail!(
+                "{:?} is not an action, or has other arguments: docs/design/chaos.md lists them, \
+                 and a duration follows `for`",
+                text.trim()
+            ),
         })
     }
 }

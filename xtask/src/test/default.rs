@@ -110,6 +110,9 @@ pub fn run() -> Result<ExitCode> {
         summary.run(part.suite, None, || part.run(shoal.as_deref()));
     }
     let code = summary.finish()?;
+    if !is_check() {
+        println!("CONTRIBUTING.md lists the other suites, and `.ci/run` is the whole check.");
+    }
     if !is_root() {
         println!(
             "The kernel and cluster tests were left out. Run `cargo xtask test` as root for them."
