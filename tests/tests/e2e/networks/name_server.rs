@@ -196,7 +196,11 @@ fn a_name_server_that_crashes_is_replaced_and_none_outlives_its_tasks() {
         no_server(&cluster, "n1");
         cluster.must(lab.start("n1"));
         cluster.wait("a new task to be answered", 30, || {
-            lab.tasks().first().context("none runs")?.inside(|| resolve("web"))
+            // A container that has not been released yet would exit with its daemon.
+            let task = lab.tasks().pop().context("none runs")?;
+            let state = ["task", "inspect", "--format", "{{.Status.State}}", &task.id];
+            ensure!(lab.shoal("n1", &state)?.trim() == "running");
+            task.inside(|| resolve("web"))
         });
     }
     cluster.shoal(&["leave", "--force"]);

@@ -95,9 +95,13 @@ fn peers_reach_a_task_with_a_published_port_at_the_address_of_its_host_name() {
     cluster.shoal(&["network", "create", "back"]);
     let peer = cluster.shells("peer", &["--network", "back"]).remove(0);
     let flags = ["--network", "back", "--publish", "8080:80"];
-    let (image, binary) = (cluster.lab.image_of_tools(), cluster.lab.binary().to_str().unwrap());
+    let image = cluster.lab.image_of_tools();
+    let binary = match cluster.lab.has_engines() {
+        true => cluster.must(cluster.lab.image()).1,
+        false => cluster.lab.binary().display().to_string(),
+    };
     let create = ["service", "create", "--quiet", "--name", "member", "--update-monitor", "0s"];
-    cluster.shoal(&[&create[..], &flags, &[image, binary, "responder", "--port", "80"]].concat());
+    cluster.shoal(&[&create[..], &flags, &[image, &binary, "responder", "--port", "80"]].concat());
     let member = tasks(&cluster, "member").remove(0);
     let own = cluster.must(cluster.lab.run_in(&member, &["hostname", "-i"]));
     let own = own.trim().parse().unwrap_or_else(|_| panic!("{own} is not one address"));
