@@ -312,7 +312,7 @@ fn sent_frame(event: &Event) -> Option<&[u8; V6::TRANSPORT + ports::LEN]> {
         ETHERTYPE_IPV6 => behind(V6::TRANSPORT),
         _ => behind(V4::TRANSPORT),
     };
-    inner.or(event.after.first_chunk())
+    inner.or_else(|| event.after.first_chunk())
 }
 
 #[inline(always)]

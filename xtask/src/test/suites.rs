@@ -301,7 +301,7 @@ pub const SUITES: [Suite; 22] = [
 
 /// Tests of rotating suites that run every time: the README, Docker's tutorial, and some for each
 /// section of `docs/guarantees.md`.
-pub const CORE: [&str; 19] = [
+pub const CORE: [&str; 20] = [
     "postgres_keeps_its_rows_through_a_crash_loop_a_drain_and_an_interrupted_move",
     "an_encrypted_network_takes_no_cleartext_and_no_replay_from_anyone",
     "the_readme_works_as_it_stands",
@@ -317,6 +317,7 @@ pub const CORE: [&str; 19] = [
     "tasks_find_a_service_by_its_name_and_reach_all_of_it_from_every_host",
     "tasks_reach_the_outside_unless_they_are_on_internal_networks_alone",
     "an_image_made_to_break_out_harms_neither_its_host_nor_its_neighbours",
+    "a_service_resolves_before_it_is_healthy_and_without_tasks",
     "a_service_from_a_registry_answers_on_every_host",
     "a_backup_of_a_running_manager_brings_the_cluster_back",
     "tasks_read_their_secrets_on_every_host_and_no_other_host_has_them",

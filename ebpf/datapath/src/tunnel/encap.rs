@@ -8,14 +8,14 @@
 use crate::{
     Skb, Verdict,
     abi::{
-        Config, IP_IDS_MAX, Node, SENDS_ENCRYPTED, Stage, TUNNEL_IN_VPN, is_encrypted,
-        wireguard_address,
+        Config, IP_IDS_MAX, Node, OVERHEAD, OVERHEAD_IPV6, SENDS_ENCRYPTED, Stage, TUNNEL_IN_VPN,
+        is_encrypted, wireguard_address,
     },
     skb::longest,
     tunnel::TunnelTables,
     tunnel::outer::{Outer, device_hash, has_checksum, overhead, put_inner_macs},
     wire::ip::{Family, Ip, V4, V6, is_mapped},
-    wire::layout::vxlan,
+    wire::layout::eth,
     wire::packet::macs_in_words,
 };
 use core::hint::cold_path;
@@ -69,9 +69,8 @@ pub(crate) fn by_device<P: Skb>(
     config: &Config,
 ) -> Option<Verdict> {
     // The device would drop it uncounted. Only a sender on this host can make one that long.
-    let outer_ip = if is_mapped(&node.address) { V4::HEADER } else { 0 };
-    let outer_length = packet.length() + vxlan::FRAME as u32 + outer_ip;
-    if outer_length > u16::MAX.into() && packet.segment_size() == 0 {
+    let counted = if is_mapped(&node.address) { OVERHEAD } else { OVERHEAD_IPV6 - V6::HEADER };
+    if packet.length() + counted > eth::BYTES + u32::from(u16::MAX) && packet.segment_size() == 0 {
         return None;
     }
     if config.flags & TUNNEL_IN_VPN != 0 {

@@ -64,7 +64,9 @@ fn encrypted(mut case: Case) -> Option<Case> {
 
 /// * `others` - all cases without encryption.
 pub fn derived(others: &[Case]) -> Vec<Case> {
-    let sent = others.iter().filter_map(|case| {
+    // WireGuard takes less than the VXLAN device; that refusal has cases of its own.
+    let fits = |case: &&Case| case.context.segments > 0 || case.packet.len() < 65_000;
+    let sent = others.iter().filter(fits).filter_map(|case| {
         let mut case = renamed(case, "encrypted");
         case.world.config.encryption = SENDS_ENCRYPTED;
         encrypted(case)
