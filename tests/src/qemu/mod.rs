@@ -146,7 +146,9 @@ impl Guest<'_> {
         // A kernel that panics reboots, and with that QEMU ends.
         qemu.arg("-no-reboot").arg("-kernel").arg(kernel(self.kernel));
         qemu.args(["-initrd", "initramfs", "-append"]);
-        qemu.arg(format!("console=ttyS0 quiet panic=-1 -- {RESULT} {}", self.command.join(" ")));
+        // On a busy host the timer's first interrupts come late, and the check of them panics.
+        let options = "console=ttyS0 quiet panic=-1 no_timer_check";
+        qemu.arg(format!("{options} -- {RESULT} {}", self.command.join(" ")));
         if self.disk.is_some() {
             qemu.args(["-drive", &format!("file={DISK},format=raw,if=virtio")]);
         }

@@ -64,7 +64,7 @@ fn encrypted(mut case: Case) -> Option<Case> {
 
 /// * `others` - all cases without encryption.
 pub fn derived(others: &[Case]) -> Vec<Case> {
-    // WireGuard takes less than the VXLAN device; that refusal has cases of its own.
+    // The longest that the VXLAN device takes are too big for WireGuard.
     let fits = |case: &&Case| case.context.segments > 0 || case.packet.len() < 65_000;
     let sent = others.iter().filter(fits).filter_map(|case| {
         let mut case = renamed(case, "encrypted");

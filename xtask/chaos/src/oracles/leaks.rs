@@ -30,13 +30,15 @@ impl Inventory {
         let name = host.name();
         let cgroup = lab.cgroup(name).context("needs cgroups of version 2")?;
         // Pins of links are named by interface indexes, which change at a reboot. Link-local routes
-        // come and go with a link's carrier.
+        // come and go with a link's carrier. Pages of backends are never freed, and their number
+        // is bounded.
         let script = format!(
             "ip -brief link | sed 's/[@ ].*//; s/^/interface /'
              ip -oneline address show scope global | awk '{{ print \"address\", $4 }}'
              for family in -4 -6; do ip $family route; done |
                  awk '!/^fe80:/ {{ print \"route\", $1, $2, $3 }}'
-             cd '{}'; echo $(find bpf -type f | wc -l) pins
+             cd '{}'; find bpf -type f ! -name 'BACKENDS_[0-9]*' |
+                 sed 's/-[0-9]*$//' | sort | uniq -c | sed 's/^ */pins: /'
              find state/tasks -mindepth 1 -maxdepth 1 || true
              find '{}' -mindepth 2 -type d",
             lab.host_dir(name).display(),
