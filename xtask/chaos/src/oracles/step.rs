@@ -16,6 +16,9 @@ const FAILOVER: Duration = Duration::from_secs(2);
 /// For a host to serve again after its link is back or its daemon has started.
 const RECOVERY: Duration = Duration::from_secs(15);
 
+/// By how many replicas the autoscaler may change `web`.
+const AUTOSCALING_RANGE: usize = 2;
+
 /// All that was observed of a step.
 pub struct Record<'a> {
     pub features: &'a BTreeSet<Feature>,
@@ -128,10 +131,13 @@ impl Record<'_> {
     /// How many tasks a scale-down has removed.
     fn surplus(&self, service: Service) -> usize {
         let count = |tasks: &Tasks| tasks.values().filter(|it| it.service == service).count();
-        let is_scaled = self.features.contains(&Feature::Autoscaling)
-            || self.step.has(|it| matches!(it, Action::Scale(_)));
+        let is_autoscaled = self.features.contains(&Feature::Autoscaling);
+        let is_scaled = self.step.has(|it| matches!(it, Action::Scale(_)));
+        let net = count(self.before).saturating_sub(count(self.after));
         match service {
-            Service::Web if is_scaled => count(self.before).saturating_sub(count(self.after)),
+            // The autoscaler may shrink it within its old range, just before the step raises that.
+            Service::Web if is_autoscaled && is_scaled => net.max(AUTOSCALING_RANGE),
+            Service::Web if is_autoscaled || is_scaled => net,
             _ => 0,
         }
     }
