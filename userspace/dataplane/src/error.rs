@@ -67,7 +67,7 @@ pub enum Error {
         name: &'static str,
     },
     /// The verifier refused a program.
-    #[error("program {name}: {}", chain(cause))]
+    #[error("program {name}: {}", end_of(&chain(cause)))]
     Program {
         /// Its name.
         name: String,
@@ -157,4 +157,25 @@ pub(crate) fn chain(error: &dyn StdError) -> String {
         next = cause.source();
     }
     text
+}
+
+/// The end of a verifier's log, which names the fault. All of it would not fit in a gRPC status.
+fn end_of(log: &str) -> String {
+    const BYTES: usize = 1_500;
+    match log.len().checked_sub(BYTES) {
+        Some(cut @ 1..) => format!("... {}", &log[log.ceil_char_boundary(cut)..]),
+        _ => log.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_verifier_log_is_cut_to_its_end() {
+        let end = end_of(&format!("{}invalid mem access", "é".repeat(100_000)));
+        assert!(end.len() < 1_600 && end.ends_with("éinvalid mem access"), "{end}");
+        assert_eq!(end_of("short"), "short");
+    }
 }
