@@ -146,9 +146,6 @@ impl Demo {
         let victim = self.victim(victim)?;
         let rest: Vec<String> =
             self.lab.nodes().into_iter().filter(|host| *host != victim).collect();
-        // Source ports that were not used yet: a retransmitted SYN that meets a task's TIME_WAIT
-        // socket takes another second, which is not the failover's (docs/limits.md).
-        self.lab.sh(CLIENT, "echo 1024 32767 >/proc/sys/net/ipv4/ip_local_port_range")?;
         let asker = Asker::patient(&self.lab, &rest, PORT, EVERY);
         std::thread::sleep(QUIET);
 

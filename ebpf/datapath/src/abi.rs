@@ -16,18 +16,19 @@ mod limits;
 mod names;
 mod own_node;
 mod rings;
+mod search;
 mod sizes;
 mod stages;
 mod wire;
 
 pub use self::{
     connections::*, destinations::*, encryption::*, flow_sets::*, flows::*, frontends::*,
-    limits::*, names::*, own_node::*, rings::*, sizes::*, stages::*, wire::*,
+    limits::*, names::*, own_node::*, rings::*, search::*, sizes::*, stages::*, wire::*,
 };
 
 /// Grows with every change to this module; kept in [`Config::abi`] so that a daemon recognises the
 /// maps of another release.
-pub const ABI_VERSION: u32 = 43;
+pub const ABI_VERSION: u32 = 44;
 
 const _: () = {
     assert!(size_of::<Frontend>() == 12);
@@ -36,8 +37,9 @@ const _: () = {
     assert!(size_of::<Uplink>() == 40);
     assert!(8 * size_of::<Client>() == Client::BITS as usize);
     assert!(size_of::<Slot>() == 8);
-    assert!((1 + PREVIOUS_OWNERS) * BACKEND_BITS as usize <= 64);
-    assert!(size_of::<Backend>() == 28);
+    assert!((1 + PREVIOUS_OWNERS) * BACKEND_BITS as usize <= Slot::FLAG_SHIFT as usize);
+    assert!(size_of::<Backend>() == 40);
+    assert!(size_of::<Message>() == 16);
     assert!(size_of::<Node>() == 44);
     assert!(size_of::<NextHop>() == 56);
     assert!(size_of::<Endpoint>() == 48);

@@ -24,7 +24,7 @@
 //! No state and no clock but the tables', no randomness, no loop of more than a few steps. The time
 //! to live stays as it is on the whole way: the mesh stands in for the ingress node's own delivery,
 //! where no hop is counted, and nothing can circle, because a packet out of a tunnel is put into
-//! one again only on its way to a previous owner, which takes one off it each time.
+//! one again only in a search, which visits each node once, or along a daisy chain.
 #![no_std]
 
 pub mod abi;
@@ -59,7 +59,7 @@ pub use nat::{
 };
 pub use reason::Reason;
 pub use skb::{NO_ROUTE, Skb};
-pub use tables::Tables;
+pub use tables::{SearchTables, Tables};
 pub use verdict::{Action, Verdict};
 pub use wire::{
     bytes::MacWords,

@@ -167,14 +167,14 @@ reasons! {
     /// A program dropped it: a datagram from the underlay's VXLAN port, whose answer would arrive
     /// in another node's tunnel.
     FlowReflected = 46, "flow_reflected", Dropped;
-    /// On top: a task took it that the ring does not name any more and that knows its flow.
+    /// On top: after a search, a task took it that has its flow.
     FlowSecond = 47, "flow_second", Extra;
     /// A program dropped it: everyone who could know its flow has left; or it is an ICMP error or a
     /// later fragment of a flow that nobody knows.
     FlowUnknown = 48, "flow_unknown", Dropped;
-    /// TC at the uplink sent it to a previous owner's node: no task here knows its flow.
+    /// TC at the uplink sent it to another node, in search of the task that has its flow.
     TcSecond = 49, "tc_second", Sent;
-    /// TC behind the tunnel sent it to a previous owner's node: no task here knows its flow.
+    /// TC behind the tunnel sent it to another node, in search of the task that has its flow.
     MeshSecond = 50, "mesh_second", Sent;
     /// TC behind the tunnel dropped it: the port is published by another service than its task's.
     MeshOtherService = 51, "mesh_other_service", Dropped;
@@ -309,6 +309,17 @@ reasons! {
     /// TC at the uplink rejected it: a datagram for a service with no reachable task, or a segment
     /// for one with no backend. SYNs count as `tc_reset`.
     TcNoTask = 109, "tc_no_task", Rejected;
+
+    /// On top: the ingress node began to search the service's nodes for its flow.
+    SearchStarted = 110, "search_started", Extra;
+    /// On top: a search found the task that has its flow or keeps its client.
+    SearchFound = 111, "search_found", Extra;
+    /// The ingress node dropped it: a segment of an unknown connection, above the rate limit of
+    /// searches.
+    SearchLimited = 112, "search_limited", Dropped;
+    /// The ingress node dropped it: no reachable task has its connection, and a node that does not
+    /// respond may have it.
+    SearchIncomplete = 113, "search_incomplete", Dropped;
 }
 
 impl Reason {

@@ -11,6 +11,7 @@ mod flows;
 mod global_functions;
 mod inner;
 mod screening;
+mod search;
 mod snat;
 mod tunnel;
 
@@ -30,6 +31,7 @@ use shoal_datapath::{
     hash::{big_slot, slot},
     lb::{
         LbTables,
+        pins::Steered,
         screening::{Arrival, Miss},
     },
     node::{Clock, NodeTables, TaskTables},
@@ -207,6 +209,11 @@ impl LbTables for Maps {
     fn backend(&self, number: u32) -> Option<&Backend> {
         // SAFETY: it has only numbers.
         unsafe { BACKENDS.get(number / BACKENDS_PAGE)?.get(&(number % BACKENDS_PAGE)) }
+    }
+
+    #[inline(always)]
+    fn steer(&self, slot: Slot, (key, service): (u64, u16), packet: Steered) -> Slot {
+        Slot(search::steer_flow(slot.0, key, service, packet as u32))
     }
 }
 

@@ -6583,6 +6583,9 @@ pub struct RouteNode {
     /// Unset if the node has no WireGuard.
     #[prost(message, optional, tag = "10")]
     pub wireguard: ::core::option::Option<RouteWireguard>,
+    /// The node's kernel takes part in the search for a flow's task, or the node is down.
+    #[prost(bool, tag = "11")]
+    pub searches: bool,
 }
 /// As in `Node` and its description.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6727,7 +6730,7 @@ pub struct RouteBackend {
     /// network or the task's node has no IPv6.
     #[prost(string, tag = "12")]
     pub address6: ::prost::alloc::string::String,
-    /// A starting task that an update of a global service has made: its place stays in the ring, though
+    /// A starting task that an update has made: its place stays in the ring, though
     /// the task before it may be gone. With `DRAINING`: a task that is kept on a node that is down.
     #[prost(bool, tag = "13")]
     pub keeps_place: bool,

@@ -22,6 +22,9 @@ const PROBES: u32 = 1;
 /// The level from which it takes part in the search for a client's task.
 const CLIENT_SEARCH: u32 = 3;
 
+/// The level from which it takes part in the search of all nodes for a flow.
+const FLOW_SEARCH: u32 = 5;
+
 /// An option that not every release knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Feature {
@@ -179,6 +182,12 @@ impl Node {
     #[must_use]
     pub fn keeps_clients(&self) -> bool {
         self.feature_level() >= CLIENT_SEARCH
+    }
+
+    /// Whether the node can be queried for a flow, and can search for one.
+    #[must_use]
+    pub fn searches(&self) -> bool {
+        self.feature_level() >= FLOW_SEARCH
     }
 
     /// Whether other nodes can find out by probes if the node's host is up.

@@ -142,11 +142,13 @@ pub fn diff(held: &Plan, want: &Plan) -> Vec<Step> {
             steps.push(Step::PutNode(*number, *address));
         }
     }
-    for (number, backend) in &want.backends {
-        if held.backends.get(number) != Some(backend) && !unready.contains(*number) {
-            steps.push(Step::PutBackend(*number, *backend));
-        }
-    }
+    let is_due = |(number, backend): &(&u32, &Backend)| {
+        held.backends.get(number) != Some(backend) && !unready.contains(**number)
+    };
+    let mut due: Vec<_> = want.backends.iter().filter(is_due).collect();
+    // New ones first: others link to them.
+    due.sort_by_key(|(number, _)| held.backends.contains_key(number));
+    steps.extend(due.into_iter().map(|(number, backend)| Step::PutBackend(*number, *backend)));
     let mut last_rings = Vec::new();
     for (service, ring) in &want.rings {
         let same = held.rings.get(service).is_some_and(|held| same_ring(held, ring));
@@ -357,7 +359,8 @@ impl Unready {
                     [(_, true), (number, _)] | [(number, _), (_, true)] => [number, 0],
                     [(first, _), (second, _)] => [first, second],
                 };
-            Slot::new(backend, previous_owners)
+            let flags = if backend == slot.backend() { slot.0 } else { u64::MAX };
+            Slot::new(backend, previous_owners).with(flags & (Slot::MOVED | Slot::STAND_IN))
         });
         Passage::Fallback(Arc::new(fallback.collect()))
     }

@@ -1,7 +1,7 @@
 //! A node's local view of reachability, found without managers, and its effect on rings.
 //!
-//! A backend that should get no new connections is treated as draining: fallbacks take its ring
-//! slots, and it stays their previous owner. So a false alarm breaks no connection.
+//! A backend that should get no new connections is treated as draining: the others take its ring
+//! slots, and searches still find its connections. So a false alarm breaks none.
 
 use std::collections::BTreeMap;
 

@@ -8,7 +8,7 @@ use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 
 pub use shoal_api::FloatingReport;
-use shoal_datapath::abi::Mac;
+use shoal_datapath::abi::{Mac, Slot};
 pub use shoal_datapath::abi::{NAME_SERVER, NAME_SERVER_PORT};
 pub use shoal_datapath::respond::probe;
 pub use shoal_datapath::trace::{Event, Filter};
@@ -99,6 +99,12 @@ pub trait Lower: Send + 'static {
     /// A table could not be read.
     fn held(&self) -> Result<Plan, Self::Error> {
         Ok(Plan::default())
+    }
+
+    /// The rings under these keys in the maps of another release, while those still forward.
+    fn former_rings(&self, keys: &[u32]) -> BTreeMap<u32, Arc<Vec<Slot>>> {
+        let _ = keys;
+        BTreeMap::new()
     }
 
     /// Compares the kernel's tables, and the host's interfaces and addresses, with the last plan,

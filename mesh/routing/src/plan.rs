@@ -32,8 +32,9 @@ use shoal_api::{
     validate::ALLOW_FROM_MAX,
 };
 use shoal_datapath::abi::{
-    ALLOWED_MAX, Address, BACKENDS_MAX, BOUND_MAX, Backend, BoundKey, Frontend, Limit, NODES_MAX,
-    Peer, PeerKey, REFUSES_NEW, SERVICES_MAX, Slot, VNI_OVERLAY_MAX, VNI_OVERLAY_MIN,
+    ALLOWED_MAX, Address, BACKENDS_MAX, BOUND_MAX, Backend, BoundKey, Frontend, Limit, Links,
+    NODES_MAX, Peer, PeerKey, REFUSES_NEW, SERVICES_MAX, Slot, VNI_OVERLAY_MAX, VNI_OVERLAY_MIN,
+    ring_key,
 };
 
 use crate::directory::Directory;
@@ -50,6 +51,7 @@ mod former;
 mod frontends;
 mod health;
 mod host_network;
+mod links;
 mod outages;
 mod problem;
 mod rings;
@@ -58,7 +60,8 @@ mod screening;
 
 use former::Former;
 pub use problem::Problem;
-use rings::{Assigned, Ring};
+pub use rings::SEARCHED_FOR;
+use rings::{Assigned, Ring, Selection};
 pub use screening::{Denied, Prefix};
 
 const _: () = assert!(
@@ -175,8 +178,13 @@ fn peer_key(backend: &RouteBackend) -> Option<PeerKey> {
 /// Whether both are the same task. Managers of an older release leave out the IPv6 address, so
 /// during an upgrade the address may come and go without any other change.
 pub(crate) fn is_same(one: &Backend, other: &Backend) -> bool {
-    let own = |backend: &Backend| Backend { address: Address::default(), affinity: 0, ..*backend };
+    let own = |backend: &Backend| Backend { address: Address::default(), ..assigned(backend) };
     own(one) == own(other) && one.address[12..] == other.address[12..]
+}
+
+/// A backend without what the node decides by itself.
+fn assigned(backend: &Backend) -> Backend {
+    Backend { affinity: 0, links: Links::default(), ..*backend }
 }
 
 impl State {
@@ -249,11 +257,14 @@ impl State {
         }
     }
 
-    /// Lets the addresses of ended tasks age. Returns whether the next plan is another for it.
+    /// Lets the rings and the addresses of ended tasks age. Returns whether the next plan is
+    /// another for it.
     ///
     /// * `now` - from any beginning.
     pub fn age(&mut self, now: Duration) -> bool {
-        self.former.age(now)
+        self.rings
+            .values_mut()
+            .fold(self.former.age(now), |has_aged, ring| ring.age(now) | has_aged)
     }
 
     /// Raft index of the assignments.
@@ -304,6 +315,15 @@ impl State {
         published.chain(self.virtual_ips.values().map(|it| (it.number, &*it.service_id, &*it.name)))
     }
 
+    /// The keys of all rings that the last assignments may need.
+    #[must_use]
+    pub fn ring_keys(&self) -> Vec<u32> {
+        let numbers = self.ring_owners().filter_map(|(number, ..)| u16::try_from(number).ok());
+        numbers
+            .flat_map(|number| [false, true].map(|is_local| ring_key(number, is_local)))
+            .collect()
+    }
+
     /// Names for the numbers in the tables, as of the last assignments.
     #[must_use]
     pub fn directory(&self) -> Directory {
@@ -337,6 +357,7 @@ impl State {
         self.plan_encryption(&mut plan);
         self.problems.extend(self.keeps_encryption.then_some(Problem::Encryption));
         self.plan_affinity(&mut plan, &members);
+        self.plan_links(&mut plan);
         if node != 0 {
             self.plan_frontends(&mut plan, &members);
             let mut serves_all = true;
@@ -450,7 +471,7 @@ impl State {
             };
             // A service with an invalid number gets no frontends, and `plan_frontends` reports it.
             let service = u16::try_from(backend.service).unwrap_or_default();
-            backends.insert(*number, Backend { address, mac, node, service, affinity: 0 });
+            backends.insert(*number, Backend { address, mac, node, service, ..Backend::default() });
             let state = backend.state();
             if state != BackendState::Starting || backend.keeps_place {
                 let member =
@@ -498,7 +519,9 @@ impl State {
             let Some(members) = members.get(number) else { continue };
             let RouteVirtualIp { service_id, places, balancing, .. } = virtual_ip;
             let (places, balancing) = (*places, balancing.as_ref());
-            let assigned = Assigned { number: ring, service_id, places, balancing, members };
+            let selection = Selection::default();
+            let assigned =
+                Assigned { number: ring, service_id, places, balancing, members, selection };
             self.plan_overlay_ring(plan, assigned);
             let key = PeerKey { address, vni: virtual_ip.vni, pad: 0 };
             plan.peers.insert(key, Peer { ring, ..Peer::default() });

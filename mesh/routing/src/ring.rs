@@ -1,15 +1,13 @@
 //! A service's ring: which backend gets which clients, and the previous owners of each slot.
 //!
 //! All nodes compute the same owners from the same backends, so a client keeps its backend even if
-//! its packets arrive at another node; only a few [fallbacks](fallbacks) depend on a slot's past.
+//! its packets arrive at another node. Only a slow start depends on a slot's past.
 //! [`shares`] assigns the slots of replicated services, whose places are numbered from 1 on.
 //! [`maglev`] assigns those of other services, whose places have arbitrary numbers.
 //!
 //! Slots belong to places, not to backends: a task and its replacement have the same place, so the
 //! replacement gets exactly the old task's slots. A slot also names up to two previous owners that
-//! still exist. Their connections are forwarded to them. Only the ring in the kernel has this
-//! history, and it outlives the daemon. A node that has just joined knows only the draining
-//! backends as previous owners.
+//! still exist, as hints for the datapath's search. No connection depends on them.
 //!
 //! A service's [`Policy`] moves slots on from there.
 //!
@@ -24,14 +22,14 @@ use shoal_api::BackendState::{self, Active, Draining};
 use shoal_datapath::abi::{PARTS, PREVIOUS_OWNERS, RING_SIZE, Slot};
 
 mod age;
-mod fallbacks;
 mod hash;
 mod maglev;
 mod policy;
 mod shares;
+mod vacancies;
 
 pub use age::is_later;
-use fallbacks::Fallbacks;
+pub(crate) use age::oldest;
 pub use hash::mix;
 pub use policy::Policy;
 use policy::Rules;
@@ -62,10 +60,9 @@ pub struct Member {
 /// * `members` - the service's backends, in any order. Each number occurs once.
 /// * `seed` - differs between services, but not between nodes.
 ///
-/// If all places have an active backend, the owners depend only on members, places, policy and
-/// seed. By default each owns `floor(M/N)` or `ceil(M/N)` slots. A place without one, for example
-/// while its task is replaced, keeps its slots: [fallbacks](Fallbacks) serve them, and no other
-/// slot moves. If there is no active backend, all slots are zero.
+/// By default each backend owns the same share, but for two slots. A place without an active
+/// backend, for example while its task is replaced, keeps its slots: all others serve them, and no
+/// other slot moves. If there is no active backend, all slots are zero.
 ///
 /// The previous owners of a slot are named newest first, followed by the draining backend of its
 /// place.
@@ -89,56 +86,70 @@ pub fn next(
     let draining = holders(members, Draining);
     let running = members.iter().filter(|member| matches!(member.state, Active | Draining));
     let known: BTreeSet<u32> = running.map(|member| member.number).collect();
-    let (places, ring) = match places {
-        0 => {
-            let places = with_vacant(members.iter().map(|member| member.place).collect());
-            let parts = if places.len() > SMALL_PLACES { PARTS } else { 1 };
-            let ring = maglev::owners(&places, parts, seed);
-            (places, ring)
-        }
-        places => {
-            let more = active.range(places + 1..).map(|(place, _)| *place);
-            let places: Vec<u64> = (1..=places).chain(more).collect();
-            let ring = shares::owners(places.len(), seed);
-            (places, ring)
-        }
-    };
-    let fallbacks = Fallbacks::of(&places, &active, seed);
-    let of_place = |place| [active.get(place).copied(), draining.get(place).copied()];
-    let held: Vec<_> = places.iter().map(of_place).collect();
+    // Otherwise a vacant place is a gap that a scale-down has left, and nobody will fill it.
+    let lacks_tasks = places == 0 || (active.len() as u64) < places;
+    let homes = homes(members, &active, (places, lacks_tasks), seed);
+    let (held, holders): (Vec<u64>, Vec<u32>) = active.iter().unzip();
+    let owners = vacancies::fill(&homes, &held, seed);
     let serving = stable.iter().filter(|member| member.state == Active);
     let serving: BTreeSet<u32> = serving.map(|member| member.number).collect();
-    let place_of: BTreeMap<u32, u64> = active.iter().map(|(place, it)| (*it, *place)).collect();
-    let rules = Rules::of(policy, &ring, &held, &serving, seed);
-    let canary_slots = rules.canary_slots(|place| canaries.get(&places[place]).copied());
+    let rules = Rules::of(policy, &owners, &holders, &serving, seed);
+    let canary_slots = rules.canary_slots(|slot| canaries.get(&homes[slot]).copied());
     let before = before.unwrap_or_default();
     let slot = |index: usize| {
-        let (place, stand_in) = rules.places(index);
-        let [holder, predecessor] = held[place];
-        let before = &before[same_hashes(index, ring.len(), before.len())];
-        let owners = before.iter().map(|slot| slot.backend());
-        let former = owners.chain(before.iter().flat_map(|slot| slot.previous_owners()));
-        let former = former.filter(|number| known.contains(number));
-        // New replicas start in any order. A fallback for those that are late would be one more
-        // owner in the history.
-        let present = before.first().map(|slot| slot.backend());
-        let is_earlier =
-            |it: &u32| place_of.get(it).is_some_and(|earlier| *earlier < places[place]);
-        let waits = || present.filter(|it| predecessor.is_none() && is_earlier(it));
-        let common = holder.or_else(waits).or_else(|| held[stand_in?][0]).unwrap_or_else(|| {
-            // The predecessor will have gone when its replacement needs the room.
-            let others = former.clone().filter(|number| Some(*number) != predecessor);
-            fallbacks.serving(index, ring[index], others)
-        });
+        let before = &before[same_hashes(index, homes.len(), before.len())];
         let canary = canary_slots.get(&index).copied().filter(|it| rules.is_warm_for(index, *it));
-        let due = canary.unwrap_or_else(|| rules.nearer(index, common));
+        let due = canary.unwrap_or_else(|| rules.nearer(index, holders[rules.weighted(index)]));
         // During a slow start, a slot stays with the task that has it.
         let stays = |present: &u32| !rules.is_warm_for(index, due) && serving.contains(present);
-        let backend = present.filter(stays).unwrap_or(due);
-        let former = former.filter(|number| *number != backend);
-        Slot::new(backend, previous_owners(former, predecessor))
+        let backend = before.first().map(|slot| slot.backend()).filter(stays).unwrap_or(due);
+        let former = before.iter().map(|slot| slot.backend());
+        let former = former.chain(before.iter().flat_map(|slot| slot.previous_owners()));
+        let former = former.chain(draining.get(&homes[index]).copied());
+        let hints = former.filter(|number| *number != backend && known.contains(number));
+        let stands_in = lacks_tasks && held[owners[index]] != homes[index];
+        Slot::new(backend, first_distinct(hints)).with(if stands_in { Slot::STAND_IN } else { 0 })
     };
-    (0..ring.len()).map(slot).collect()
+    (0..homes.len()).map(slot).collect()
+}
+
+/// Each slot's place.
+fn homes(
+    members: &[Member],
+    active: &BTreeMap<u64, u32>,
+    (numbered, lacks_tasks): (u64, bool),
+    seed: u64,
+) -> Vec<u64> {
+    let all = members.iter().map(|member| member.place);
+    let (places, indexes) = if numbered == 0 {
+        let places = with_vacant(all.collect());
+        let parts = if places.len() > SMALL_PLACES { PARTS } else { 1 };
+        let indexes = maglev::owners(&places, parts, seed);
+        (places, indexes)
+    } else {
+        let more = all.filter(|place| lacks_tasks || active.contains_key(place));
+        let places = Vec::from_iter((1..=numbered).chain(more).collect::<BTreeSet<u64>>());
+        let indexes = shares::owners(places.len(), seed);
+        (places, indexes)
+    };
+    indexes.into_iter().map(|index| places[index]).collect()
+}
+
+/// Sets [`Slot::MOVED`] in the slots whose owner has changed, and keeps it where it was set.
+/// Returns whether any has changed.
+///
+/// * `before` - empty if all slots count as changed.
+pub(crate) fn mark_moved(ring: &mut [Slot], before: &[Slot]) -> bool {
+    let (size, mut has_changed) = (ring.len(), false);
+    for (index, slot) in ring.iter_mut().enumerate() {
+        let before = &before[same_hashes(index, size, before.len())];
+        let is_new = before.is_empty() || before.iter().any(|it| it.backend() != slot.backend());
+        has_changed |= is_new;
+        if is_new || before.iter().any(|it| it.has(Slot::MOVED)) {
+            *slot = slot.with(Slot::MOVED);
+        }
+    }
+    has_changed
 }
 
 /// Makes the draining backends active where no other is: they are better than none.
@@ -148,27 +159,13 @@ pub fn activate_last_resort(members: &mut [Member]) {
     }
 }
 
-/// The former owners that a slot remembers.
-///
-/// * `former` - newest first; one may occur several times.
-/// * `predecessor` - the draining backend of the slot's place. If it is among the former owners, it
-///   is not forgotten: it has had the slot for its whole life, and fallbacks for moments.
-fn previous_owners(
-    former: impl Iterator<Item = u32>,
-    predecessor: Option<u32>,
-) -> [u32; PREVIOUS_OWNERS] {
+/// As many as a slot remembers, followed by zeros.
+fn first_distinct(numbers: impl Iterator<Item = u32>) -> [u32; PREVIOUS_OWNERS] {
     let mut kept = [0; PREVIOUS_OWNERS];
-    let room_for = |kept: &[u32], number| kept.iter().position(|it| [0, number].contains(it));
-    for number in former {
-        let last = (Some(number) == predecessor).then_some(PREVIOUS_OWNERS - 1);
-        if let Some(at) = room_for(&kept, number).or(last) {
-            kept[at] = number;
+    for number in numbers {
+        if let Some(room) = kept.iter_mut().find(|it| [0, number].contains(it)) {
+            *room = number;
         }
-    }
-    if let Some(number) = predecessor
-        && let Some(at) = room_for(&kept, number)
-    {
-        kept[at] = number;
     }
     kept
 }

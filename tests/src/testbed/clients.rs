@@ -51,7 +51,7 @@ fn kept(world: &World, entry_at: impl Fn(u32) -> u64) -> Kept {
 }
 
 /// The table on the host.
-pub(super) struct Memory(RefCell<BTreeMap<u32, u64>>);
+pub(super) struct Memory(pub(super) RefCell<BTreeMap<u32, u64>>);
 
 impl Memory {
     pub(super) fn new(world: &World) -> Self {

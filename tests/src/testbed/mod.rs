@@ -21,6 +21,7 @@ pub mod kernel;
 pub mod nspp;
 pub mod packet;
 pub mod rates;
+pub mod search;
 pub mod sizes;
 mod twin;
 pub mod world;
@@ -81,6 +82,8 @@ pub struct Case {
     pub world: World,
     /// What must come of it.
     pub expected: Outcome,
+    /// See [`Self::searching`].
+    sought: Option<(search::Sought, [search::Cache; 2])>,
 }
 
 /// What came of a packet.
@@ -123,6 +126,8 @@ pub struct Outcome {
     pub charged: rates::Charged,
     /// Which tasks keep the client.
     pub kept: clients::Kept,
+    /// Pins, notes and budgets.
+    pub searches: search::Searches,
 }
 
 impl Case {
@@ -153,8 +158,9 @@ impl Case {
             observed: None,
             charged: BTreeMap::new(),
             kept: BTreeMap::new(),
+            searches: search::Searches::default(),
         };
-        Self { name, hook, packet, context: Context::default(), world, expected }
+        Self { name, hook, packet, context: Context::default(), world, expected, sought: None }
     }
 
     /// Changes the tables.
@@ -436,6 +442,12 @@ impl fmt::Display for Difference<'_> {
         }
         if want.observed != got.observed {
             writeln!(f, "  observed {:?}, not {:?}", got.observed, want.observed)?;
+        }
+        if want.kept != got.kept {
+            writeln!(f, "  kept {:?}, not {:?}", got.kept, want.kept)?;
+        }
+        if want.searches != got.searches {
+            writeln!(f, "  {:?}, not {:?}", got.searches, want.searches)?;
         }
         if want.packet != got.packet {
             writeln!(f, "  {} bytes, {} expected", got.packet.len(), want.packet.len())?;

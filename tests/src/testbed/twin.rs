@@ -49,6 +49,7 @@ pub fn of(case: &Case) -> Option<Case> {
         return None;
     }
     twin.name = Box::leak(format!("{} (IPv6)", case.name).into_boxed_str());
+    twin.fill_searches(true);
     let ports = source_ports(case);
     let port = |port: u16| ports.get(&port).copied().unwrap_or(port);
     twin.packet = frame(&case.packet, &port)?;

@@ -178,6 +178,10 @@ pub struct World {
     pub local_rings: BTreeMap<u16, Vec<Slot>>,
     /// Which local tasks keep the client.
     pub kept: super::clients::Kept,
+    /// Pins, notes and budgets.
+    pub searches: super::search::Searches,
+    /// The second of the node's clock. In the kernel it is always [`NOW`].
+    pub now: u32,
     /// Backends by number.
     pub backends: BTreeMap<u32, Backend>,
     /// Nodes by number.
@@ -242,7 +246,7 @@ impl World {
             mac,
             node,
             service,
-            affinity: 0,
+            ..Backend::default()
         };
         let endpoint = |address: Ipv4Addr| Endpoint {
             address: mapped(address.octets()),
@@ -313,6 +317,8 @@ impl World {
             floating: BTreeMap::new(),
             local_rings: BTreeMap::new(),
             kept: BTreeMap::new(),
+            searches: <_>::default(),
+            now: NOW,
             rings: BTreeMap::from([
                 (REMOTE_SERVICE, vec![slot(REMOTE_BACKEND); RING_SIZE]),
                 (LOCAL_SERVICE, vec![slot(LOCAL_BACKEND); RING_SIZE]),
@@ -378,6 +384,8 @@ impl World {
             floating: BTreeMap::new(),
             local_rings: BTreeMap::new(),
             kept: BTreeMap::new(),
+            searches: <_>::default(),
+            now: NOW,
             rings: BTreeMap::new(),
             backends: BTreeMap::new(),
             nodes: BTreeMap::new(),
@@ -431,6 +439,12 @@ impl World {
         let mut rows = vec![[0; _]; DENY_ROWS as usize];
         self.denied.iter().for_each(|prefix| mark_denied(&mut rows, *prefix));
         rows
+    }
+
+    /// The ring of a key.
+    pub fn ring(&self, key: u32) -> Option<&Vec<Slot>> {
+        let rings = if key >> 16 == 0 { &self.rings } else { &self.local_rings };
+        rings.get(&u16::try_from(key & 0xffff).ok()?)
     }
 
     /// The rings by their keys.

@@ -12,14 +12,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::time::Instant;
 
 use aya::maps::{HashMap, MapData};
 use ipnetwork::IpNetwork;
 use shoal_datapath::abi::{
-    ADDRESSES_MAX, ANY_IPV4, ANY_IPV6, ANYCAST, Address, ELSEWHERE, FLOATING, LEFT_TO_HOST, SERVES,
-    Uplink, maps,
+    ADDRESSES_MAX, ANY_IPV4, ANY_IPV6, ANYCAST, ARRIVED, Address, ELSEWHERE, FLOATING,
+    LEFT_TO_HOST, PRIVATE, SERVES, Uplink, maps,
 };
 use shoal_routing::keys::address_bytes;
+use shoal_routing::plan::SEARCHED_FOR;
 use tracing::{info, warn};
 
 use crate::error::Error;
@@ -45,6 +47,8 @@ pub(crate) struct Addresses {
     pub(crate) floating: BTreeSet<IpAddr>,
     /// How many of them have no room, as it was said last.
     left_out: usize,
+    /// Since when the host has had the floating IPs that it has.
+    held_since: BTreeMap<IpAddr, Instant>,
 }
 
 impl Addresses {
@@ -56,7 +60,15 @@ impl Addresses {
         let (data_path, only_in) = (options.data_path_addr, options.publish_on.clone());
         let floating = map.iter().filter_map(Result::ok).filter(|(_, flags)| flags & FLOATING != 0);
         let floating = floating.map(|(address, _)| ip(&address)).collect();
-        Self { map, uplinks, data_path, only_in, floating, left_out: 0 }
+        Self {
+            map,
+            uplinks,
+            data_path,
+            only_in,
+            floating,
+            left_out: 0,
+            held_since: BTreeMap::new(),
+        }
     }
 
     /// What `ADDRESSES` says of the data-path address.
@@ -72,6 +84,10 @@ impl Addresses {
         seen: &HostNetwork,
         uplinks: &BTreeMap<u32, u32>,
     ) -> Result<(), Error> {
+        let now = Instant::now();
+        let held =
+            seen.floating.iter().map(|(_, ip)| (*ip, *self.held_since.get(ip).unwrap_or(&now)));
+        self.held_since = held.collect();
         let flags = |address: IpAddr| {
             let serves = self.only_in.is_empty()
                 || self.only_in.iter().any(|network| network.contains(address));
@@ -79,12 +95,18 @@ impl Addresses {
         };
         let served = seen.addresses.iter().filter(|(index, _)| uplinks.contains_key(index));
         let served = std::iter::once(self.data_path).chain(served.map(|(_, address)| *address));
-        let served = served.map(|address| (address, flags(address)));
+        let mark = |address| if self.is_private(seen, address) { PRIVATE } else { 0 };
+        let served = served.map(|address| (address, flags(address) | mark(address)));
         let parked = seen.parked().map(|address| (address, flags(address) | ANYCAST));
         let floating = self.floating.iter().filter(|ip| !seen.own().any(|own| own == **ip));
         let floating = floating.map(|ip| {
-            let is_here = seen.floating.iter().any(|(_, held)| held == ip);
-            (*ip, SERVES | FLOATING | ANYCAST | if is_here { 0 } else { ELSEWHERE })
+            // Set ahead, because packets arrive before this learns of a takeover.
+            let state = match self.held_since.get(ip) {
+                None => ELSEWHERE | ARRIVED,
+                Some(since) if now - *since < SEARCHED_FOR => ARRIVED,
+                Some(_) => 0,
+            };
+            (*ip, SERVES | FLOATING | ANYCAST | state)
         });
         let all = floating.chain(served).chain(parked);
         let all = all.chain(seen.addresses.iter().map(|(_, address)| (*address, 0)));
@@ -107,6 +129,17 @@ impl Addresses {
         wanted.truncate(ADDRESSES_MAX as usize);
         self.put(&wanted.into_iter().collect())?;
         self.put_uplinks(seen, uplinks)
+    }
+
+    /// Whether other nodes may have the address too, each behind a NAT of its own, as every
+    /// VirtualBox guest has `10.0.2.15`. Only an interface's first IPv4 address counts: further
+    /// ones may move between nodes with their connections, as those of keepalived do.
+    fn is_private(&self, seen: &HostNetwork, address: IpAddr) -> bool {
+        let ipv4 = || seen.addresses.iter().filter(|(_, address)| address.is_ipv4());
+        let first_of = |index| ipv4().find(|(of, _)| *of == index).map(|(_, first)| *first);
+        let is_data_path = |index| seen.addresses.contains(&(index, self.data_path));
+        matches!(address, IpAddr::V4(address) if address.is_private())
+            && ipv4().any(|(index, _)| !is_data_path(*index) && first_of(*index) == Some(address))
     }
 
     /// At most [`ADDRESSES_MAX`] of them.

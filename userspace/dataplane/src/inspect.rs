@@ -16,6 +16,7 @@ use shoal_datapath::abi::{
     Slot, maps,
 };
 use shoal_datapath::hash::{ALTERNATE_PORTS, alternate_port, slot};
+use shoal_datapath::lb::pins::{PinTables, Steered, pinned};
 use shoal_datapath::lb::rate_limit::Admission;
 use shoal_datapath::lb::screening::{Miss, Origin, ScreeningTables};
 use shoal_datapath::lb::select::{Choice, choose};
@@ -235,7 +236,9 @@ impl MapReader {
             Err(Miss::Foreign) => return Ok(Err(live.why_foreign(&ip))),
         };
         let has_ring = live.frontend_of(&ip).has_ring();
-        let numbers = [chosen.backend()].into_iter().chain(chosen.previous_owners());
+        let numbers = [chosen.backend()]
+            .into_iter()
+            .chain(chosen.previous_owners().into_iter().filter(|it| *it != chosen.backend()));
         let candidates = numbers.filter_map(|number| {
             let backend = live.backend(number).filter(|backend| backend.node != 0)?;
             let here = backend.node == live.config.node;
@@ -278,6 +281,7 @@ impl MapReader {
             bound: self.map(maps::BOUND)?,
             rings: self.map(maps::RINGS)?,
             big_rings: self.map(maps::BIG_RINGS)?,
+            pins: self.map(maps::PINS)?,
             flows: FlowTable::open(&self.options.pin_dir.join("maps"))?,
             failed: Cell::default(),
         })
@@ -296,6 +300,7 @@ struct Live {
     bound: HashMap<MapData, BoundKey, Frontend>,
     rings: ArrayOfMaps<MapData, Array<MapData, Ring<RING_SIZE>>>,
     big_rings: ArrayOfMaps<MapData, Array<MapData, Ring<BIG_RING_SIZE>>>,
+    pins: Array<MapData, u64>,
     flows: FlowTable,
     /// A ring or a flow that could not be read, which is not the same as none.
     failed: Cell<Option<Error>>,
@@ -424,4 +429,18 @@ impl LbTables for Live {
     fn backend(&self, number: u32) -> Option<&Backend> {
         self.backends.get(&number)
     }
+
+    /// As for the next packet of an open flow, and without a write.
+    fn steer(&self, slot: Slot, (key, service): (u64, u16), _: Steered) -> Slot {
+        let pinned = pinned(self, key);
+        self.backend_of(service, pinned).map_or(slot, |_| slot.with_backend(pinned))
+    }
+}
+
+impl PinTables for Live {
+    fn pin_entry(&self, index: u32) -> u64 {
+        self.pins.get(&index, 0).unwrap_or(0)
+    }
+
+    fn set_pin_entry(&self, _: u32, _: u64) {}
 }

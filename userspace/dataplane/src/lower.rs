@@ -18,6 +18,7 @@ use tracing::warn;
 use crate::error::{Error, LoadError};
 use crate::load::Dataplane;
 use crate::options::ReplyMode;
+use crate::takeover::former_rings;
 use crate::traced::Loading;
 use crate::{own_ports, xdp_trial};
 
@@ -63,6 +64,16 @@ impl Lower for Dataplane {
 
     fn held(&self) -> Result<Plan, Error> {
         self.read()
+    }
+
+    fn former_rings(&self, keys: &[u32]) -> BTreeMap<u32, Arc<Vec<Slot>>> {
+        if !self.changing_over {
+            return BTreeMap::new();
+        }
+        former_rings(&self.pins, keys).unwrap_or_else(|error| {
+            warn!(%error, "cannot read the rings of the previous release");
+            BTreeMap::new()
+        })
     }
 
     async fn resync(&mut self) -> Result<usize, Error> {

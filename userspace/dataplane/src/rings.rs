@@ -5,12 +5,11 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::path::Path;
 use std::sync::Arc;
 
-use aya::Ebpf;
 use aya::maps::{Array, ArrayOfMaps, MapData, MapError};
 use shoal_datapath::abi::{Ring, Slot};
 
 use crate::error::Error;
-use crate::maps::{failed, fd, io_failed, take};
+use crate::maps::{failed, fd, io_failed, open};
 use crate::sys;
 
 /// Rings that are made before they are put in place together: 30 MiB of big ones.
@@ -31,18 +30,18 @@ pub(crate) struct Rings<const SIZE: usize> {
 }
 
 impl<const SIZE: usize> Rings<SIZE> {
-    /// Takes the map out of the object, whose pins are in the directory `pins`.
-    pub(crate) fn take(ebpf: &mut Ebpf, pins: &Path, name: &'static str) -> Result<Self, Error> {
-        let inner = take(ebpf, name)?;
+    /// Opens the map that is pinned in the directory `pins`.
+    pub(crate) fn open(pins: &Path, name: &'static str) -> Result<Self, Error> {
         let data = MapData::from_pin(pins.join(name)).map_err(failed(name))?;
-        Ok(Self { name, inner, data })
+        Ok(Self { name, inner: open(&pins.join(name), name)?, data })
     }
 
-    /// Those that there are under these keys.
+    /// Those that there are under these keys, as they were written.
     pub(crate) fn read(&self, keys: &[u32]) -> Result<BTreeMap<u32, Arc<Vec<Slot>>>, Error> {
         let mut rings = BTreeMap::new();
         for (key, ring) in self.find(keys)? {
-            rings.insert(key, Arc::new(slots(&ring).map_err(io_failed(self.name))?));
+            let slots = slots(&ring).map_err(io_failed(self.name))?;
+            rings.insert(key, Arc::new(slots.iter().map(|it| it.without(Slot::PINNED)).collect()));
         }
         Ok(rings)
     }
@@ -54,7 +53,7 @@ impl<const SIZE: usize> Rings<SIZE> {
             for key in keys {
                 match self.inner.get(key, 0) {
                     Ok(ring) => found.push((*key, ring)),
-                    Err(MapError::KeyNotFound) => {}
+                    Err(MapError::KeyNotFound | MapError::OutOfBounds { .. }) => {}
                     Err(error) => return Err(failed(self.name)(error)),
                 }
             }

@@ -21,6 +21,7 @@ use shoal_datapath::abi::{
     EndpointKey, FLOATING, FRONTENDS_MAX, Frontend, HAS_LOCAL_RING, LEFT_TO_HOST, Mac, Peer,
     PeerKey, RING_SIZE, SERVES, Slot, SnatEntry, SnatKey, TaskKey, maps, ring_key,
 };
+use shoal_datapath::lb::search_budget::session_budget;
 use shoal_datapath::wire::ip::{mapped, unmapped};
 use shoal_routing::Plan;
 use shoal_routing::encryption::Encryption;
@@ -45,6 +46,7 @@ pub(crate) struct Tables {
     pub(crate) screening: Screening,
     rings: Rings<RING_SIZE>,
     big_rings: Rings<BIG_RING_SIZE>,
+    search_budgets: Array<MapData, u64>,
     backends: Backends,
     endpoints: HashMap<MapData, EndpointKey, Endpoint>,
     endpoint_cache: EndpointCache,
@@ -96,8 +98,9 @@ impl Tables {
         Ok(Self {
             frontends: take(ebpf, maps::FRONTENDS)?,
             screening: Screening::take(ebpf, pins)?,
-            rings: Rings::take(ebpf, pins, maps::RINGS)?,
-            big_rings: Rings::take(ebpf, pins, maps::BIG_RINGS)?,
+            rings: Rings::open(pins, maps::RINGS)?,
+            big_rings: Rings::open(pins, maps::BIG_RINGS)?,
+            search_budgets: take(ebpf, maps::SEARCH_BUDGETS)?,
             backends: Backends::take_over(pins)?,
             endpoints: take(ebpf, maps::ENDPOINTS)?,
             endpoint_cache: EndpointCache(take(ebpf, maps::ENDPOINT_CACHE)?),
@@ -204,7 +207,11 @@ impl Tables {
     /// of that map.
     pub(crate) fn put_rings(&mut self, rings: &[(u32, &[Slot])]) -> Result<(), Error> {
         for (key, _) in rings {
-            self.services.provide((key & 0xffff) as u16)?;
+            let service = (key & 0xffff) as u16;
+            self.services.provide(service)?;
+            // Sessions that this ring moves must not pay for the searches after the last change.
+            let renewed = self.search_budgets.set(session_budget(service), 0, 0);
+            renewed.map_err(failed(maps::SEARCH_BUDGETS))?;
         }
         let (small, big): (Vec<_>, Vec<_>) =
             rings.iter().copied().partition(|(_, slots)| slots.len() == RING_SIZE);

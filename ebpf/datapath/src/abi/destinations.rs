@@ -1,5 +1,6 @@
 //! Destinations of packets: backends, nodes, this node's tasks, and addresses of overlay networks.
 
+use super::search::Links;
 use super::sizes::{ENDPOINTS_MAX, NODES_MAX};
 use super::wire::{Address, Mac};
 
@@ -19,11 +20,27 @@ pub struct Backend {
     /// For how many minutes after its last new flow a client stays with the task, or
     /// [`Backend::KEEPS_FLOWS`]. 0 without session affinity, and while the task gets no new flows.
     pub affinity: u16,
+    /// Where a search goes on.
+    pub links: Links,
 }
 
 impl Backend {
     /// As [`Backend::affinity`]: UDP flows stay with the task, and clients do not.
     pub const KEEPS_FLOWS: u16 = u16::MAX;
+
+    /// Whether clients stay with the task.
+    #[inline(always)]
+    #[must_use]
+    pub const fn keeps_clients(&self) -> bool {
+        self.affinity != 0 && self.affinity != Self::KEEPS_FLOWS
+    }
+
+    /// See [`Links::suspected`].
+    #[inline(always)]
+    #[must_use]
+    pub const fn is_suspected(&self) -> bool {
+        self.links.suspected != 0
+    }
 }
 
 /// `NODES[number]`: how to reach a node of the cluster.

@@ -18,9 +18,11 @@ pub const HANDSHAKE: u8 = 0x10;
 /// Mark there, too: replies go back through the ingress node, never by direct server return. The
 /// client may be behind an interface that only that node has, or has retransmitted its SYN.
 pub const VIA_INGRESS: u8 = 0x40;
-/// Mark there, too: the client is behind a bridge of the ingress node, whose addresses other nodes
-/// may have as well. The same addresses and ports through another node are another flow.
+/// Mark there, too: the client is on the ingress node, or behind a bridge or a NAT of its own, so
+/// other nodes may see the same addresses. The same ports through another node are another flow.
 pub const NODE_LOCAL: u8 = 0x20;
+/// Mark there, too: the task has sent its FIN first, so its socket ends in `TIME_WAIT`.
+pub const TIME_WAIT: u8 = 0x04;
 /// The marks that an ingress node gives a flow. They have these bits in [`Uplink`](super::Uplink),
 /// in the [inner source MAC](super::PREVIOUS_OWNERS_MAC) and in [`Request`](super::Request), too.
 pub const INGRESS_MARKS: u8 = VIA_INGRESS | NODE_LOCAL;

@@ -104,8 +104,18 @@ pub mod maps {
     pub const IP_IDS: &str = "IP_IDS";
     /// Source MACs of nodes' frames, besides their next hops.
     pub const OTHER_MACS: &str = "OTHER_MACS";
+    /// What searches have found; see [`pins`](crate::lb::pins).
+    pub const PINS: &str = "PINS";
+    /// See [`search_budget`](crate::lb::search_budget).
+    pub const SEARCH_BUDGETS: &str = "SEARCH_BUDGETS";
+    /// Connections whose search the budget has refused.
+    pub const DEFERRED: &str = "DEFERRED";
+    /// See [`unanswered`](crate::lb::unanswered).
+    pub const UNANSWERED: &str = "UNANSWERED";
+    /// What the stages of a search tell each other, per CPU.
+    pub const MESSAGE: &str = "MESSAGE";
     /// All of them.
-    pub const ALL: [&str; 48] = [
+    pub const ALL: [&str; 53] = [
         FRONTENDS,
         ADDRESSES,
         UPLINKS,
@@ -154,6 +164,11 @@ pub mod maps {
         CLOCK,
         IP_IDS,
         OTHER_MACS,
+        PINS,
+        SEARCH_BUDGETS,
+        DEFERRED,
+        UNANSWERED,
+        MESSAGE,
     ];
 }
 

@@ -60,10 +60,10 @@ impl Config {
         }
     }
 
-    /// Makes that copy.
+    /// Makes that copy. It has no room for [`PRIVATE`].
     pub const fn set_address_flags(&mut self, flags: u32) {
         self.flags &= !(Self::ADDRESS_SERVES | LEFT_TO_HOST);
-        if flags & SERVES != 0 {
+        if flags & (SERVES | PRIVATE) == SERVES {
             self.flags |= Self::ADDRESS_SERVES | flags & LEFT_TO_HOST;
         }
     }
@@ -125,6 +125,12 @@ pub const FLOATING: u32 = 2;
 pub const ELSEWHERE: u32 = 4;
 /// Flag of an address: other nodes may have it too, so a connection may move between them.
 pub const ANYCAST: u32 = 8;
+/// Flag of a floating IP: this node has not had it for long, or is yet to get it. The last holder's
+/// rings may have differed, so all slots count as [moved](super::Slot::MOVED).
+pub const ARRIVED: u32 = 16;
+/// Flag of an address: other nodes may have it too, each in a network of its own. Its flows are
+/// [`NODE_LOCAL`](super::NODE_LOCAL).
+pub const PRIVATE: u32 = 32;
 
 /// `UPLINKS[interface index]`: the source addresses of tasks' flows that leave by that interface.
 /// All zero stands for none of that family. A flow goes on from the new address when one changes,

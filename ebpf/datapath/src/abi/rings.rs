@@ -14,11 +14,25 @@ pub const fn ring_key(service: u16, is_local: bool) -> u32 {
 ///
 /// From the lowest bit on: the backend's number, 0 where the ring is empty; then the numbers of its
 /// backends before this one that are still there, newest first, or 0: where a flow may be known.
+/// Flags are above them.
 #[repr(transparent)]
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub struct Slot(u64);
+pub struct Slot(pub u64);
 
 impl Slot {
+    pub(super) const FLAG_SHIFT: u32 = 57;
+    /// Flag: a flow of the slot may have a [pin](crate::lb::pins). Only programs set it, so a new
+    /// ring begins without.
+    pub const PINNED: u64 = 1 << Self::FLAG_SHIFT;
+    /// Flag: the slot has changed its owner lately, so a UDP session may be at another task.
+    pub const MOVED: u64 = Self::PINNED << 1;
+    /// Flag: the owner stands in for a task that is missing, and keeps no new clients.
+    pub const STAND_IN: u64 = Self::PINNED << 2;
+    /// Flag of a packet's copy: its task must not open the UDP flow without a search.
+    pub const SEARCH: u64 = Self::PINNED << 3;
+    /// Flag of a packet's copy: the frontend has this backend in place of a ring.
+    pub const SOLE: u64 = Self::PINNED << 4;
+
     /// Each number has [`BACKEND_BITS`] bits at most.
     #[inline(always)]
     #[must_use]
@@ -41,6 +55,34 @@ impl Slot {
         [self.number(1), self.number(2)]
     }
 
+    /// Whether it has any of these flags.
+    #[inline(always)]
+    #[must_use]
+    pub const fn has(self, flags: u64) -> bool {
+        self.0 & flags != 0
+    }
+
+    /// The same with these flags.
+    #[inline(always)]
+    #[must_use]
+    pub const fn with(self, flags: u64) -> Self {
+        Self(self.0 | flags)
+    }
+
+    /// The same without them.
+    #[inline(always)]
+    #[must_use]
+    pub const fn without(self, flags: u64) -> Self {
+        Self(self.0 & !flags)
+    }
+
+    /// The same with another backend.
+    #[inline(always)]
+    #[must_use]
+    pub const fn with_backend(self, backend: u32) -> Self {
+        Self(self.0 >> BACKEND_BITS << BACKEND_BITS | backend as u64)
+    }
+
     #[inline(always)]
     const fn number(self, which: u32) -> u32 {
         const NUMBER: u64 = (1 << BACKEND_BITS) - 1;
@@ -50,7 +92,8 @@ impl Slot {
 
 impl core::fmt::Debug for Slot {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.debug_tuple("Slot").field(&self.backend()).field(&self.previous_owners()).finish()
+        let flags = self.0 >> Self::FLAG_SHIFT;
+        write!(f, "Slot({}, {:?}, {flags:#b})", self.backend(), self.previous_owners())
     }
 }
 

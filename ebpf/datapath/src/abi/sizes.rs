@@ -10,8 +10,8 @@ pub const PARTS: usize = 4;
 /// Slots of a big service's ring: over 100 times the places of most, so that shares differ by less
 /// than 1 % (Eisenbud et al., "Maglev", NSDI 2016, section 5.3).
 pub const BIG_RING_SIZE: usize = RING_SIZE * PARTS;
-/// Earlier owners that a slot remembers: as many as an inner source MAC has room for. A third
-/// change of owner while connections of the first live on would break those.
+/// Earlier owners that a slot remembers, as hints for a search: as many as an inner source MAC has
+/// room for.
 pub const PREVIOUS_OWNERS: usize = 2;
 
 /// Frontends by protocol and port: `Protocol::index() << 16 | port`.

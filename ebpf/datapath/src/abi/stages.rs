@@ -23,6 +23,12 @@ macro_rules! with_stages {
             Begin: begin, begin_v4, begin_v6;
             /// A new flow with session affinity, from [`Stage::Begin`] and back to it.
             Affinity: affinity, affinity_v4, affinity_v6;
+            /// A packet with a [`Message`](super::Message) for the ingress node.
+            Search: search, search_v4, search_v6;
+            /// A packet with one for a task's node.
+            Query: query, query_v4, query_v6;
+            /// A segment for previous owners, in a cluster with an older release.
+            DaisyChain: daisy_chain, chain_v4, chain_v6;
             /// A packet for a task's own address, whose port may be another flow's.
             Direct: direct, direct_v4, direct_v6;
             /// An egress packet, unless its flow is known and up to date.
@@ -111,7 +117,7 @@ pub struct Request {
     pub caller: Caller,
     /// Who has named its task.
     pub named_by: NamedBy,
-    /// Whether only a flow that has not ended may take it.
+    /// See [`OPEN_ONLY`](super::OPEN_ONLY).
     pub open_only: bool,
     /// Its [`INGRESS_MARKS`](super::INGRESS_MARKS).
     pub marks: u8,
@@ -123,7 +129,9 @@ pub struct Request {
 pub enum NamedBy {
     /// The task is the ring's choice: the request has been at no task's node before.
     Ring,
-    /// Another task's node has sent it on, to a previous owner or back from one.
+    /// The task has the published port for itself.
+    Port,
+    /// It was sent on, along a daisy chain or at the end of a search.
     DaisyChain,
     /// [`Stage::Affinity`] has chosen the task, which takes it.
     Affinity,

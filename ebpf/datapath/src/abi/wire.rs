@@ -23,9 +23,8 @@ pub const VNI_OVERLAY_MAX: u32 = 0xef_ffff;
 pub const VNI_INGRESS: u32 = 0xF0_0001;
 /// VNI of replies on their way back through the ingress node.
 pub const VNI_RETURN: u32 = 0xF0_0002;
-/// First of the VNIs of packets that a node sends on, because its task does not know their flow, to
-/// the node of a previous owner. The low 16 bits are the number of the ingress node, which the
-/// outer source is no more.
+/// First of the VNIs of packets that are sent on, in a search or a daisy chain. The low 16 bits
+/// are the number of the ingress node, which need not be the outer source.
 pub const VNI_DAISY_CHAIN: u32 = 0xF1_0000;
 
 /// Bytes that the mesh puts before a packet: Ethernet, IPv4, UDP and VXLAN.
@@ -43,7 +42,11 @@ pub const L3_MAC: Mac = [0x02, 0, 0, 0, 0, 3];
 /// significant byte first. There the packet's flow may be known if it is not where the packet goes.
 /// 0 stands for none, and after one without a number comes none with one.
 pub const PREVIOUS_OWNERS_MAC: u8 = 0x02;
-/// Mark: only a flow that has not ended may take the packet, because an ended one is known already.
+/// Mark: the task takes the packet only for a flow that it has open. What follows from that:
+///
+/// * A datagram from the ingress node is searched for otherwise.
+/// * A segment in a daisy chain passes by a task that has the connection as closed.
+/// * At the end of a search, the task opens the flow but does not keep the client.
 pub const OPEN_ONLY: u8 = 1;
 /// Mark: a node has sent the packet on to a previous owner. On overlay networks, whose VNI cannot
 /// say it.

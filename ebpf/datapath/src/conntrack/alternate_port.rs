@@ -11,10 +11,16 @@ use crate::{
     conntrack::ConntrackTables,
     conntrack::client_port::ClientPort,
     conntrack::flow::alternate_port,
+    conntrack::state::stamp,
     hash::ALTERNATE_PORTS,
 };
 
+/// Ranks of a port for a new flow; 0 is that of one that is taken.
+const LINGERS: u8 = 1;
+const FREE: u8 = 2;
+
 /// The port that a connection has, or else the first that is free; the client's own where none is.
+/// A port whose socket at the task is in `TIME_WAIT` counts as taken, until no other is left.
 ///
 /// * `asked` - a copy of the flow's key, whose `client_port` is overwritten.
 /// * `begins` - the packet asks for a new connection.
@@ -29,12 +35,12 @@ pub fn find_client_port<T: ConntrackTables>(
     let mut best = ClientPort::taken(flow.client_port);
     #[expect(clippy::range_plus_one, reason = "an inclusive range takes one more register")]
     for turn in 0..ALTERNATE_PORTS + 1 {
-        let found = ClientPort::of(asked, tables.flow(asked), flow);
-        if found.is_known(false) || found.is_free() && !best.is_free() {
+        let found = judge(asked, tables.flow(asked), flow, begins, tables);
+        if found.is_known(false) || found.rank() > best.rank() {
             best = found;
         }
         let is_last = || match turn {
-            0 => found.is_free() && !tables.may_have_alternate(asked),
+            0 => found.rank() == FREE && !tables.may_have_alternate(asked),
             _ => begins && found.is_unused(),
         };
         if found.is_known(false) || is_last() {
@@ -47,4 +53,21 @@ pub fn find_client_port<T: ConntrackTables>(
         tables.note_alternate(asked);
     }
     best
+}
+
+/// * `there` - what is remembered under `key`.
+#[inline(never)] // its frame is not on the stack during the lookups
+fn judge<T: ConntrackTables>(
+    key: &FlowKey,
+    there: Option<&Flow>,
+    flow: &Flow,
+    begins: bool,
+    tables: &T,
+) -> ClientPort {
+    let found = ClientPort::of(key, there, flow);
+    if !found.is_free() {
+        return found;
+    }
+    let lingers = begins && there.is_some_and(|it| it.state().lingers(stamp(tables.now())));
+    found.ranked(if lingers { LINGERS } else { FREE })
 }

@@ -17,6 +17,9 @@ impl ClientPort {
     const KNOWN: u32 = 1 << 17;
     /// Whatever flow is, it has neither ended nor gone idle.
     const OPEN: u32 = 1 << 18;
+    /// The flow that was looked for is, and still belongs to its task: a connection that has not
+    /// been closed, or a UDP session.
+    const ALIVE: u32 = 1 << 19;
 
     /// * `there` - what is remembered under `key`.
     #[inline(always)]
@@ -24,7 +27,12 @@ impl ClientPort {
         let marks = match there {
             None => Self::UNUSED,
             Some(there) => {
-                let known = if is_same(there, flow) { Self::KNOWN } else { 0 };
+                let is_alive = match is_udp(key) {
+                    true => there.state().is_session(flow.task_end),
+                    false => !there.state().has_ended() || there.state().awaits_last(),
+                };
+                let alive = if is_alive { Self::ALIVE } else { 0 };
+                let known = if is_same(there, flow) { Self::KNOWN | alive } else { 0 };
                 let is_over =
                     there.state().has_ended() || is_udp(key) && there.state().is_idle(flow.state());
                 known | if is_over { 0 } else { Self::OPEN }
@@ -37,6 +45,17 @@ impl ClientPort {
     #[inline(always)]
     pub(crate) const fn taken(port: u16) -> Self {
         Self(Self::OPEN | port as u32)
+    }
+
+    /// The same with a number that says how well a new flow could use it.
+    #[inline(always)]
+    pub(crate) const fn ranked(self, rank: u8) -> Self {
+        Self(self.0 | (rank as u32) << 24)
+    }
+
+    #[inline(always)]
+    pub(crate) const fn rank(self) -> u8 {
+        (self.0 >> 24) as u8
     }
 
     /// Network order.
@@ -54,6 +73,11 @@ impl ClientPort {
     #[inline(always)]
     pub(crate) const fn is_known(self, open_only: bool) -> bool {
         self.0 & Self::KNOWN != 0 && !(open_only && self.is_free())
+    }
+
+    #[inline(always)]
+    pub(crate) const fn is_alive(self) -> bool {
+        self.0 & Self::ALIVE != 0
     }
 
     #[inline(always)]

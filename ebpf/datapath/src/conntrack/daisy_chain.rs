@@ -1,5 +1,5 @@
-//! Daisy chaining: the search for the task that knows a connection, when the task that the ring
-//! names does not.
+//! Daisy chaining: how releases before 0.3.0 look for a connection's task. It replaces the
+//! [search](crate::stages::search) while the cluster has a node of such a release.
 //!
 //! A service's ring changes while its connections live. A TCP segment that is no SYN, whose flow
 //! the task does not know that it was sent to, is offered to the previous owners of its slot: here,

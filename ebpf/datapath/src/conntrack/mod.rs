@@ -7,6 +7,7 @@ pub(crate) mod daisy_chain;
 pub mod events;
 pub(crate) mod flow;
 pub(crate) mod former_task;
+pub(crate) mod hairpin;
 pub mod state;
 pub mod table;
 mod tables;

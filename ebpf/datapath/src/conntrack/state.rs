@@ -6,7 +6,8 @@
 
 use crate::{
     abi::{
-        CLOSED, ConnectionEvent, FINISHED, HANDSHAKE, INGRESS_MARKS, OPEN, UNCONFIRMED, VIA_INGRESS,
+        CLOSED, ConnectionEvent, FINISHED, HANDSHAKE, INGRESS_MARKS, OPEN, TIME_WAIT, UNCONFIRMED,
+        VIA_INGRESS,
     },
     wire::ip::Side,
     wire::protocol::{ACK, FIN, RST, SYN, begins},
@@ -18,10 +19,11 @@ const ENDS: u8 = 0b11;
 /// The state of a flow. Flows outlive upgrades, so the bytes keep their meaning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FlowState {
-    /// The client's end, with [`UNCONFIRMED`], [`HANDSHAKE`] and [`INGRESS_MARKS`].
+    /// The client's end, with [`UNCONFIRMED`], [`HANDSHAKE`], [`TIME_WAIT`] and [`INGRESS_MARKS`].
     client: u8,
     /// The task's end, below six bits of a number. With TCP, it acknowledges the task's FIN, or its
-    /// last segment while the flow is unconfirmed. With UDP, it is the time of the last request.
+    /// last segment while the flow is unconfirmed. In [`TIME_WAIT`], it is the time of the close,
+    /// and with UDP that of the last request.
     task: u8,
 }
 
@@ -49,6 +51,8 @@ pub struct Segment {
     pub number: u8,
     /// A request's [`INGRESS_MARKS`].
     pub marks: u8,
+    /// A request's timestamp, if it may change the state.
+    pub time: u8,
     /// A request's ingress node.
     pub node: u16,
 }
@@ -59,15 +63,15 @@ impl Segment {
     #[must_use]
     pub const fn to_bits(self) -> u64 {
         let bytes = [self.flags, self.number, self.marks, self.is_from_task as u8];
-        (self.node as u64) << 48 | u32::from_le_bytes(bytes) as u64
+        (self.node as u64) << 48 | (self.time as u64) << 32 | u32::from_le_bytes(bytes) as u64
     }
 
     /// The reverse.
     #[inline(always)]
     #[must_use]
     pub const fn from_bits(word: u64) -> Self {
-        let [flags, number, marks, from_task, ..] = word.to_le_bytes();
-        Self { is_from_task: from_task != 0, flags, number, marks, node: (word >> 48) as u16 }
+        let [flags, number, marks, from_task, time, ..] = word.to_le_bytes();
+        Self { is_from_task: from_task != 0, flags, number, marks, time, node: (word >> 48) as u16 }
     }
 }
 
@@ -171,6 +175,22 @@ impl FlowState {
         new.task.wrapping_sub(self.task) >= with_number(OPEN, IDLE_STEPS)
     }
 
+    /// Whether a UDP flow has had a datagram recently enough to stay with its task.
+    ///
+    /// * `now` - a [`stamp`].
+    #[inline(always)]
+    pub(crate) const fn is_session(self, now: u8) -> bool {
+        now.wrapping_sub(self.task) < with_number(OPEN, SESSION_STEPS)
+    }
+
+    /// Whether the task's socket is likely to be in `TIME_WAIT`, where it refuses a SYN whose
+    /// sequence number and timestamp are of another connection's client.
+    #[inline(always)]
+    pub(crate) const fn lingers(self, now: u8) -> bool {
+        let is_recent = now.wrapping_sub(self.task & !ENDS) < with_number(OPEN, TIME_WAIT_STEPS);
+        self.has(TIME_WAIT) && self.end(Side::Task) == FINISHED && (is_recent || self.awaits_last())
+    }
+
     /// A quick test that a client's packet changes nothing, unless the flow has moved.
     #[inline(always)]
     #[must_use]
@@ -224,10 +244,10 @@ impl FlowState {
                 _ => Self::new(Kind::Tcp, segment),
             };
         }
-        let end = match ending(flags).max(self.end(Side::Client)) {
-            FINISHED if self.task == with_number(FINISHED, number) => CLOSED,
-            end => end,
-        };
+        let end = ending(flags).max(self.end(Side::Client));
+        if end == FINISHED && self.end(Side::Task) == FINISHED {
+            return self.closing(segment);
+        }
         if self.has(UNCONFIRMED)
             && flags & (SYN | ACK | RST) == ACK
             && self.task == expecting(number)
@@ -235,6 +255,18 @@ impl FlowState {
             return Self { client: self.client & INGRESS_MARKS | end, task: OPEN };
         }
         Self { client: self.client & !ENDS | end, ..self }
+    }
+
+    /// After a request, once both sides have sent a FIN.
+    #[inline(always)]
+    const fn closing(self, Segment { number, time, .. }: Segment) -> Self {
+        let mark = if self.end(Side::Client) == OPEN { TIME_WAIT } else { 0 };
+        let client = self.client & !ENDS | mark;
+        if self.task != with_number(FINISHED, number) {
+            return Self { client: client | FINISHED, ..self };
+        }
+        let task = if client & TIME_WAIT == 0 { self.task } else { time | FINISHED };
+        Self { client: client | CLOSED, task }
     }
 
     #[inline(always)]
@@ -299,7 +331,13 @@ const STAMP_SHIFT: u32 = 3;
 /// Steps after which a UDP flow is idle: 24 to 32 seconds.
 const IDLE_STEPS: u8 = 4;
 
-/// The [`Segment::number`] of a datagram at this second. It wraps after 512 s.
+/// Steps after which a UDP session has ended: 120 to 128 seconds.
+const SESSION_STEPS: u8 = 16;
+
+/// Steps that cover Linux's `TIME_WAIT` of 60 seconds.
+const TIME_WAIT_STEPS: u8 = 9;
+
+/// The timestamp of this second in a flow. It wraps after 512 s.
 #[inline(always)]
 pub(crate) const fn stamp(now: u32) -> u8 {
     with_number(OPEN, (now >> STAMP_SHIFT).to_le_bytes()[0])

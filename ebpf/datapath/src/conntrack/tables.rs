@@ -52,6 +52,13 @@ pub trait ConntrackTables: LbTables + TaskTables + Clock {
     /// function of its own.
     fn observe(&self, key: &FlowKey, flow: &Flow, events: Events);
 
+    /// [`is_noted`](crate::lb::pins::is_noted) in these tables: the kernel has it as a function of
+    /// its own.
+    fn is_noted(&self, key: &FlowKey) -> bool;
+
+    /// The same for [`note`](crate::lb::pins::note).
+    fn note(&self, key: &FlowKey, is_set: bool);
+
     /// [`visit`](crate::lb::affinity::visit) in these tables: the kernel has it as a function of
     /// its own.
     fn visit(&self, key: &FlowKey, minutes: u16, admits: bool) -> bool;

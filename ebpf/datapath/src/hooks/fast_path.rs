@@ -15,11 +15,11 @@ use crate::{
     Reason, Skb, Tables, Verdict,
     abi::{
         Caller, Config, Counter, DIRECT_RETURN, EGRESS, Endpoint, Flow, FlowKey, INGRESS_MARKS,
-        NamedBy, Request, Stage, VIA_INGRESS, VNI_INGRESS, VNI_RETURN,
+        NamedBy, Request, Slot, Stage, VIA_INGRESS, VNI_INGRESS, VNI_RETURN,
     },
     conntrack::daisy_chain::endpoint_on,
     conntrack::flow::is_same,
-    conntrack::state::Kind,
+    conntrack::state::{Kind, Segment, stamp},
     conntrack::table::Lookup,
     conntrack::track::{self, kind_of, new_flow},
     handover::{Decision, leave_to, reject},
@@ -48,8 +48,10 @@ pub(crate) fn forward_request<F: Family, P: Skb, T: Tables>(
     let Some(config) = tables.config().filter(|config| config.node != 0) else {
         return Ok((Verdict::PASS, Reason::NoConfig));
     };
-    let Choice { service, target_port, hash, slot, backend, .. } = *choice;
-    let marks = if caller == Caller::Uplink { ingress_marks(packet, config, tables) } else { 0 };
+    let Choice { service, target_port, hash, slot, backend, marks, .. } = *choice;
+    let marks =
+        marks | if caller == Caller::Uplink { ingress_marks(packet, config, tables) } else { 0 };
+    let open_only = slot.has(Slot::SEARCH);
     let (mac_start, mac_end) = mac_words(&backend.mac);
     if backend.node == config.node {
         let request = Request {
@@ -61,8 +63,8 @@ pub(crate) fn forward_request<F: Family, P: Skb, T: Tables>(
             target_port,
             ingress: config.node,
             caller,
-            named_by: NamedBy::Ring,
-            open_only: false,
+            named_by: if slot.has(Slot::SOLE) { NamedBy::Port } else { NamedBy::Ring },
+            open_only,
             marks,
         };
         return deliver_request(packet, ip, &request, config, tables, add);
@@ -72,8 +74,7 @@ pub(crate) fn forward_request<F: Family, P: Skb, T: Tables>(
         return Ok(reject(Reason::TcTooBig, node.inner_mtu, tables));
     }
     // The inner MACs name the task and its ring slot's previous owners.
-    let owners =
-        PreviousOwners { ingress_marks: marks, ..PreviousOwners::of(slot.previous_owners()) };
+    let owners = PreviousOwners { ingress_marks: marks, ..PreviousOwners::in_slot(slot) };
     if !put_macs(packet, [(mac_start, mac_end), owners.words()]) {
         return Err(Reason::TcRefused);
     }
@@ -83,8 +84,8 @@ pub(crate) fn forward_request<F: Family, P: Skb, T: Tables>(
     Ok((verdict, Reason::TcForwarded))
 }
 
-/// Tracks a request and translates it for its local task. One that needs a search, for a previous
-/// owner or an alternate port, goes unchanged to [`Stage::Begin`].
+/// Tracks a request and translates it for its local task. One that needs a search, for its task
+/// or an alternate port, goes unchanged to [`Stage::Begin`].
 #[inline(always)]
 pub(crate) fn deliver_request<F: Family, P: Skb, T: Tables>(
     packet: &mut P,
@@ -140,18 +141,25 @@ fn track_request<F: Family, P: Skb, T: Tables>(
         return true;
     }
     cold_path();
+    if kind == Kind::Udp
+        && !(is_known && flow.state().is_session(segment.number))
+        && (request.open_only || tables.is_noted(key))
+    {
+        return false;
+    }
     let opens = begins(segment.flags) || kind == Kind::Udp && !is_known;
     let needs_search = match opens {
         true => {
             request.needs_affinity(endpoint, tables) || request.is_misdirected(endpoint, tables)
         }
-        // After a connection's end, its port's segments may be those of a previous owner.
+        // After a connection's end, its port's segments may be those of another task.
         false => !is_known || flow.state().has_ended() && !flow.state().awaits_last(),
     };
     if needs_search {
         return false;
     }
     if is_known {
+        let segment = Segment { time: stamp(tables.now()), ..segment };
         let Some(events) = tables.try_advance(key, &mut flow, segment) else { return false };
         track::advanced(key, &flow, events, tables, add);
         return true;

@@ -68,11 +68,15 @@ pub(crate) fn on_loopback<F: Family, P: Skb, T: Tables>(
     tables: &T,
     add: Counter,
 ) -> (Verdict, Reason) {
-    let Some(config) = tables.config().filter(|config| config.node != 0) else {
+    // Looked up again each time, so that it takes no stack in between.
+    let config = || tables.config().filter(|config| config.node != 0);
+    let leave =
+        |packet: &mut P, decided| config().map_or(PASSED, |it| leave_host(packet, decided, it));
+    if config().is_none() {
         return PASSED;
-    };
+    }
     if let Some(verdict) = snat::answer_to_task(packet, &ip, tables) {
-        return leave_host(packet, (verdict, Reason::TcAnswered), config);
+        return leave(packet, (verdict, Reason::TcAnswered));
     }
     let answers = is_marked_answer(packet);
     if answers && !is_answer(packet, &ip, tables) {
@@ -92,11 +96,11 @@ pub(crate) fn on_loopback<F: Family, P: Skb, T: Tables>(
         // No list or limit applies to the host.
         Err(_) => return PASSED,
     };
-    if !name_client(packet, &mut ip, config, tables) {
+    if !config().is_some_and(|config| name_client(packet, &mut ip, config, tables)) {
         return PASSED;
     }
     let served = or_drop(forward_request(packet, &ip, (&choice, Caller::Host), tables, add));
-    leave_host(packet, served, config)
+    leave(packet, served)
 }
 
 /// Whether it can be an answer: from a published port, and no new connection. Other nodes say what

@@ -100,7 +100,7 @@ fn forward<F: Family, P: Frame, T: Tables>(
     if config.node == 0 {
         return Err((Verdict::PASS, Reason::NoConfig));
     }
-    let Choice { service, hash, slot, backend, .. } = choice;
+    let Choice { service, hash, slot, backend, marks, .. } = choice;
     if backend.node == config.node {
         return Err((Verdict::PASS, Reason::XdpLocal));
     }
@@ -114,7 +114,8 @@ fn forward<F: Family, P: Frame, T: Tables>(
     if node.ifindex != packet.interface() {
         return Err((Verdict::PASS, Reason::XdpNoNextHop));
     }
-    let macs_inside = [mac_words(&backend.mac), PreviousOwners::of(slot.previous_owners()).words()];
+    let owners = PreviousOwners { ingress_marks: marks, ..PreviousOwners::in_slot(slot) };
+    let macs_inside = [mac_words(&backend.mac), owners.words()];
     let is_ipv4 = is_mapped(&node.address);
     let room = if is_ipv4 { OVERHEAD } else { OVERHEAD_IPV6 };
     if node.mtu == 0 || !is_ipv4 && !has_checksum(packet, &ip) {

@@ -4,34 +4,26 @@
 //! for, on every node. A packet for a task's own address goes there as it is, whatever it carries.
 //! One for a service's address goes to the task that the ring names and is translated at that
 //! task's node, exactly as a client's request from outside (`dnat`); the answer gets the service's
-//! address back before it leaves. So no state is kept at the node that asks. The address of a
+//! address back before it leaves. So no flow is stored at the node that asks. The address of a
 //! [task that stops](crate::conntrack::former_task) works like its service's, and unknown ones are
 //! rejected.
-//!
-//! A task may be the one that its own service's address leads to. A packet from an address to
-//! itself would never leave its host, so such a task sees the service's address as its client:
-//! source and destination change places, both ways, which leaves every checksum right.
 
 use crate::{
     Reason, Skb, Tables, Verdict,
-    abi::{
-        Caller, Config, Counter, Endpoint, Flow, NO_PREVIOUS_OWNERS, NamedBy, Request, Stage,
-        UNCONFIRMED,
-    },
-    conntrack::flow::reverse_key,
-    conntrack::{former_task, track},
+    abi::{Caller, Config, Counter, Endpoint, Flow, NO_PREVIOUS_OWNERS, NamedBy, Request, Stage},
+    conntrack::{former_task, hairpin, track},
     handover::{Decision, conclude, discard, leave_to, weight},
-    hash,
     hooks::fast_path::deliver_request,
     hooks::own_address,
     hooks::sender::{not_ip, sender},
+    lb::select::{ring_and_hash, steer},
     nat::dnat,
     tunnel::encap::encapsulate,
     wire::bytes::{MacWords, mac_words},
-    wire::ip::{Coverage, ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, Ip, V4, V6, tcp_flags},
-    wire::packet::{ethertype, macs, put_macs},
+    wire::ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, Ip, V4, V6, tcp_flags},
+    wire::packet::{ethertype, put_macs},
     wire::previous_owners::PreviousOwners,
-    wire::protocol::{Protocol, begins},
+    wire::protocol::begins,
 };
 
 /// Decides on a packet from a task on its way to another.
@@ -157,7 +149,7 @@ fn ask<F: Family, P: Skb, T: Tables>(
     add: Counter,
 ) -> Decision {
     if !has_ports && F::protocol(packet) == Some(F::ICMP) && F::echo(packet) {
-        return if turn_back::<F, _>(packet) {
+        return if hairpin::turn_back::<F, _>(packet) {
             Ok((Verdict::peer(task.endpoint.ifindex), Reason::TaskEchoed))
         } else {
             Err(Reason::TaskRefused)
@@ -171,27 +163,21 @@ fn ask<F: Family, P: Skb, T: Tables>(
         return Err(Reason::TaskSpoofed);
     }
     let vni = task.endpoint.vni;
-    let hash = hash::hash(&F::wide(ip.source), ip.source_port, ring);
-    let slot = tables.slot(ring.into(), hash).ok_or(Reason::TaskNoBackend)?;
-    // The slot may be the task's own only since a moment ago: what goes on may be another's, and is
-    // looked for there.
-    let goes_on = || ip.protocol == Protocol::Tcp && !begins(tcp_flags(packet, ip));
-    let chosen =
-        slot.backend() == task.endpoint.backend() && (slot.previous_owners()[0] == 0 || !goes_on());
-    if task.is_member && is_own(ip, vni, chosen, tables) {
-        // What an error quotes would have to be turned, too: a task need not tell itself.
-        return if ip.coverage != Coverage::Quoted && turn_back::<F, _>(packet) {
-            Ok((Verdict::peer(task.endpoint.ifindex), Reason::TaskReturned))
-        } else {
-            Err(Reason::TaskRefused)
-        };
+    let (key, hash) = ring_and_hash(ip, ring, (0, 0));
+    let slot = tables.slot(key, hash).ok_or(Reason::TaskNoBackend)?;
+    let slot = steer(slot, ip, ring, || begins(tcp_flags(packet, ip)), tables);
+    // The slot may be the task's own only since a moment ago, so all but a SYN may be another's.
+    let is_own_slot = slot.backend() == task.endpoint.backend();
+    let opens = is_own_slot && begins(tcp_flags(packet, ip));
+    if task.is_member && hairpin::is_own(ip, vni, opens, tables) {
+        return hairpin::return_to::<F, _>(packet, ip.coverage, task.endpoint);
     }
     let backend = tables.backend(slot.backend()).ok_or(Reason::TaskNoBackend)?;
     if backend.node == 0 {
         return Err(Reason::TaskNoBackend);
     }
     tables.count_service(ring, add);
-    let previous_owners = PreviousOwners::of(slot.previous_owners());
+    let previous_owners = PreviousOwners::in_slot(slot);
     if backend.node != config.node {
         let macs = [mac_words(&backend.mac), previous_owners.words()];
         return tunnel(packet, ip, macs, backend.node, vni, tables, config);
@@ -207,41 +193,12 @@ fn ask<F: Family, P: Skb, T: Tables>(
         ingress: 0,
         caller: Caller::Overlay,
         named_by: NamedBy::Ring,
-        open_only: false,
+        open_only: previous_owners.open_only,
         marks: 0,
     };
+    if is_own_slot {
+        tables.hand_over(&request);
+        return Ok(leave_to(Stage::Begin));
+    }
     deliver_request(packet, ip, &request, config, tables, add)
-}
-
-/// Whether a packet from one of a service's tasks to the service's address is that task's own: it
-/// was chosen, now or for the flow's beginning, or answers what it asked itself.
-#[inline(always)]
-fn is_own<F: Family, T: Tables>(ip: &Ip<F>, vni: u32, chosen: bool, tables: &T) -> bool {
-    let service = F::wide(ip.destination);
-    let mut key = reverse_key(ip, vni);
-    if tables.flow(&key).is_some() {
-        return true;
-    }
-    (key.client_port, key.task_port) = (key.task_port, key.client_port);
-    if tables.flow(&key).is_some() {
-        return true;
-    }
-    // Never confirmed, so that a task's connections to itself evict nobody else's.
-    let flow = Flow {
-        frontend: service,
-        frontend_port: key.task_port,
-        client_port: key.client_port,
-        client_end: UNCONFIRMED,
-        ..Flow::default()
-    };
-    chosen && tables.remember(&key, &flow)
-}
-
-/// Sends a packet back: both pairs of addresses change places, and no checksum changes by it.
-#[inline(always)]
-fn turn_back<F: Family, P: Skb>(packet: &mut P) -> bool {
-    let Some([destination, source]) = macs(packet) else {
-        return false;
-    };
-    put_macs(packet, [mac_words(&source), mac_words(&destination)]) && F::swap_addresses(packet)
 }

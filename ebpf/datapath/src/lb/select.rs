@@ -1,15 +1,17 @@
 //! The choice that XDP and TC at the uplink share: from a client's packet to its backend.
 //!
 //! Every node holds the same ring and the hash leaves the node out, so the answer does not depend
-//! on where the client's packet came in, and no state is kept here. Only a service that prefers
-//! nearby tasks has another ring, for the addresses that no other node serves.
+//! on where the client's packet came in. Only a service that prefers nearby tasks has another ring,
+//! for the addresses that no other node serves. The only state is the [pins](super::pins) of flows
+//! that are not at the ring's task.
 
 use crate::{
     abi::{
-        ANYCAST, Address, BY_CLIENT_ADDRESS, Backend, Frontend, HAS_LOCAL_RING, LEFT_TO_HOST,
-        PREVIOUS_OWNERS, SERVES, Slot, ring_key,
+        ANYCAST, ARRIVED, Address, BY_CLIENT_ADDRESS, Backend, Frontend, HAS_LOCAL_RING,
+        LEFT_TO_HOST, NODE_LOCAL, PREVIOUS_OWNERS, PRIVATE, SERVES, Slot, ring_key,
     },
     hash,
+    lb::pins::{Steered, pin_key},
     lb::screening::{Arrival, Miss, Origin, SCREENED},
     lb::{LbTables, host_network},
     wire::ip::{Coverage, Family, Ip, tcp_flags},
@@ -32,6 +34,17 @@ pub struct Choice<'t> {
     pub slot: Slot,
     /// The slot's backend.
     pub backend: &'t Backend,
+    /// The [`INGRESS_MARKS`](crate::abi::INGRESS_MARKS) that the packet's address or origin gives
+    /// its flow.
+    pub marks: u8,
+}
+
+/// Where a flow is in its service's ring, and among the pins.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Place {
+    pub ring: u32,
+    pub hash: u32,
+    pub key: u64,
 }
 
 /// Chooses the backend of a packet.
@@ -47,7 +60,7 @@ pub struct Choice<'t> {
 pub fn choose<'t, F: Family, T: LbTables>(
     ip: &Ip<F>,
     origin: Origin,
-    is_new: impl FnOnce() -> bool,
+    is_new: impl Fn() -> bool,
     is_response: impl FnOnce() -> bool,
     tables: &'t T,
 ) -> Result<Choice<'t>, Miss> {
@@ -71,13 +84,13 @@ pub fn choose<'t, F: Family, T: LbTables>(
         })?;
     }
     let Frontend { service, target_port, backend: sole, flags } = frontend;
-    let port = if flags & BY_CLIENT_ADDRESS == 0 { ip.source_port } else { 0 };
-    let hash = hash::hash(&F::wide(ip.source), port, service);
-    let ring = ring_key(service, flags & HAS_LOCAL_RING != 0 && own & ANYCAST == 0);
+    let (ring, hash) = ring_and_hash(ip, service, (flags, own));
     let slot = if sole == 0 {
-        tables.slot(ring, hash).ok_or(Miss::NoBackend)?
+        let moved = u64::from(own & ARRIVED) * (Slot::MOVED / u64::from(ARRIVED));
+        let slot = tables.slot(ring, hash).ok_or(Miss::NoBackend)?.with(moved);
+        steer(slot, ip, service, is_new, tables)
     } else {
-        Slot::new(sole, [0; PREVIOUS_OWNERS])
+        Slot::new(sole, [0; PREVIOUS_OWNERS]).with(Slot::SOLE)
     };
     // Number 0, an empty ring's, is never taken: its entry is free like that of one who left.
     let backend = tables.backend(slot.backend()).ok_or(Miss::NoBackend)?;
@@ -88,7 +101,68 @@ pub fn choose<'t, F: Family, T: LbTables>(
     if !F::reaches(backend) {
         return Err(Miss::NoBackend);
     }
-    Ok(Choice { service, target_port, hash, ring, slot, backend })
+    // Other nodes' own clients may have the same source, such as a load balancer's address.
+    const { assert!(PRIVATE == NODE_LOCAL as u32) };
+    let marks = if origin == Origin::Host { NODE_LOCAL } else { (own & PRIVATE) as u8 };
+    let marks = marks & backend.links.marks;
+    Ok(Choice { service, target_port, hash, ring, slot, backend, marks })
+}
+
+/// * `flags`, `own` - those of the frontend and of the address; 0 for a virtual IP.
+#[inline(always)]
+pub(crate) fn ring_and_hash<F: Family>(
+    ip: &Ip<F>,
+    service: u16,
+    (flags, own): (u32, u32),
+) -> (u32, u32) {
+    let port = if flags & BY_CLIENT_ADDRESS == 0 { ip.source_port } else { 0 };
+    let ring = ring_key(service, flags & HAS_LOCAL_RING != 0 && own & ANYCAST == 0);
+    (ring, hash::hash(&F::wide(ip.source), port, service))
+}
+
+/// Applies a flow's pin to its slot. One test of the flags spares most packets the lookup.
+#[inline(always)]
+pub(crate) fn steer<F: Family, T: LbTables>(
+    slot: Slot,
+    ip: &Ip<F>,
+    service: u16,
+    is_new: impl FnOnce() -> bool,
+    tables: &T,
+) -> Slot {
+    if !slot.has(Slot::PINNED | if ip.protocol == Protocol::Udp { Slot::MOVED } else { 0 }) {
+        return slot;
+    }
+    core::hint::cold_path();
+    let packet = match ip.protocol {
+        Protocol::Tcp if is_new() => Steered::Syn,
+        Protocol::Tcp => Steered::Segment,
+        Protocol::Udp if ip.is_plain => Steered::Datagram,
+        Protocol::Udp => Steered::Fragment,
+    };
+    tables.steer(slot, (pin_key(ip, service), service), packet)
+}
+
+/// The place of a request that this node has sent, and has got back in a search.
+#[inline(always)]
+pub(crate) fn place_of<F: Family, T: LbTables>(
+    ip: &Ip<F>,
+    (vni, service): (u32, u16),
+    tables: &T,
+) -> Place {
+    let (mut ip, mut flags) = (*ip, (0, 0));
+    if vni == 0 {
+        let (index, address) =
+            (frontend_index(ip.protocol, ip.destination_port), F::wide(ip.destination));
+        let port = tables.frontend(index).copied().unwrap_or_default();
+        let own = tables.own_address(&address).unwrap_or(0);
+        flags = (tables.frontend_on(port, index, &address).flags, own);
+        // `host_tc` has replaced the source since.
+        if F::is_host_local(ip.destination) {
+            ip.source = F::LOCALHOST;
+        }
+    }
+    let (ring, hash) = ring_and_hash(&ip, service, flags);
+    Place { ring, hash, key: pin_key(&ip, service) }
 }
 
 /// Whether a packet may open a flow: a SYN, or any part of a datagram.

@@ -1,7 +1,8 @@
 //! The tables that select a backend.
 
 use crate::{
-    abi::{Address, Backend, Frontend, Slot},
+    abi::{Address, Backend, Frontend, Links, Slot},
+    lb::pins::Steered,
     lb::screening::{Arrival, Miss, ScreeningTables, screen},
     node::NodeTables,
 };
@@ -29,4 +30,21 @@ pub trait LbTables: NodeTables + ScreeningTables {
 
     /// The backend of this number.
     fn backend(&self, number: u32) -> Option<&Backend>;
+
+    /// The same, if it is of this service.
+    #[inline(always)]
+    fn backend_of(&self, service: u16, number: u32) -> Option<&Backend> {
+        self.backend(number).filter(|backend| backend.service == service)
+    }
+
+    /// The links of any backend of a service, if all nodes can search.
+    #[inline(always)]
+    fn links_of(&self, service: u16) -> Option<&Links> {
+        let links = &self.backend(self.slot(service.into(), 0)?.backend())?.links;
+        (links.next_node != 0).then_some(links)
+    }
+
+    /// [`steer`](crate::lb::pins::steer) in these tables: the kernel has it as a function of its
+    /// own.
+    fn steer(&self, slot: Slot, flow: (u64, u16), packet: Steered) -> Slot;
 }

@@ -69,11 +69,19 @@ impl Request {
         self.named_by != NamedBy::DaisyChain
     }
 
+    /// Whether a miss begins a [search](crate::stages::search), and not a daisy chain.
+    #[inline(always)]
+    pub(crate) fn may_search<T: LbTables>(&self, tables: &T) -> bool {
+        self.named_by == NamedBy::Ring && tables.links_of(self.service).is_some()
+    }
+
     /// Whether [`affinity`](crate::stages::affinity) must choose the task of a new flow.
     #[inline(always)]
     pub(crate) fn needs_affinity<T: LbTables>(&self, endpoint: &Endpoint, tables: &T) -> bool {
         match self.named_by {
-            NamedBy::Ring => tables.backend(endpoint.backend()).is_some_and(|it| it.affinity != 0),
+            NamedBy::Ring | NamedBy::Port => {
+                tables.backend(endpoint.backend()).is_some_and(|it| it.affinity != 0)
+            }
             NamedBy::DaisyChain => true,
             NamedBy::Affinity => false,
         }

@@ -1,8 +1,11 @@
-//! The stage that keeps clients and UDP flows with their task when their ring slot moves.
+//! The stage that keeps clients with their task when their ring slot moves.
 //!
-//! It gets the SYNs and unknown datagrams of services with session affinity, and offers each along
-//! the [daisy chain](crate::conntrack::daisy_chain): the first task that has the client or the flow
-//! takes it, or else the ring's. A previous owner that drains or is suspected is not asked.
+//! It gets the SYNs and unknown datagrams of services with session affinity. If the ring's task
+//! does not keep the client, a [search](super::search) looks for one that does.
+//!
+//! In a cluster with an older release, the packet is offered along the
+//! [daisy chain](crate::conntrack::daisy_chain) instead: the first task that has the client or the
+//! flow takes it, or else the ring's. A previous owner that drains or is suspected is not asked.
 
 use crate::{
     Reason, Skb, Tables, Verdict,
@@ -14,7 +17,8 @@ use crate::{
     handover::{Decision, conclude, leave_to, or_drop, weight},
     nat::headers::read,
     stages::begin::finish,
-    stages::search::{candidates_of, pass_on},
+    stages::daisy_chain::candidates_of,
+    stages::relay::{pass_on, report_miss},
     wire::bytes::mac_words,
     wire::ip::Family,
 };
@@ -40,18 +44,22 @@ fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T, add: Counter
     let named = endpoint_on(request.vni, request.mac(), tables).map_or(0, Endpoint::backend);
     // Too few for a loop, whose shape Linux 6.1's verifier may refuse.
     const { assert!(PREVIOUS_OWNERS == 2) };
-    let first = candidates_of(request, named);
+    let searches = request.may_search(tables);
+    let first = if searches { Candidates::EMPTY } else { candidates_of(request, named) };
     let (second, third) = (first.rest(), first.rest().rest());
-    let mut offer = Offer { request, key: &mut key, flow: &flow, node: config.node };
+    let mut offer = Offer { request, key: &mut key, flow: &flow, node: config.node, searches };
     let found = offer
         .to::<F, _>(named, first, tables)
         .or_else(|| offer.to::<F, _>(first.first(), second, tables))
         .or_else(|| offer.to::<F, _>(second.first(), third, tables))
         .or_else(|| offer.to::<F, _>(third.first(), Candidates::EMPTY, tables));
+    if searches && found.is_none() {
+        return report_miss(named, tables);
+    }
     let (number, rest) = found.ok_or(Reason::FlowUnknown)?;
     let backend = tables.backend(number).ok_or(Reason::FlowUnknown)?;
     if backend.node != config.node {
-        return pass_on(packet, (backend, rest, false), request, config, tables);
+        return pass_on(packet, (backend, rest, false), request, tables);
     }
     if !rest.is_empty() && (number != named || !request.is_first_hop()) {
         tables.count(Reason::FlowSecond, add);
@@ -69,6 +77,8 @@ struct Offer<'a> {
     flow: &'a Flow,
     /// This node's number.
     node: u16,
+    /// Whether a search follows if the ring's task does not take it.
+    searches: bool,
 }
 
 impl Offer<'_> {
@@ -90,17 +100,13 @@ impl Offer<'_> {
         }
         let endpoint = endpoint_on(self.request.vni, mac_words(&backend.mac), tables)?;
         self.key.task = F::wide(F::address_of(endpoint)?);
-        takes(self.key, self.flow, backend.affinity, rest.is_empty(), tables)
-            .then_some((number, rest))
+        let is_last = rest.is_empty() && !(self.searches && backend.keeps_clients());
+        let takes = is_last
+            || is_udp(self.key)
+                && tables.find_client_port(self.key, self.flow, false).is_known(false);
+        let is_provisional = self.request.open_only && !self.request.is_first_hop();
+        let keeps = backend.keeps_clients()
+            && tables.visit(self.key, backend.affinity, takes && !is_provisional);
+        (keeps || takes).then_some((number, rest))
     }
-}
-
-/// Whether a local task takes the packet. It has the client then.
-///
-/// * `affinity` - see [`Backend::affinity`].
-#[inline(always)]
-fn takes<T: Tables>(key: &FlowKey, flow: &Flow, affinity: u16, is_last: bool, tables: &T) -> bool {
-    let takes = is_last || is_udp(key) && tables.find_client_port(key, flow, false).is_known(false);
-    let keeps_clients = affinity != 0 && affinity != Backend::KEEPS_FLOWS;
-    keeps_clients && tables.visit(key, affinity, takes) || takes
 }

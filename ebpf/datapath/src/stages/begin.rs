@@ -1,4 +1,4 @@
-//! The stage for requests that need a [search](super::search).
+//! The stage for requests that need [more than a lookup](super::deliver).
 //!
 //! Those are packets whose flow the named task does not have under the client's own port, new flows
 //! whose port is taken or whose service has session affinity, fragments and ICMP errors.
@@ -8,7 +8,7 @@ use crate::{
     abi::{Caller, Counter, Request},
     handover::{conclude, or_drop, weight},
     nat::headers::read,
-    stages::search::search_and_deliver,
+    stages::deliver::deliver,
     tunnel::exit::leave_host,
     wire::ip::Family,
 };
@@ -37,10 +37,7 @@ fn decide<F: Family, P: Skb, T: Tables>(
     if error.is_some() {
         return (Verdict::DROP, Reason::FlowUnknown);
     }
-    let Some(config) = tables.config() else {
-        return (Verdict::DROP, Reason::NotReady);
-    };
-    or_drop(search_and_deliver(packet, &ip, request, config, tables, add))
+    or_drop(deliver(packet, &ip, request, tables, add))
 }
 
 /// Does what hooks do after a delivery. It looks everything up again, because values that are kept

@@ -5,13 +5,17 @@
 pub mod affinity;
 pub mod answer;
 pub mod begin;
+pub mod daisy_chain;
+mod deliver;
 pub mod direct;
 pub mod egress;
 pub mod encrypt;
 pub mod host;
 pub mod mesh;
 pub mod overlay;
+pub mod query;
 pub mod reject;
-mod search;
+mod relay;
+pub mod search;
 pub mod task;
 pub mod uplink;

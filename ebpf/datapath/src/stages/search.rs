@@ -1,200 +1,220 @@
-//! Finds the task and the port for a request that its hook could not deliver.
+//! The stage that finds a flow's task, when the task that the ring selects does not have it.
 //!
-//! The task sees its clients' own addresses, and all that tells two flows of one client apart is
-//! the client's port, because all published addresses become the task's one. But a client chooses
-//! its port for each server anew, so it may use one port for two published addresses at a time:
+//! It runs at the ingress node; on an overlay network, that is the client's node. The packet itself
+//! carries the [`Message`]s, so a search has no other state:
 //!
-//! * A new TCP connection gets an [alternate port](crate::conntrack::alternate_port), by which the
-//!   task tells the two apart. The reply gets the client's own port back. Where all alternates are
-//!   taken, too, the SYN is dropped: better than to break a connection that stands.
-//! * Once a connection has ended, its port is free.
-//! * A segment of a connection that nobody knows gets an alternate port, too, where the task
-//!   refuses it. It is of a task that is gone, and must not break the connection that has the port.
-//! * A datagram gets an alternate port, too. Nothing tells when a UDP flow ends, so its port is
-//!   free once its client has been silent for half a minute. Where all are taken, the datagram
-//!   takes its own port over.
+//! 1. The selected task's node returns the packet as a `Miss`.
+//! 2. The ingress node sends it as a [`Query`](super::query) to each node of the service in turn,
+//!    beginning with the ring slot's previous owner. Each returns it as `Absent` or `Found`.
+//! 3. The ingress node [pins](crate::lb::pins) the flow, and sends the packet to its task.
+//!
+//! A connection thus depends on no link but that from its ingress node to its task, and one node's
+//! tables decide where a search ends. If no task has the flow, the selected one gets the packet.
+//! But it would reset a connection, so a segment is dropped if a suspected node was left out.
 
 use crate::{
-    Reason, Skb, Tables,
-    abi::{Backend, Config, Counter, Endpoint, Flow, FlowKey, Request, Stage, VNI_DAISY_CHAIN},
-    conntrack::candidates::Candidates,
-    conntrack::client_port::ClientPort,
-    conntrack::daisy_chain::{endpoint_on, find_owner},
-    conntrack::flow::{is_same, is_udp},
-    conntrack::state::{Kind, Segment},
-    conntrack::track::{self, kind_of, new_flow},
-    handover::{Decision, leave_to},
-    nat::dnat,
-    tunnel::encap::{by_device, divert},
-    wire::bytes::mac_words,
-    wire::ip::{Coverage, Family, Ip},
-    wire::packet::put_macs,
-    wire::previous_owners::PreviousOwners,
-    wire::protocol::{SYN, begins},
+    Reason, Skb, Tables, Verdict,
+    abi::{Backend, Counter, Links, Message, MessageKind, NODES_MAX, Request, Slot, Stage},
+    handover::{Decision, conclude, leave_to, or_drop, weight},
+    lb::search_budget::{Account, Purpose},
+    lb::select::{Place, place_of},
+    lb::unanswered::{index_of, may_query},
+    nat::headers::read,
+    stages::begin::finish,
+    stages::relay::{deliver_finally, send_message},
+    wire::ip::{Family, Ip, tcp_flags},
+    wire::protocol::{Protocol, begins},
 };
 
-/// Gives a request to the task that it names or to a previous owner, here or on another node.
-#[inline(always)]
-pub(crate) fn search_and_deliver<F: Family, P: Skb, T: Tables>(
-    packet: &mut P,
-    ip: &Ip<F>,
-    request: &Request,
-    config: &Config,
-    tables: &T,
-    add: Counter,
-) -> Decision {
-    let segment = request.segment(packet, ip, tables);
-    let mut flow = new_flow(ip, kind_of(ip.protocol), segment);
-    let mut key = request.key(ip);
-    let mut open_only = request.open_only;
-    let mut candidates = Candidates::EMPTY;
-    if let Some(endpoint) = endpoint_on(request.vni, request.mac(), tables) {
-        if request.is_misdirected(endpoint, tables) {
-            return Err(Reason::MeshOtherService);
-        }
-        key.task = F::wide(F::address_of(endpoint).ok_or_else(|| request.no_endpoint())?);
-        let is_syn = begins(segment.flags);
-        let found = tables.find_client_port(&key, &flow, is_syn);
-        let opens = is_syn || is_udp(&key) && !found.is_known(false);
-        if opens && request.needs_affinity(endpoint, tables) {
-            return Ok(leave_to(Stage::Affinity));
-        }
-        key.client_port = found.port();
-        let mut takes = found.is_known(false);
-        if takes && found.is_free() && !is_udp(&key) {
-            // Its flow has ended. A previous owner may have an open one with the same port.
-            takes = match request.is_first_hop() {
-                true => tables.flow(&key).is_some_and(|it| it.state().awaits_last()),
-                false => !open_only,
-            };
-            open_only |= request.is_first_hop();
-        }
-        if !takes && !is_udp(&key) && segment.flags & SYN == 0 {
-            candidates = candidates_of(request, endpoint.backend());
-        } else if takes && !request.is_first_hop() {
-            tables.count(Reason::FlowSecond, add);
-        }
-    } else {
-        candidates = candidates_of(request, 0);
-        if request.is_first_hop() || candidates.is_empty() {
-            return Err(request.no_endpoint());
-        }
-    }
-
-    let mut task = request.mac();
-    if !candidates.is_empty() {
-        let found = find_owner::<F, _>(tables, &mut key, &flow, candidates, open_only);
-        let backend = tables.backend(found.first()).ok_or(Reason::FlowUnknown)?;
-        if backend.node != config.node {
-            return pass_on(packet, (backend, found.rest(), open_only), request, config, tables);
-        }
-        task = mac_words(&backend.mac);
-        if ClientPort::of(&key, tables.flow(&key), &flow).is_known(open_only) {
-            tables.count(Reason::FlowSecond, add);
-        }
-    }
-
-    track_under(&key, &mut flow, (ip.coverage, segment), tables, add)?;
-    // The entry may have become another task's since.
-    let is_its = |it: &&Endpoint| F::address_of(it) == Some(F::narrow(&key.task));
-    let endpoint =
-        endpoint_on(request.vni, task, tables).filter(is_its).ok_or(Reason::FlowUnknown)?;
-    if !dnat::to_task(packet, ip, &key, (task, endpoint)) {
-        return Err(request.refused());
-    }
-    Ok(request.delivered(packet, endpoint.ifindex))
+/// Decides on a packet with a message for the ingress node.
+#[inline(always)] // the program's body: a call would cost and gain nothing
+pub fn run<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
+    let add = weight(packet);
+    let sent = or_drop(decide::<F, _, _>(packet, tables, add));
+    conclude(finish(packet, sent, tables, add), tables, add)
 }
 
-/// Applies a request to its flow, or opens that, under the key that the search has found.
 #[inline(always)]
-fn track_under<T: Tables>(
-    key: &FlowKey,
-    flow: &mut Flow,
-    (coverage, segment): (Coverage, Segment),
-    tables: &T,
-    add: Counter,
-) -> Result<(), Reason> {
-    let reason = match tables.flow(key) {
-        Some(known) if is_same(known, flow) => {
-            let kind = if is_udp(key) { Kind::Udp } else { Kind::Tcp };
-            let is_steady =
-                known.node == segment.node && known.state().ignores_request(kind, segment);
-            // An error says nothing of the flow's future.
-            if !is_steady && coverage != Coverage::Quoted {
-                *flow = *known;
-                let has_moved = flow.node != segment.node;
-                let events = tables.advance(key, flow, segment);
-                if has_moved {
-                    flow.node = segment.node;
-                    tables.count(Reason::FlowMoved, add);
-                    track::report(key, flow, events, tables);
-                } else {
-                    track::advanced(key, flow, events, tables, add);
-                }
+fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T, add: Counter) -> Decision {
+    let (request, received) = tables.handover().zip(tables.message()).ok_or(Reason::NotReady)?;
+    let (ip, error) = read::<F, _, _>(packet, request.network(), tables);
+    if error.is_some() {
+        return Err(Reason::FlowUnknown);
+    }
+    let search = Search::of(&ip, begins(tcp_flags(packet, &ip)), request, tables)?;
+    let received = &Message { flags: received.flags & !Message::OWN, ..*received };
+    let next = match received.kind {
+        MessageKind::Miss => search.begin(received, add, tables)?,
+        MessageKind::Found => {
+            tables.count(Reason::SearchFound, add);
+            search.note_response(received, tables);
+            search.found(received, tables)?
+        }
+        MessageKind::Absent => {
+            search.note_response(received, tables);
+            search.go_on(received, tables)?
+        }
+        // It was not sent.
+        MessageKind::Query => search.go_on(received, tables)?,
+    };
+    let backend = tables.backend_of(request.service, next.backend).ok_or(Reason::FlowUnknown)?;
+    if next.kind == MessageKind::Found {
+        let is_provisional = next.flags & Message::INCOMPLETE != 0;
+        return deliver_finally(packet, (backend, is_provisional), request, tables);
+    }
+    if tables.config().is_some_and(|config| config.node == backend.node) {
+        tables.leave_message(&Message { flags: next.flags | Message::OWN, ..next });
+        return Ok(leave_to(Stage::Query));
+    }
+    if !may_query(index_of(backend.node, request.service), tables) {
+        tables.leave_message(&Message { flags: next.flags | Message::INCOMPLETE, ..next });
+        return Ok(leave_to(Stage::Search));
+    }
+    tables.leave_message(&next);
+    send_message(packet, backend.node, request, tables)
+}
+
+/// One step of a search. Its methods give the next query, or `Found` with who gets the packet.
+struct Search {
+    place: Place,
+    slot: Slot,
+    account: Account,
+}
+
+impl Search {
+    #[inline(always)]
+    fn of<F: Family, T: Tables>(
+        ip: &Ip<F>,
+        is_syn: bool,
+        request: &Request,
+        tables: &T,
+    ) -> Result<Self, Reason> {
+        let service = request.service;
+        let place = place_of(ip, (request.vni, service), tables);
+        let slot = tables.slot(place.ring, place.hash).ok_or(Reason::FlowUnknown)?;
+        let selected = tables.backend_of(service, slot.backend()).ok_or(Reason::FlowUnknown)?;
+        let purpose = match ip.protocol {
+            Protocol::Tcp if !is_syn => Purpose::Connection,
+            Protocol::Udp if !selected.keeps_clients() => Purpose::Session,
+            _ => Purpose::Client,
+        };
+        let account = Account { purpose, service, cost: selected.links.cost, key: place.key };
+        Ok(Self { place, slot, account })
+    }
+
+    #[inline(always)]
+    fn begin<T: Tables>(
+        &self,
+        miss: &Message,
+        add: Counter,
+        tables: &T,
+    ) -> Result<Message, Reason> {
+        let pinned = Some(tables.pinned(self.place.key)).filter(|pinned| *pinned != miss.missed);
+        let hint = self.hint(pinned.unwrap_or(0), false, tables);
+        let flags = if self.account.begin(hint != 0 && Some(hint) == pinned, tables) {
+            tables.count(Reason::SearchStarted, add);
+            0
+        } else if hint == 0 && self.account.purpose == Purpose::Connection {
+            return Err(Reason::SearchLimited);
+        } else {
+            // Above the budget, it gets the one query that is most likely to succeed.
+            Message::INCOMPLETE | Message::LAST
+        };
+        let backend = if hint == 0 { self.slot.backend() } else { hint };
+        let start = self.backend(backend, tables).ok_or(Reason::FlowUnknown)?.node;
+        Ok(Message { backend, start, kind: MessageKind::Query, flags, ..*miss })
+    }
+
+    /// The most likely backend among the suspected ones, or among the others; or 0.
+    #[inline(always)]
+    fn hint<T: Tables>(&self, pinned: u32, is_suspected: bool, tables: &T) -> u32 {
+        let fits = |number| {
+            self.backend(number, tables).is_some_and(|it| it.is_suspected() == is_suspected)
+        };
+        let [newer, older] = self.slot.previous_owners();
+        if fits(pinned) {
+            pinned
+        } else if fits(newer) {
+            newer
+        } else if fits(older) {
+            older
+        } else {
+            0
+        }
+    }
+
+    #[inline(always)]
+    fn note_response<T: Tables>(&self, response: &Message, tables: &T) {
+        if let Some(backend) = self.backend(response.backend, tables) {
+            tables.set_unanswered(index_of(backend.node, self.account.service), 0);
+        }
+    }
+
+    #[inline(always)]
+    fn go_on<T: Tables>(&self, absent: &Message, tables: &T) -> Result<Message, Reason> {
+        let mut flags = absent.flags | Message::INCOMPLETE;
+        if flags & Message::LAST == 0
+            && let Some(asked) = self.backend(absent.backend, tables)
+            && let link = asked.links.next_node
+            && let Some(next) = self.backend(link & !Links::SKIPS, tables)
+        {
+            if link & Links::SKIPS == 0 {
+                flags = absent.flags;
             }
-            return Ok(());
+            // The distance grows with each query, so a search ends whatever changes meanwhile.
+            let distance = |node: u16| u32::from(node.wrapping_sub(absent.start)) % NODES_MAX;
+            if distance(next.node) > distance(asked.node) {
+                let backend = link & !Links::SKIPS;
+                return Ok(Message { backend, kind: MessageKind::Query, flags, ..*absent });
+            }
         }
-        _ if matches!(coverage, Coverage::Later | Coverage::Quoted) => {
-            return Err(Reason::FlowUnknown);
+        self.end(&Message { flags, ..*absent }, tables)
+    }
+
+    /// No task that was queried has the flow.
+    #[inline(always)]
+    fn end<T: Tables>(&self, last: &Message, tables: &T) -> Result<Message, Reason> {
+        let is_short = last.flags & Message::LAST != 0;
+        let mut end = Message { backend: self.slot.backend(), kind: MessageKind::Found, ..*last };
+        self.account.not_found(is_short, tables);
+        if self.account.purpose != Purpose::Connection {
+            tables.pin(self.place.key, 0);
+            if self.slot.has(Slot::STAND_IN) {
+                end.flags |= Message::INCOMPLETE;
+            }
+        } else if is_short {
+            let was_limited =
+                !self.backend(last.backend, tables).is_some_and(Backend::is_suspected);
+            return Err(if was_limited { Reason::SearchLimited } else { Reason::SearchIncomplete });
+        } else if last.flags & Message::INCOMPLETE != 0 {
+            // The suspicion may be false. If it is not, the packet is lost on the way.
+            let backend = self.hint(tables.pinned(self.place.key), true, tables);
+            if backend == 0 {
+                return Err(Reason::SearchIncomplete);
+            }
+            let flags = Message::INCOMPLETE | Message::LAST;
+            return Ok(Message { backend, kind: MessageKind::Query, flags, ..*last });
+        } else if self.backend(last.missed, tables).is_some() {
+            // It may have the connection as closed, or have evicted it.
+            end.backend = last.missed;
         }
-        // A datagram takes the port: the other flow is idle, or no port is left.
-        Some(other) if !other.state().has_ended() && !is_udp(key) => return Err(Reason::FlowClash),
-        _ if key.client_port != flow.client_port => Reason::FlowAlternate,
-        Some(_) => Reason::FlowMoved,
-        None => Reason::FlowNew,
-    };
-    if !tables.remember(key, flow) {
-        return Err(Reason::FlowLost);
+        Ok(end)
     }
-    track::opened(key, flow, tables);
-    tables.count(reason, add);
-    Ok(())
-}
 
-/// Sends a request to the node of a previous owner.
-///
-/// * `rest` - who may be asked after it.
-#[inline(always)]
-pub(crate) fn pass_on<P: Skb, T: Tables>(
-    packet: &mut P,
-    (backend, rest, open_only): (&Backend, Candidates, bool),
-    request: &Request,
-    config: &Config,
-    tables: &T,
-) -> Decision {
-    let node = tables.live_node(backend.node).ok_or(Reason::FlowUnknown)?;
-    let owners = PreviousOwners {
-        backends: [rest.first(), rest.rest().first()],
-        open_only,
-        // The ingress network's VNI says it.
-        is_daisy_chained: request.vni != 0,
-        ingress_marks: request.marks,
-    };
-    if !put_macs(packet, [mac_words(&backend.mac), owners.words()]) {
-        return Err(request.refused());
+    #[inline(always)]
+    fn found<T: Tables>(&self, found: &Message, tables: &T) -> Result<Message, Reason> {
+        self.backend(found.backend, tables).ok_or(Reason::FlowUnknown)?;
+        self.account.found(found.flags & Message::LAST != 0, tables);
+        let is_selected = found.backend == self.slot.backend();
+        tables.pin(self.place.key, if is_selected { 0 } else { found.backend });
+        if !is_selected {
+            tables.mark_pinned(self.place.ring, self.place.hash);
+        }
+        Ok(Message { flags: 0, ..*found })
     }
-    let vni =
-        if request.vni == 0 { VNI_DAISY_CHAIN | u32::from(request.ingress) } else { request.vni };
-    let verdict = match divert(packet, vni, node, config) {
-        Some(verdict) => verdict,
-        None => by_device(packet, vni, node, config).ok_or_else(|| request.refused())?,
-    };
-    Ok((verdict, request.reason(Reason::TcSecond, Reason::MeshSecond, Reason::TaskForwarded)))
-}
 
-/// Whom to ask when the task does not know the flow. The task where the search began comes last;
-/// one without a number could not be found again, so nobody else is asked.
-///
-/// * `named` - backend number of the request's task; 0 if it is not here.
-#[inline(always)]
-pub(crate) fn candidates_of(request: &Request, named: u32) -> Candidates {
-    let [one, two] = request.previous_owners;
-    if !request.is_first_hop() {
-        return Candidates::of([one, two, 0]);
-    }
-    match (one, two, named) {
-        (0, ..) | (.., 0) => Candidates::EMPTY,
-        (_, 0, home) => Candidates::of([one, home, 0]),
-        (.., home) => Candidates::of([one, two, home]),
+    #[inline(always)]
+    fn backend<'t, T: Tables>(&self, number: u32, tables: &'t T) -> Option<&'t Backend> {
+        tables.backend_of(self.account.service, number)
     }
 }

@@ -4,6 +4,7 @@ pub mod bytes;
 pub mod checksum;
 pub mod ip;
 pub mod layout;
+mod message;
 pub mod packet;
 pub mod previous_owners;
 pub mod protocol;

@@ -5,7 +5,9 @@
 //! [`abi::PREVIOUS_OWNERS_MAC`](crate::abi::PREVIOUS_OWNERS_MAC) for the bytes.
 
 use crate::{
-    abi::{DAISY_CHAINED, INGRESS_MARKS, Mac, OPEN_ONLY, PREVIOUS_OWNERS, PREVIOUS_OWNERS_MAC},
+    abi::{
+        DAISY_CHAINED, INGRESS_MARKS, Mac, OPEN_ONLY, PREVIOUS_OWNERS, PREVIOUS_OWNERS_MAC, Slot,
+    },
     wire::bytes::{MacWords, mac_words},
 };
 
@@ -14,7 +16,7 @@ use crate::{
 pub struct PreviousOwners {
     /// Backends' numbers; 0 ends them.
     pub backends: [u32; PREVIOUS_OWNERS],
-    /// Whether only a flow that has not ended may take the packet.
+    /// See [`OPEN_ONLY`].
     pub open_only: bool,
     /// Whether a node has sent the packet on already, where its VNI does not say so.
     pub is_daisy_chained: bool,
@@ -23,11 +25,17 @@ pub struct PreviousOwners {
 }
 
 impl PreviousOwners {
-    /// Those of a slot.
+    /// These, without a mark.
     #[inline(always)]
     #[must_use]
     pub const fn of(backends: [u32; PREVIOUS_OWNERS]) -> Self {
         Self { backends, open_only: false, is_daisy_chained: false, ingress_marks: 0 }
+    }
+
+    /// What the ingress node says of a packet with this slot.
+    #[inline(always)]
+    pub(crate) const fn in_slot(slot: Slot) -> Self {
+        Self { open_only: slot.has(Slot::SEARCH), ..Self::of(slot.previous_owners()) }
     }
 
     /// What an inner source MAC says; none if it is no such one.

@@ -18,7 +18,7 @@ use shoal_datapath::{
     },
 };
 
-use super::{Maps, clients, flow_storage::Scratch, global_functions};
+use super::{Maps, clients, flow_storage::Scratch, global_functions, search};
 use crate::opaque::{opaque, opaque_ref};
 
 // [`Written`] as numbers, in the lowest bits of a result.
@@ -124,6 +124,18 @@ impl ConntrackTables for Maps {
     fn observe(&self, key: &FlowKey, flow: &Flow, events: Events) {
         // SAFETY: they are references.
         unsafe { global_functions::observe(key, flow, events.0) };
+    }
+
+    #[inline(always)]
+    fn is_noted(&self, key: &FlowKey) -> bool {
+        // SAFETY: it is a reference.
+        unsafe { search::find_note(key) }
+    }
+
+    #[inline(always)]
+    fn note(&self, key: &FlowKey, is_set: bool) {
+        // SAFETY: it is a reference.
+        unsafe { search::write_note(key, is_set) };
     }
 
     #[inline(always)]

@@ -137,6 +137,10 @@ impl Routes {
                 drained: node.availability() == NodeAvailability::Drain,
                 labels: self.labels_of(node),
                 keeps_clients: node.keeps_clients(),
+                // Neither a node that is gone nor one that is joining keeps the others from it.
+                searches: node.searches()
+                    || node.state() == NodeState::Down
+                    || node.description.is_none(),
                 wireguard: wireguard_of(node),
             };
             (node.number, route)
@@ -364,8 +368,7 @@ fn backends(store: &Store, task: &Task, is_kept: bool) -> Vec<(u32, RouteBackend
     let is_global = service.is_some_and(|service| service.mode().is_global());
     let place = if is_global { digest64(&task.node_id) } else { task.slot };
     let starts = state == BackendState::Starting;
-    // The places of other services are numbered, so nodes know which are vacant.
-    let keeps_place = is_kept || (starts && is_global && task.by_update);
+    let keeps_place = is_kept || (starts && task.by_update);
     let route = |attachment: &Attachment| {
         let overlay = attachment.vni != 0;
         // A service that publishes nothing any more is reached on its overlay networks only.

@@ -17,7 +17,13 @@ fn address(number: u8) -> Address {
 /// A task is known by its MAC, which no other task ever has; its service and node go with it.
 fn task(id: u8) -> Backend {
     let node = 1 + u16::from(id) % 4;
-    Backend { address: address(id), mac: [2, 0, 0, 0, 0, id], node, service: 9, affinity: 0 }
+    Backend {
+        address: address(id),
+        mac: [2, 0, 0, 0, 0, id],
+        node,
+        service: 9,
+        ..Backend::default()
+    }
 }
 
 const FRONTEND: Frontend = Frontend { service: 9, target_port: 80, backend: 0, flags: 0 };
@@ -265,7 +271,8 @@ fn a_number_used_again_leaves_the_ring_first() {
     held.frontends.insert(80, FRONTEND);
     let mut want = held.clone();
     want.backends.insert(2, task(12));
-    let only_one = Arc::new(vec![slot(1); SLOTS]);
+    let stand_in = Slot::MOVED | Slot::STAND_IN;
+    let only_one = Arc::new([0, stand_in, 0, stand_in, 0].map(|flags| slot(1).with(flags)).into());
     let steps = [
         Step::PutRing(9, only_one),
         Step::PutBackend(2, task(12)),

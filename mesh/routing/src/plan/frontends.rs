@@ -8,7 +8,7 @@ use shoal_datapath::abi::{
     BOUND_MAX, BY_CLIENT_ADDRESS, BoundKey, Frontend, HAS_BOUND, HAS_LOCAL_RING, REFUSES_NEW,
 };
 
-use super::{Assigned, Plan, Problem, State};
+use super::{Assigned, Plan, Problem, Selection, State};
 use crate::keys::{address_bytes, frontend_key};
 use crate::local_view::Condition;
 use crate::ring::{self, Member};
@@ -28,8 +28,13 @@ impl State {
             let Some(members) = members.filter(|_| any) else { continue };
             let RouteService { service_id, places, balancing, .. } = service;
             let (places, balancing) = (*places, balancing.as_ref());
-            let assigned = Assigned { number, service_id, places, balancing, members };
-            local.extend(self.plan_ingress_rings(plan, assigned).then_some(number));
+            let selection = Selection {
+                is_by_client: service.affinity() == Affinity::ClientIp,
+                has_local_ring: balancing.is_some_and(|it| !it.prefer.is_empty()),
+            };
+            let assigned = Assigned { number, service_id, places, balancing, members, selection };
+            self.plan_ingress_rings(plan, assigned);
+            local.extend(selection.has_local_ring.then_some(number));
         }
         let frontends = plan.frontends.values_mut().chain(plan.bound.values_mut());
         for frontend in frontends.filter(|frontend| local.contains(&frontend.service)) {

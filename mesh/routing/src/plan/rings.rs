@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use shoal_api::balancing::{BUDGET_UNIT, DEFAULT_WEIGHT, weight_of};
 use shoal_api::{Affinity, BackendState, Balancing, RouteBackend, RouteNode};
@@ -10,22 +11,57 @@ use shoal_datapath::abi::{BACKENDS_MAX, Backend, Slot, ring_key};
 use super::{Plan, State, is_same};
 use crate::ring::{self, Member, Policy};
 
+/// For how long after a ring's last change its moved slots search for UDP sessions: longer than a
+/// session may be idle.
+pub const SEARCHED_FOR: Duration = Duration::from_mins(3);
+
 /// A ring, and what it was computed from.
 #[derive(Debug)]
 pub(super) struct Ring {
     places: u64,
     members: Vec<Member>,
     policy: Policy,
-    /// The members whose nodes do not respond.
-    silent: BTreeSet<u32>,
+    /// `None` for one that was found in the kernel.
+    selection: Option<Selection>,
+    moves: Moves,
     pub(super) slots: Arc<Vec<Slot>>,
+}
+
+/// What decides a flow's ring and slot. When it changes, any flow may move.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Selection {
+    pub(super) is_by_client: bool,
+    pub(super) has_local_ring: bool,
+}
+
+/// The age of a ring's last change of an owner.
+#[derive(Clone, Copy, Debug)]
+enum Moves {
+    New,
+    Since(Duration),
+    /// No slot has [`Slot::MOVED`].
+    Settled,
 }
 
 impl Ring {
     /// One that was found in the kernel.
     pub(super) fn found(slots: Arc<Vec<Slot>>) -> Self {
-        let (members, silent) = (Vec::new(), BTreeSet::new());
-        Self { places: 0, members, policy: Policy::default(), silent, slots }
+        let (members, policy) = (Vec::new(), Policy::default());
+        Self { places: 0, members, policy, selection: None, moves: Moves::New, slots }
+    }
+
+    /// Clears [`Slot::MOVED`] when it is due. Returns whether that has changed the slots.
+    pub(super) fn age(&mut self, now: Duration) -> bool {
+        match self.moves {
+            Moves::New => self.moves = Moves::Since(now),
+            Moves::Since(then) if now.saturating_sub(then) >= SEARCHED_FOR => {
+                let slots = Arc::new(self.slots.iter().map(|it| it.without(Slot::MOVED)).collect());
+                self.moves = Moves::Settled;
+                return std::mem::replace(&mut self.slots, slots) != self.slots;
+            }
+            Moves::Since(_) | Moves::Settled => {}
+        }
+        false
     }
 }
 
@@ -37,6 +73,7 @@ pub(super) struct Assigned<'a> {
     pub(super) places: u64,
     pub(super) balancing: Option<&'a Balancing>,
     pub(super) members: &'a [Member],
+    pub(super) selection: Selection,
 }
 
 impl State {
@@ -51,26 +88,16 @@ impl State {
         self.plan_ring(plan, assigned.number.into(), assigned, policy);
     }
 
-    /// Plans the rings of published ports. Returns whether there is a local one.
-    pub(super) fn plan_ingress_rings(&mut self, plan: &mut Plan, assigned: Assigned<'_>) -> bool {
+    /// Plans the rings of published ports.
+    pub(super) fn plan_ingress_rings(&mut self, plan: &mut Plan, assigned: Assigned<'_>) {
         let [common, local] = [false, true].map(|is_local| ring_key(assigned.number, is_local));
-        let prefers = assigned.balancing.is_some_and(|it| !it.prefer.is_empty());
-        if let Some(held) = self.rings.get(&common).filter(|_| prefers) {
-            // A new local ring begins with the history of the connections that it takes over.
-            let first = Ring::found(Arc::clone(&held.slots));
-            self.rings.entry(local).or_insert(first);
-        }
         self.plan_ring(plan, common, assigned, self.policy(assigned));
-        if !prefers && !self.rings.contains_key(&local) {
-            return false;
+        if assigned.selection.has_local_ring {
+            // A new one takes over the common ring's connections, and so its owners as hints.
+            let first = Ring::found(Arc::clone(&plan.rings[&common]));
+            self.rings.entry(local).or_insert(first);
+            self.plan_ring(plan, local, assigned, self.local_policy(plan.node, assigned));
         }
-        self.plan_ring(plan, local, assigned, self.local_policy(plan.node, assigned));
-        // One that is not wanted any more stays while it knows other previous owners.
-        let stays = prefers || plan.rings[&local] != plan.rings[&common];
-        if !stays {
-            plan.rings.remove(&local);
-        }
-        stays
     }
 
     /// Lets the backends that get new flows keep their clients, if their service asks for that.
@@ -148,13 +175,11 @@ impl State {
             before.is_some_and(|before| !now.is_some_and(|now| is_same(before, now)))
         };
         let others: BTreeSet<u32> = members.iter().map(|it| it.number).filter(is_other).collect();
-        let is_silent =
-            |it: &u32| plan.backends.get(it).is_some_and(|it| self.silent.contains(&it.node));
-        let silent: BTreeSet<u32> = members.iter().map(|it| it.number).filter(is_silent).collect();
         let held = self.rings.get(&key);
+        let selection = Some(assigned.selection);
         let stands = |held: &&Ring| {
             (held.places, &held.members, &held.policy) == (places, &members, &policy)
-                && held.silent == silent
+                && held.selection == selection
                 && others.is_empty()
         };
         if let Some(held) = held.filter(stands) {
@@ -167,20 +192,13 @@ impl State {
         // services with the same backends have different ones.
         let seed = ring::mix(assigned.number.into());
         let mut slots = ring::next(before, &members, places, &policy, seed);
-        ask_last(&mut slots, &silent);
+        let is_alike = held.is_some_and(|held| held.selection.or(selection) == selection);
+        let has_moved =
+            ring::mark_moved(&mut slots, before.filter(|_| is_alike).unwrap_or_default());
+        let moves = held.filter(|_| !has_moved).map_or(Moves::New, |held| held.moves);
         let slots = Arc::new(slots);
         plan.rings.insert(key, Arc::clone(&slots));
-        self.rings.insert(key, Ring { places, members, policy, silent, slots });
-    }
-}
-
-/// Puts these previous owners behind the others: the daisy chain ends at a node that is silent.
-fn ask_last(ring: &mut [Slot], silent: &BTreeSet<u32>) {
-    for slot in ring {
-        let [first, second] = slot.previous_owners();
-        if second != 0 && silent.contains(&first) && !silent.contains(&second) {
-            *slot = Slot::new(slot.backend(), [second, first]);
-        }
+        self.rings.insert(key, Ring { places, members, policy, selection, moves, slots });
     }
 }
 
@@ -190,7 +208,9 @@ fn without(ring: &Arc<Vec<Slot>>, others: &BTreeSet<u32>) -> Arc<Vec<Slot>> {
         return Arc::clone(ring);
     }
     let known = |number: u32| if others.contains(&number) { 0 } else { number };
-    let slots =
-        ring.iter().map(|slot| Slot::new(known(slot.backend()), slot.previous_owners().map(known)));
+    let slots = ring.iter().map(|slot| {
+        Slot::new(known(slot.backend()), slot.previous_owners().map(known))
+            .with(slot.0 & Slot::MOVED)
+    });
     Arc::new(slots.collect())
 }

@@ -73,7 +73,7 @@ impl State {
 
 /// The backends without what the node decides by itself.
 fn placed(plan: &Plan) -> impl Iterator<Item = (u32, Backend)> {
-    plan.backends.iter().map(|(number, backend)| (*number, Backend { affinity: 0, ..*backend }))
+    plan.backends.iter().map(|(number, backend)| (*number, super::assigned(backend)))
 }
 
 /// The overlay addresses that a kernel holds, without those of ended tasks, and as if it suspected

@@ -10,12 +10,12 @@ pub fn is_later(number: u32, than: u32) -> bool {
 }
 
 /// The number that was allocated first.
-pub(super) fn oldest(numbers: impl Iterator<Item = u32>) -> Option<u32> {
+pub(crate) fn oldest(numbers: impl Iterator<Item = u32>) -> Option<u32> {
     numbers.reduce(|one, other| if is_later(one, other) { other } else { one })
 }
 
 /// How many numbers are allocated from one to the other.
-pub(super) fn turns_after(number: u32, than: u32) -> u32 {
+fn turns_after(number: u32, than: u32) -> u32 {
     number.wrapping_sub(than) & (row(number, than) - 1)
 }
 

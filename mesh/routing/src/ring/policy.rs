@@ -1,7 +1,7 @@
 //! Load-balancing policy: what makes the tasks' shares of a ring uneven.
 //!
-//! Each rule moves a slot only to one task that is fixed for that slot, and back. So however often
-//! weights, budgets or shares change, the slot's history has room for all who may have its flows.
+//! Each rule moves a slot only to one task that is fixed for that slot, and back. So a small change
+//! of a weight, a budget or a share moves few slots.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -71,21 +71,19 @@ impl Policy {
 }
 
 impl<'a> Rules<'a> {
-    /// * `holders` - by index of a place, its active backend and its draining one.
+    /// * `holders` - by index of a place, its active backend.
     /// * `serving` - all active backends but canaries, also those that a newer one replaces.
     pub(super) fn of(
         policy: &'a Policy,
         homes: &'a [usize],
-        holders: &[[Option<u32>; 2]],
+        holders: &[u32],
         serving: &BTreeSet<u32>,
         seed: u64,
     ) -> Self {
-        let weigh = |[active, draining]: &[Option<u32>; 2]| {
-            policy.weight(active.or(*draining).unwrap_or(0))
-        };
+        let weigh = |backend: &u32| policy.weight(*backend);
         let is_weighted = !policy.weights.is_empty() && holders.len() > 1;
         let weights: Vec<f64> = holders.iter().filter(|_| is_weighted).map(weigh).collect();
-        let active = holders.iter().filter_map(|[active, _]| *active);
+        let active = holders.iter().copied();
         let near = active.clone().filter(|backend| policy.near.contains(backend));
         let near: Vec<_> = near.map(|backend| (backend, policy.weight(backend))).collect();
         let near_weight: f64 = near.iter().map(|(_, weight)| weight).sum();
@@ -103,19 +101,15 @@ impl<'a> Rules<'a> {
         }
     }
 
-    /// A slot's place by the weights, and the place that stands in for it.
+    /// A slot's place by the weights.
     ///
     /// Each slot has a *home* and a *partner*. It goes to the partner with a probability that grows
     /// with the difference of their weights, so that each place's share follows its weight.
-    pub(super) fn places(&self, slot: usize) -> (usize, Option<usize>) {
+    pub(super) fn weighted(&self, slot: usize) -> usize {
         let home = self.homes[slot];
-        let Some(partner) = self.partner(slot) else { return (home, None) };
+        let Some(partner) = self.partner(slot) else { return home };
         let pull = (self.weights[partner] - self.weights[home]) / self.span;
-        if self.fraction(slot, Rule::Weight) < pull {
-            (partner, Some(home))
-        } else {
-            (home, Some(partner))
-        }
+        if self.fraction(slot, Rule::Weight) < pull { partner } else { home }
     }
 
     /// The home of a random other slot: when a place is added, few slots get another partner.
@@ -131,14 +125,13 @@ impl<'a> Rules<'a> {
 
     /// The slots that canaries get, out of those of their own places.
     ///
-    /// * `canary_of` - the active canary of a place, by its index.
+    /// * `canary_of` - the active canary of a slot's place.
     pub(super) fn canary_slots(
         &self,
         canary_of: impl Fn(usize) -> Option<u32>,
     ) -> BTreeMap<usize, u32> {
-        let homes = self.homes.iter().enumerate().filter(|_| !self.policy.canaries.is_empty());
-        let mut slots: Vec<_> =
-            homes.filter_map(|(slot, home)| Some((slot, canary_of(*home)?))).collect();
+        let all = (0..self.homes.len()).filter(|_| !self.policy.canaries.is_empty());
+        let mut slots: Vec<_> = all.filter_map(|slot| Some((slot, canary_of(slot)?))).collect();
         slots.sort_by_key(|(slot, _)| self.hash(*slot, Rule::Canary as u64));
         let share = self.homes.len() * self.policy.canary_share as usize;
         slots.into_iter().take(share.div_ceil(WHOLE as usize)).collect()

@@ -3,8 +3,7 @@
 //!
 //! Each further place gets an even share of the slots, taken from the places before it. No other
 //! slot moves, and when the place is removed, its slots go back. A place gives away first the slots
-//! that it has had for longest. So the slots change their owners in turn, and a service can grow to
-//! four times its size, one replica at a time, before a slot has had more owners than it remembers.
+//! that it has had for longest. Nodes of all releases must agree on that order.
 
 use std::collections::VecDeque;
 

@@ -7,7 +7,6 @@ use shoal_datapath::abi::{BACKENDS_MAX, BIG_RING_SIZE};
 
 use super::*;
 
-mod connections;
 mod policy;
 
 /// The next ring of a service without a policy.
@@ -163,6 +162,23 @@ fn a_replica_more_moves_nothing_but_its_own_share() {
     }
 }
 
+#[test]
+fn a_gap_that_a_scale_down_has_left_has_no_stand_ins() {
+    let ring = next(None, &active([1, 2, 5, 6, 7, 8]), 6, 1);
+    assert!(ring.iter().all(|slot| !slot.has(Slot::STAND_IN)));
+}
+
+#[test]
+fn a_ring_of_another_size_remembers_the_owners_of_the_one_before() {
+    for (from, to) in [(10_u32, 17_u32), (1, 40)] {
+        let before = next(None, &active(1..=from), from.into(), 3);
+        let after = next(Some(&before), &active(1..=to), to.into(), 3);
+        for (old, new) in parts(&before).zip(after) {
+            assert!([new.backend(), new.previous_owners()[0]].contains(&old.backend()));
+        }
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
@@ -191,34 +207,31 @@ proptest! {
         prop_assert_eq!(one, fresh(&members, seed));
     }
 
-    /// Two nodes of which one was away must send a client to the same backend, unless that would
-    /// make a slot forget an owner, or move it while it waits for the task of a later place.
+    /// Two nodes of which one was away send a client to the same backend.
     #[test]
-    fn the_past_changes_only_fallbacks_of_full_and_waiting_slots(
+    fn the_past_changes_no_owner(
         history in histories(), places in prop::collection::vec(0..30_u64, 8), seed in any::<u64>(),
     ) {
         let mut ring: Option<Vec<Slot>> = None;
         for (members, places) in history.iter().zip(places) {
             let now = next(ring.as_deref(), members, places, seed);
-            let fresh = owners(&next(None, members, places, seed));
-            let before = ring.unwrap_or_default();
-            for (index, owner) in owners(&now).into_iter().enumerate() {
-                if owner != fresh[index] {
-                    let slots = before[same_hashes(index, now.len(), before.len())].iter();
-                    let stays = slots.clone().next().is_some_and(|slot| slot.backend() == owner);
-                    let is_held = |place| members.iter().any(|it| it.place == place);
-                    let own = members.iter().find(|it| it.number == owner).unwrap().place;
-                    let last = members.iter().map(|it| it.place).fold(places, u64::max);
-                    let waits = stays && !(own..=last).all(is_held);
-                    let all = |slot: &Slot| slot.previous_owners().into_iter().chain([slot.backend()]);
-                    let former: BTreeSet<u32> = slots.flat_map(all).filter(|it| *it != 0).collect();
-                    prop_assert!(waits || former.contains(&owner) && former.len() >= PREVIOUS_OWNERS);
-                }
-            }
+            prop_assert_eq!(owners(&now), owners(&next(None, members, places, seed)));
             ring = Some(now);
         }
-        let all = active(1..=5);
-        prop_assert_eq!(owners(&next(ring.as_deref(), &all, 5, seed)), owners(&next(None, &all, 5, seed)));
+    }
+
+    /// Whatever gaps scale-downs have left, and whichever tasks drain.
+    #[test]
+    fn shares_are_even_in_any_set_of_places(
+        held in prop::collection::btree_map(1..200_u32, any::<bool>(), 1..60),
+        places in 0..60_u64,
+        seed in any::<u64>(),
+    ) {
+        let members: Vec<_> = held.iter().map(|(it, active)| member(*it, (*it).into(), *active)).collect();
+        prop_assume!(held.values().any(|active| *active));
+        let shares = shares(&next(None, &members, places, seed));
+        prop_assert_eq!(shares.len(), held.values().filter(|active| **active).count());
+        prop_assert!(shares.values().max().unwrap() - shares.values().min().unwrap() <= 2);
     }
 
     #[test]
@@ -270,11 +283,6 @@ proptest! {
                 expected.extend(before.previous_owners());
                 expected.retain(|number| *number != 0 && *number != backend && known(*number));
                 if backend != 0 {
-                    // The third may take the place of the second, if it drains.
-                    if let [_, _, third] = expected[..] && third == second {
-                        prop_assert!(members.iter().any(|it| it.number == third && it.state == Draining));
-                        expected.remove(1);
-                    }
                     expected.truncate(PREVIOUS_OWNERS);
                     prop_assert!([first, second].starts_with(&expected));
                 }
@@ -306,7 +314,6 @@ proptest! {
         }
     }
 
-    /// Several of the others take parts of them.
     #[test]
     fn a_vacant_place_keeps_its_slots(size in 2..40_u32, which in any::<u32>(), seed in any::<u64>()) {
         let vacant = which % size + 1;
@@ -315,15 +322,7 @@ proptest! {
         let after = next(None, &others, size.into(), seed);
         for (old, new) in before.iter().zip(&after) {
             prop_assert!(old.backend() == vacant || old.backend() == new.backend());
-        }
-        let fair = after.len() as f64 / f64::from(size);
-        // The oldest stands in for all three rows of candidates that it is in. The slots choose
-        // their rows as if by chance: six standard deviations, or one test in thousands would fail
-        // where the parts are small.
-        let part = 3.0 * fair / f64::from(size / 2);
-        for share in shares(&after).values() {
-            let more = *share as f64 - fair;
-            prop_assert!(more < part + 6.0 * part.sqrt() + 1.0, "{} beside {}", more, part);
+            prop_assert_eq!(new.has(Slot::STAND_IN), old.backend() == vacant);
         }
     }
 

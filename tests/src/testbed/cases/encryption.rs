@@ -86,6 +86,7 @@ pub fn derived(others: &[Case]) -> Vec<Case> {
     let refused = others.iter().filter(is_taken).map(|case| {
         let mut case = renamed(case, "in the clear");
         case.expected = Case::new(case.hook, "", &request(0)).expected;
+        case.expected.searches = case.world.searches.clone();
         (case.expected.packet, case.expected.verified) =
             (case.packet.clone(), case.context.verified);
         case.when(enforce).is(Verdict::DROP, Reason::MeshNotEncrypted)

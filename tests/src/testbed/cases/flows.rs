@@ -5,8 +5,8 @@
 use std::net::Ipv4Addr;
 
 use shoal_datapath::abi::{
-    CLOSED, FINISHED, Flow, FlowKey, INGRESS_MARKS, NO_PREVIOUS_OWNERS, OPEN, UNCONFIRMED,
-    VIA_INGRESS, VNI_INGRESS,
+    CLOSED, FINISHED, Flow, FlowKey, INGRESS_MARKS, NO_PREVIOUS_OWNERS, OPEN, TIME_WAIT,
+    UNCONFIRMED, VIA_INGRESS, VNI_INGRESS,
 };
 use shoal_datapath::hash::{ALTERNATE_PORTS, alternate_port};
 use shoal_datapath::wire::protocol::{ACK, FIN, Protocol, RST, SYN};
@@ -124,7 +124,40 @@ pub(super) fn answered(entry: Entry) -> Entry {
 }
 
 pub fn cases() -> Vec<Case> {
-    [ports_and_ends(), confirmations(), later_alternates(), datagrams(), marks()].concat()
+    [ports_and_ends(), confirmations(), later_alternates(), datagrams(), marks(), time_wait()]
+        .concat()
+}
+
+/// The task has closed first, for a client that came through node 3 with the same port.
+fn time_wait() -> Vec<Case> {
+    let closed = |seconds: u8| FINISHED | 0_u8.wrapping_sub((seconds / 8) << 2);
+    let (waiting, new) = (|seconds| elder(CLOSED | TIME_WAIT, closed(seconds)), ours(OPEN, OPEN));
+    let aside = |name, flow| {
+        delivered(name, &[flow], SYN, alternate(THERE, 9090))
+            .remembers(moved_aside(new))
+            .counts(Reason::FlowAlternate)
+    };
+    let reuses = |name, flows: &[Entry]| {
+        delivered(name, flows, SYN, 40_000).remembers(new).counts(Reason::FlowMoved)
+    };
+    let crowded = [squatters(ALTERNATE_PORTS, new), vec![waiting(0)]].concat();
+    let closing = ours(FINISHED | TIME_WAIT, ACKNOWLEDGED);
+    vec![
+        aside("a port in TIME_WAIT is not given to another origin", waiting(64)),
+        aside("nor one that is about to be", elder(FINISHED | TIME_WAIT, ACKNOWLEDGED)),
+        reuses("after a minute it is", &[waiting(72)]),
+        reuses("and when no alternate is left", &crowded),
+        delivered(
+            "its own client may reuse it",
+            &[ours(CLOSED | TIME_WAIT, FINISHED)],
+            SYN,
+            40_000,
+        )
+        .remembers(new)
+        .counts(Reason::FlowNew),
+        delivered("the last ACK begins TIME_WAIT", &[closing], ACK, 40_000)
+            .remembers(ours(CLOSED | TIME_WAIT, FINISHED)),
+    ]
 }
 
 /// Only who gets the task's segments can confirm a connection.
@@ -427,7 +460,7 @@ fn ports_and_ends() -> Vec<Case> {
             FIN | ACK,
             40_000,
         )
-        .remembers(ours(CLOSED, ACKNOWLEDGED)),
+        .remembers(ours(CLOSED | TIME_WAIT, FINISHED)),
         delivered(
             "who ended before the task acknowledges its end and says no more",
             &[ours(FINISHED, ACKNOWLEDGED)],
@@ -441,7 +474,7 @@ fn ports_and_ends() -> Vec<Case> {
             FIN | ACK,
             40_000,
         )
-        .remembers(ours(FINISHED, FINISHED | next)),
+        .remembers(ours(FINISHED | TIME_WAIT, FINISHED | next)),
         delivered(
             "who ended before the task may still acknowledge what came before",
             &[ours(FINISHED, FINISHED | next)],

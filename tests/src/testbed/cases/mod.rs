@@ -28,6 +28,7 @@ mod probes;
 mod rejections;
 mod reply_xdp;
 mod screening;
+mod search;
 mod snat;
 mod snat_ports;
 mod task_tc;
@@ -51,6 +52,7 @@ pub fn all() -> Vec<Case> {
         flows::cases(),
         previous_owners::cases(),
         affinity::cases(),
+        search::cases(),
         locality::cases(),
         overlay::cases(),
         malformed::cases(),

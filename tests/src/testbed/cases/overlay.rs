@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 
 use shoal_datapath::abi::{
     CLOSED, DAISY_CHAINED, FINISHED, Flow, FlowKey, HANDSHAKE, Mac, Mark, NO_PREVIOUS_OWNERS, Peer,
-    VNI_INGRESS,
+    UNCONFIRMED, VNI_INGRESS,
 };
 use shoal_datapath::wire::ip::mapped;
 use shoal_datapath::wire::protocol::{ACK, Protocol, SYN};
@@ -197,7 +197,11 @@ fn by_itself() -> Vec<Case> {
     vec![
         returned("a task may be its own service", &own.clone().tcp(40_000, 80))
             .remembers(known)
+            .serves(LOCAL_RING)
             .becomes(&back().tcp(40_000, 80)),
+        returned("its SYN needs no search", &own.clone().tcp_with(SYN, 40_000, 80))
+            .keeps((known.0, Flow { client_end: UNCONFIRMED, ..known.1 }))
+            .becomes(&back().tcp_with(SYN, 40_000, 80)),
         returned("a task that is its own service answers itself", &own.clone().tcp(80, 40_000))
             .when(|world| world.flows.extend([known]))
             .becomes(&back().tcp(80, 40_000)),

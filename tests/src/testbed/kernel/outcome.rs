@@ -2,12 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
+use aya::maps::{Array, ArrayOfMaps, MapData};
 use shoal_datapath::Reason;
-use shoal_datapath::abi::{Counter, FragmentKey, Mark, SLOW_PATHS_MAX, SnatEntry, SnatKey, maps};
+use shoal_datapath::abi::{
+    Counter, FragmentKey, Mark, RING_SIZE, Ring, SLOW_PATHS_MAX, Slot, SnatEntry, SnatKey, maps,
+};
 
 use super::Loaded;
 use super::test_run::Run;
+use crate::testbed::search::Searches;
 use crate::testbed::world::OTHER_MACS;
 use crate::testbed::{Case, Outcome, clients, connections, flow_maps, rates};
 
@@ -63,6 +67,7 @@ impl Loaded {
             probes: self.take_probes(case)?,
             charged: rates::read(&self.ebpf, &case.world)?,
             kept: clients::read(&self.ebpf, &case.world)?,
+            searches: self.take_searches(case)?,
             observed: case
                 .world
                 .watched
@@ -84,6 +89,31 @@ impl Loaded {
             map.set(mark.place(*port).0, [0; 8], 0)?;
         }
         Ok(marks)
+    }
+
+    /// The same for the entries of searches that a case begins with or expects.
+    fn take_searches(&mut self, case: &Case) -> Result<Searches> {
+        let both = [&case.world.searches, &case.expected.searches];
+        let mut take = |name, of: fn(&Searches) -> &BTreeMap<u32, u64>| {
+            self.take_entries(name, both.into_iter().flat_map(|it| of(it).keys().copied()))
+        };
+        let mut taken = Searches {
+            pins: take(maps::PINS, |it| &it.pins)?,
+            budgets: take(maps::SEARCH_BUDGETS, |it| &it.budgets)?,
+            deferred: take(maps::DEFERRED, |it| &it.deferred)?,
+            unanswered: take(maps::UNANSWERED, |it| &it.unanswered)?,
+            marked: BTreeSet::new(),
+        };
+        for (key, index) in &case.expected.searches.marked {
+            let rings = self.ebpf.map(maps::RINGS).context("no rings")?;
+            let rings = ArrayOfMaps::<_, Array<MapData, Ring<RING_SIZE>>>::try_from(rings)?;
+            let mut map = rings.get(key, 0)?;
+            let mut ring = map.get(&0, 0)?;
+            taken.marked.extend(ring.slots[*index].has(Slot::PINNED).then_some((*key, *index)));
+            ring.slots[*index] = case.world.ring(*key).context("no such ring")?[*index];
+            map.set(0, ring, 0)?;
+        }
+        Ok(taken)
     }
 
     /// Reads and clears those of these entries of an array that are not zero.

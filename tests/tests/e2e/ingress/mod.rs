@@ -9,6 +9,7 @@ mod bound;
 mod canary;
 mod floating;
 mod screening;
+mod search;
 
 use std::net::{IpAddr, SocketAddr};
 

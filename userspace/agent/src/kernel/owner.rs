@@ -303,11 +303,13 @@ impl<L: Lower> Owner<L> {
     async fn apply(&mut self) {
         if !self.recalled {
             match self.lower.held() {
-                Ok(held) => self.state.recall(&held),
+                Ok(mut held) => {
+                    held.rings.append(&mut self.lower.former_rings(&self.state.ring_keys()));
+                    self.state.recall(&held);
+                }
                 Err(error) => tracing::warn!(
                     error = %lower_error(error),
-                    "what the kernel held cannot be read: connections of tasks that own their \
-                     part of the ring no more may break"
+                    "what the kernel held cannot be read: the rings begin without previous owners"
                 ),
             }
             self.recalled = true;

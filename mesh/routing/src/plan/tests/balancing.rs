@@ -18,7 +18,7 @@ fn prefer(state: &mut State, prefer: &str) {
 }
 
 #[test]
-fn a_local_ring_comes_and_goes_without_forgetting_an_owner() {
+fn a_local_ring_begins_with_the_common_owners_as_hints_and_moves_all_flows_when_it_goes() {
     let mut state = web();
     let common = state.plan("n1").rings[&5].clone();
     prefer(&mut state, "node");
@@ -29,15 +29,14 @@ fn a_local_ring_comes_and_goes_without_forgetting_an_owner() {
         let mut slots = common.iter().zip(&*plan.rings[&LOCAL]);
         slots.all(|(common, local)| common.backend() == 7 || *local == to)
     };
-    assert!(moved(&plan, Slot::new(7, [8, 0])));
+    assert!(moved(&plan, Slot::new(7, [8, 0]).with(Slot::MOVED)));
 
+    let mut state = State::restore(&state.save(), &plan, "n1").expect("the kernel holds it");
+    assert_eq!(state.plan("n1").rings, plan.rings);
+    assert!(!state.age(Duration::ZERO) && state.age(SEARCHED_FOR));
     prefer(&mut state, "");
-    let held = state.plan("n1");
-    assert!(moved(&held, Slot::new(8, [7, 0])));
-    let mut state = State::restore(&state.save(), &held, "n1").expect("the kernel holds it");
-    assert_eq!(state.plan("n1").rings, held.rings);
-    then(&mut state, vec![(true, backend(7, 5, 1, BackendState::Active))]);
     let plan = state.plan("n1");
+    assert!(plan.rings[&5].iter().all(|slot| slot.has(Slot::MOVED)));
     assert_eq!((plan.rings.len(), plan.frontends[&8080].flags), (1, 0));
 }
 

@@ -37,7 +37,10 @@ fn a_false_alarm_moves_only_the_suspects_slots_and_forgets_no_owner() {
     for ((before, alarm), after) in before.iter().zip(&*alarm).zip(&*after) {
         match before.backend() {
             2 => assert_eq!([alarm, after], [before; 2]),
-            _ => assert_eq!([*alarm, *after], [Slot::new(2, [3, 0]), Slot::new(3, [2, 0])]),
+            _ => assert_eq!(
+                [alarm, after].map(|it| it.without(Slot::MOVED | Slot::STAND_IN)),
+                [Slot::new(2, [3, 0]), Slot::new(3, [2, 0])]
+            ),
         }
     }
 }

@@ -60,7 +60,7 @@ fn a_kept_task_gets_no_new_connections_and_stays_the_previous_owner_of_its_slots
         for ((before, during), after) in before.iter().zip(during.iter()).zip(after.iter()) {
             if before.backend() == kept {
                 assert_eq!(during.previous_owners(), [kept, 0]);
-                assert_eq!(*after, Slot::new(kept, [during.backend(), 0]));
+                assert_eq!(*after, Slot::new(kept, [during.backend(), 0]).with(Slot::MOVED));
             } else {
                 assert_eq!([during, after], [before; 2]);
             }
@@ -133,21 +133,4 @@ fn an_ended_tasks_address_refuses_new_connections_once_its_service_is_lost() {
     assert_eq!(state.plan("n1").peers[key].state, Peer::ENDED);
     assert_eq!(suspecting(&mut state, &[(3, Reach::Lost)]).peers[key].state, Peer::EXPIRED);
     assert_eq!(suspecting(&mut state, &[]).peers[key].state, Peer::ENDED);
-}
-
-#[test]
-fn a_previous_owner_on_a_silent_node_is_asked_last() {
-    let mut state = web_on(&[1]);
-    for node in 2..=4 {
-        state.plan("n1");
-        then(&mut state, task(node, Active, false));
-    }
-    let hides_another = |plan: &Plan| {
-        let mut previous = plan.rings[&5].iter().map(|slot| slot.previous_owners());
-        previous.any(|[first, second]| first == 2 && second != 0)
-    };
-    assert!(hides_another(&state.plan("n1")));
-    assert!(!hides_another(&suspecting(&mut state, &[(2, Reach::Silent)])));
-    then(&mut state, kept(2));
-    assert!(!hides_another(&suspecting(&mut state, &[])));
 }

@@ -43,8 +43,7 @@ pub struct Flags {
     #[arg(long, value_name = "MODE", value_parser = endpoint_mode)]
     endpoint_mode: Option<EndpointMode>,
     /// Session affinity (sticky sessions) on published ports: client-ip, udp-flow or none [default:
-    /// none]. Changing to or from client-ip moves clients to other tasks and breaks most
-    /// established connections.
+    /// none]. UDP flows keep their task anyway; udp-flow extends that to port 53.
     #[arg(long, value_name = "KIND", value_parser = shoal_api::labels::affinity)]
     affinity: Option<Affinity>,
     #[command(flatten)]

@@ -1,5 +1,7 @@
 //! The datapath's cases on the library.
 
+mod model;
+
 use shoal_datapath::{Verdict, abi::Stage};
 use shoal_tests::testbed::{Hook, cases, check, host};
 

@@ -1,0 +1,206 @@
+//! The cache of [searches](crate::stages::search). Losing an entry costs a search.
+//!
+//! A *pin*, at the ingress node, sends a flow past the ring to the task where it was found. A
+//! *note*, at a task's node, says that a flow has been searched for. Both are entries of `PINS`, a
+//! set-associative array in which a new entry replaces the oldest of its set.
+
+use crate::{
+    abi::{Address, BACKEND_BITS, FlowKey, PIN_WAYS, PINS_MAX, Slot},
+    hash::{halves, round},
+    lb::LbTables,
+    lb::search_budget::{self, BudgetTables},
+    node::Clock,
+    wire::ip::{Family, Ip},
+};
+
+/// Seconds after which a pin's timestamp is renewed. One datagram of a UDP session then visits the
+/// ring's task, which renews its note: so another ingress node finds the session, too.
+const RENEW_AFTER: u32 = 32;
+/// Seconds for which a note holds: that, and the timeout of a session.
+const SESSION_NOTE: u32 = 180;
+/// Seconds for which the note of a closed connection holds.
+const CLOSED_NOTE: u32 = 8;
+
+/// The memory of `PINS`.
+pub trait PinTables {
+    /// An entry; 0 if it is free.
+    fn pin_entry(&self, index: u32) -> u64;
+
+    /// Writes it.
+    fn set_pin_entry(&self, index: u32, entry: u64);
+}
+
+/// An entry: from the lowest bit on, a backend's number, a timestamp and a tag of the key.
+#[derive(Clone, Copy)]
+struct Entry(u64);
+
+impl Entry {
+    /// The timestamp counts these seconds in 16 bits, and wraps after three days.
+    const STEP: u32 = 4;
+    const TAG_SHIFT: u32 = BACKEND_BITS + u16::BITS;
+
+    #[inline(always)]
+    const fn new(key: u64, backend: u32, now: u32) -> Self {
+        let stamp = ((now / Self::STEP) & 0xffff) as u64;
+        Self(key >> Self::TAG_SHIFT << Self::TAG_SHIFT | stamp << BACKEND_BITS | backend as u64)
+    }
+
+    #[inline(always)]
+    const fn backend(self) -> u32 {
+        (self.0 & 0xffff_ffff) as u32 & ((1 << BACKEND_BITS) - 1)
+    }
+
+    /// In seconds.
+    #[inline(always)]
+    const fn age(self, now: u32) -> u32 {
+        let stamp = (self.0 >> BACKEND_BITS & 0xffff) as u32;
+        ((now / Self::STEP).wrapping_sub(stamp) & 0xffff) * Self::STEP
+    }
+
+    #[inline(always)]
+    const fn is_of(self, key: u64) -> bool {
+        (self.0 ^ key) >> Self::TAG_SHIFT == 0
+    }
+}
+
+/// The key of a flow's pin.
+#[inline(always)]
+#[must_use]
+pub fn pin_key<F: Family>(ip: &Ip<F>, service: u16) -> u64 {
+    let rest = u64::from(service) << 8 | u64::from(ip.protocol.number());
+    key_of([&F::wide(ip.source), &F::wide(ip.destination)], rest << 32 | u64::from(ip.ports()))
+}
+
+/// The key of its note.
+#[inline(always)]
+#[must_use]
+pub fn note_key(key: &FlowKey) -> u64 {
+    let ports = u64::from(key.client_port) << 16 | u64::from(key.task_port);
+    !key_of([&key.client, &key.task], u64::from(key.protocol) << 32 | ports)
+}
+
+#[inline(always)]
+fn key_of([one, other]: [&Address; 2], rest: u64) -> u64 {
+    let ([a, b], [c, d]) = (halves(one), halves(other));
+    let addresses = round(round(round(round(a, 0) ^ b, 1) ^ c, 0) ^ d, 1);
+    round(round(addresses ^ rest, 0), 1)
+}
+
+/// The first index of a key's set.
+#[inline(always)]
+const fn set_of(key: u64) -> u32 {
+    (key & 0xffff_ffff) as u32 % (PINS_MAX / PIN_WAYS) * PIN_WAYS
+}
+
+/// A key's entry, or a free one.
+#[inline(always)]
+fn find<T: PinTables>(tables: &T, key: u64) -> (u32, Entry) {
+    let first = set_of(key);
+    for way in 0..PIN_WAYS {
+        let entry = Entry(tables.pin_entry(first + way));
+        if entry.is_of(key) {
+            return (first + way, entry);
+        }
+    }
+    (first, Entry(0))
+}
+
+/// The backend that a flow is pinned to, or 0.
+#[inline(always)] // the body of a global function
+pub fn pinned<T: PinTables>(tables: &T, key: u64) -> u32 {
+    find(tables, key).1.backend()
+}
+
+/// Pins a flow to a backend; 0 removes its pin.
+#[inline(always)] // the body of a global function
+pub fn pin<T: PinTables + Clock>(tables: &T, key: u64, backend: u32) {
+    let now = tables.now();
+    let (mut victim, mut oldest) = (set_of(key), 0);
+    for index in set_of(key)..set_of(key) + PIN_WAYS {
+        let entry = Entry(tables.pin_entry(index));
+        if entry.is_of(key) {
+            let new = if backend == 0 { 0 } else { Entry::new(key, backend, now).0 };
+            return tables.set_pin_entry(index, new);
+        }
+        let age = if entry.0 == 0 { u32::MAX } else { entry.age(now) };
+        if age > oldest {
+            (victim, oldest) = (index, age);
+        }
+    }
+    if backend != 0 {
+        tables.set_pin_entry(victim, Entry::new(key, backend, now).0);
+    }
+}
+
+/// Writes a flow's note, or removes it.
+#[inline(always)] // the body of a global function
+pub fn note<T: PinTables + BudgetTables>(tables: &T, key: &FlowKey, is_set: bool) {
+    if is_set {
+        tables.set_budget(search_budget::NOTES_UNTIL, (tables.now() + SESSION_NOTE).into());
+    }
+    pin(tables, note_key(key), is_set.into());
+}
+
+/// Whether a flow has a note. For a UDP flow, it says that the session is at another task. For a
+/// closed connection, it says that no other task has an open one with the same ports.
+#[inline(always)] // the body of a global function
+pub fn is_noted<T: PinTables + BudgetTables>(tables: &T, key: &FlowKey, is_udp: bool) -> bool {
+    let now = tables.now();
+    // Spares new flows a cache miss, on most nodes.
+    if tables.budget(search_budget::NOTES_UNTIL) <= now.into() {
+        return false;
+    }
+    let (_, entry) = find(tables, note_key(key));
+    entry.0 != 0 && entry.age(now) <= if is_udp { SESSION_NOTE } else { CLOSED_NOTE }
+}
+
+/// The kinds of packet that [`steer`] tells apart.
+#[repr(u32)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Steered {
+    /// Begins a connection, whose ports a pinned one may have had.
+    Syn,
+    /// Any other TCP packet.
+    Segment,
+    /// A whole datagram.
+    Datagram,
+    /// A fragment of one, or an ICMP error about one.
+    Fragment,
+}
+
+/// The slot that counts for a flow: with its pin's backend, and with [`Slot::SEARCH`] if a task
+/// that does not have the UDP flow must not open it.
+#[inline(always)] // the body of a global function
+pub fn steer<T: PinTables + BudgetTables + LbTables>(
+    tables: &T,
+    slot: Slot,
+    (key, service): (u64, u16),
+    packet: Steered,
+) -> Slot {
+    let is_udp = matches!(packet, Steered::Datagram | Steered::Fragment);
+    let (index, entry) = find(tables, key);
+    if entry.0 == 0 {
+        let searches =
+            is_udp && slot.has(Slot::MOVED) && search_budget::allows_datagram(tables, service);
+        return if searches { slot.with(Slot::SEARCH) } else { slot };
+    }
+    if packet == Steered::Syn {
+        tables.set_pin_entry(index, 0);
+        return slot;
+    }
+    let slot = if is_udp { slot.with(Slot::SEARCH) } else { slot };
+    let Some(backend) = tables.backend_of(service, entry.backend()) else { return slot };
+    // A connection can only wait for its task. A session is better off with another one.
+    if is_udp && backend.is_suspected() {
+        tables.set_pin_entry(index, 0);
+        return slot;
+    }
+    let now = tables.now();
+    if packet != Steered::Fragment && entry.age(now) >= RENEW_AFTER {
+        tables.set_pin_entry(index, Entry::new(key, entry.backend(), now).0);
+        if is_udp {
+            return slot;
+        }
+    }
+    slot.with_backend(entry.backend())
+}

@@ -1,0 +1,101 @@
+//! Sends a request on from a stage to another node, for a search or along a daisy chain.
+
+use crate::{
+    Reason, Skb, Tables,
+    abi::{Backend, Message, NamedBy, PREVIOUS_OWNERS, Request, Stage, VNI_DAISY_CHAIN},
+    conntrack::candidates::Candidates,
+    handover::{Decision, leave_to},
+    tunnel::encap::{by_device, divert},
+    wire::bytes::{MacWords, mac_words},
+    wire::packet::put_macs,
+    wire::previous_owners::PreviousOwners,
+};
+
+/// Begins a search: the selected task does not have the flow.
+///
+/// * `missed` - that task's backend number, or 0.
+#[inline(always)]
+pub(crate) fn report_miss<T: Tables>(missed: u32, tables: &T) -> Decision {
+    tables.leave_message(&Message { missed, ..Message::default() });
+    Ok(leave_to(Stage::Query))
+}
+
+/// Sends a request to a node, with the message that was left for it.
+#[inline(always)]
+pub(crate) fn send_message<P: Skb, T: Tables>(
+    packet: &mut P,
+    node: u16,
+    request: &Request,
+    tables: &T,
+) -> Decision {
+    let macs = tables.message().ok_or(Reason::NotReady)?.macs(request.marks);
+    relay(packet, (macs, node), request, tables)
+}
+
+/// Ends a search: the task gets the request whether it has the flow or not, like the last one of a
+/// daisy chain.
+///
+/// * `open_only` - see [`OPEN_ONLY`](crate::abi::OPEN_ONLY).
+#[inline(always)]
+pub(crate) fn deliver_finally<P: Skb, T: Tables>(
+    packet: &mut P,
+    (backend, open_only): (&Backend, bool),
+    request: &Request,
+    tables: &T,
+) -> Decision {
+    if tables.config().is_none_or(|config| config.node != backend.node) {
+        return pass_on(packet, (backend, Candidates::EMPTY, open_only), request, tables);
+    }
+    let (mac_start, mac_end) = mac_words(&backend.mac);
+    tables.hand_over(&Request {
+        mac_start,
+        mac_end,
+        previous_owners: [0; PREVIOUS_OWNERS],
+        named_by: NamedBy::DaisyChain,
+        open_only,
+        ..*request
+    });
+    Ok(leave_to(Stage::Begin))
+}
+
+/// Sends a request to a task on another node.
+///
+/// * `rest` - who may be asked after it.
+#[inline(always)]
+pub(crate) fn pass_on<P: Skb, T: Tables>(
+    packet: &mut P,
+    (backend, rest, open_only): (&Backend, Candidates, bool),
+    request: &Request,
+    tables: &T,
+) -> Decision {
+    let owners = PreviousOwners {
+        backends: [rest.first(), rest.rest().first()],
+        open_only,
+        // The ingress network's VNI says it.
+        is_daisy_chained: request.vni != 0,
+        ingress_marks: request.marks,
+    };
+    relay(packet, ([mac_words(&backend.mac), owners.words()], backend.node), request, tables)
+}
+
+#[inline(always)]
+fn relay<P: Skb, T: Tables>(
+    packet: &mut P,
+    (macs, node): ([MacWords; 2], u16),
+    request: &Request,
+    tables: &T,
+) -> Decision {
+    let (node, config) = tables.live_node(node).zip(tables.config()).ok_or(Reason::FlowUnknown)?;
+    // A GRO packet that a program has decapsulated must not be sent: see `decapsulate`. The client
+    // retransmits a single segment.
+    if packet.is_decapsulated() && packet.segment_size() != 0 || !put_macs(packet, macs) {
+        return Err(request.refused());
+    }
+    let vni =
+        if request.vni == 0 { VNI_DAISY_CHAIN | u32::from(request.ingress) } else { request.vni };
+    let verdict = match divert(packet, vni, node, config) {
+        Some(verdict) => verdict,
+        None => by_device(packet, vni, node, config).ok_or_else(|| request.refused())?,
+    };
+    Ok((verdict, request.reason(Reason::TcSecond, Reason::MeshSecond, Reason::TaskForwarded)))
+}

@@ -1,0 +1,54 @@
+//! A search's [`Message`] on the wire, in the inner MACs of the packet that is searched for.
+//!
+//! The destination is [`PREFIX`], which no task has, and 16 bits: from the highest on, the kind
+//! (2), the flags (2) and the first node (12). The source has the layout of [`PreviousOwners`],
+//! with the message's two backends.
+
+use crate::{
+    abi::{Message, MessageKind, NODES_MAX, Request},
+    wire::bytes::MacWords,
+    wire::previous_owners::PreviousOwners,
+};
+
+const PREFIX: u32 = u32::from_ne_bytes(*b"\x0eSHL");
+const NODE_BITS: u32 = NODES_MAX.ilog2();
+const _: () = assert!(NODE_BITS + 4 == u16::BITS);
+
+impl Message {
+    /// Whether a request's destination MAC is that of a message.
+    #[inline(always)]
+    pub(crate) const fn is_in(request: &Request) -> bool {
+        request.mac_start == PREFIX
+    }
+
+    /// The message of such a request.
+    #[inline(always)]
+    pub(crate) const fn of(request: &Request) -> Self {
+        let bits = u16::from_be(request.mac_end);
+        let kind = match bits >> (NODE_BITS + 2) {
+            0 => MessageKind::Miss,
+            1 => MessageKind::Query,
+            2 => MessageKind::Absent,
+            _ => MessageKind::Found,
+        };
+        let [backend, missed] = request.previous_owners;
+        let (flags, start) = ((bits >> NODE_BITS & 3) as u8, bits & ((1 << NODE_BITS) - 1));
+        Self { backend, missed, cursor: 0, start, kind, flags }
+    }
+
+    /// Its destination and source MAC.
+    ///
+    /// * `marks` - the flow's [`INGRESS_MARKS`](crate::abi::INGRESS_MARKS).
+    #[inline(always)]
+    #[must_use]
+    pub const fn macs(&self, marks: u8) -> [MacWords; 2] {
+        let bits = ((self.kind as u16) << 2 | self.flags as u16) << NODE_BITS | self.start;
+        let source = PreviousOwners {
+            backends: [self.backend, self.missed],
+            open_only: false,
+            is_daisy_chained: true,
+            ingress_marks: marks,
+        };
+        [(PREFIX, bits.to_be()), source.words()]
+    }
+}

@@ -1,0 +1,192 @@
+//! At a task's node, of a client that came through node 2: misses, queries and the search's end.
+
+use shoal_datapath::abi::MessageKind::{Absent, Found, Query};
+use shoal_datapath::abi::{Backend, CLOSED, Endpoint, FINISHED, VNI_INGRESS};
+
+use super::*;
+
+const SEGMENT: Client = Client(Kind::Segment, THERE);
+const OPENING: Client = Client(Kind::Syn, THERE);
+const DATAGRAM: Client = Client(Kind::Datagram, THERE);
+const DNS: Client = Client(Kind::Dns, THERE);
+
+pub fn cases() -> Vec<Case> {
+    [segments(), datagrams(), clients(), queries()].concat()
+}
+
+impl Client {
+    /// From its ingress node, by the ring.
+    fn selected(self, name: &'static str, open_only: bool) -> Case {
+        Case::new(Hook::MeshTc, name, &self.packet(for_task(TASK_MAC, open_only)))
+            .through(VNI_INGRESS, THERE)
+            .when(link)
+    }
+
+    fn misses(self, case: Case) -> Case {
+        self.leaves(case, macs(miss(LOCAL_BACKEND)), THERE)
+    }
+
+    fn queried(self, name: &'static str, named: u32) -> Case {
+        self.relayed(name, macs(message(Query, named, 1)))
+    }
+
+    fn responds(self, case: Case, kind: MessageKind, backend: u32) -> Case {
+        self.leaves(case, macs(message(kind, backend, 1)), THERE)
+    }
+}
+
+fn in_state((key, flow): (FlowKey, Flow), client_end: u8, task_end: u8) -> (FlowKey, Flow) {
+    (key, Flow { client_end, task_end, ..flow })
+}
+
+/// A datagram's timestamp of so many seconds ago.
+fn ago(seconds: u8) -> u8 {
+    0_u8.wrapping_sub((seconds / 8) << 2)
+}
+
+fn noted(age: u32) -> Cache {
+    Cache { note: Some((TASK, age)), ..Cache::default() }
+}
+
+fn gone(world: &mut World) {
+    world.endpoints.remove(&TASK_MAC);
+}
+
+fn segments() -> Vec<Case> {
+    let closed = || having(in_state(SEGMENT.flow_at(TASK), CLOSED, FINISHED));
+    let case = |name| SEGMENT.selected(name, false);
+    let last = |name| SEGMENT.relayed(name, for_task(TASK_MAC, false));
+    let mut merged = case("a decapsulated GRO packet is not sent back").of_segments(3).verified(2);
+    merged.context.decapsulated = true;
+    vec![
+        SEGMENT.misses(case("a segment of an unknown connection returns to its ingress node")),
+        SEGMENT.misses(case("so does one of a closed connection").when(closed())),
+        SEGMENT.leaves(case("and one whose task is gone").when(gone), macs(miss(0)), THERE),
+        merged.is(Verdict::DROP, Reason::MeshRefused),
+        OPENING.opens_at(OPENING.selected("a SYN is not searched for", false), TASK),
+        OPENING
+            .selected("not even if its task is gone", false)
+            .when(gone)
+            .is(Verdict::DROP, Reason::MeshNoEndpoint),
+        SEGMENT.opens_at(last("at the end of a search, a task takes an unknown connection"), TASK),
+        SEGMENT.caches(
+            SEGMENT
+                .reaches(last("a closed one is noted then").when(closed()), TASK)
+                .counts(Reason::FlowSecond),
+            Cache::default(),
+            noted(0),
+        ),
+        SEGMENT.caches(
+            SEGMENT.reaches(case("its next segments need no search").when(closed()), TASK),
+            noted(8),
+            noted(8),
+        ),
+        SEGMENT.caches(
+            SEGMENT.misses(case("for a few seconds").when(closed())),
+            noted(12),
+            noted(12),
+        ),
+    ]
+}
+
+fn datagrams() -> Vec<Case> {
+    let silent = |seconds| having(in_state(DATAGRAM.flow_at(TASK), 0, ago(seconds)));
+    let searched = |case, before| DATAGRAM.caches(DATAGRAM.misses(case), before, noted(0));
+    let (none, case) = (Cache::default(), |name, marked| DATAGRAM.selected(name, marked));
+    let last = DATAGRAM.relayed("a new flow ends its note", for_task(TASK_MAC, false));
+    let session = case("a session stays without a search", true).when(silent(120));
+    vec![
+        DATAGRAM.opens_at(case("a datagram of an unmoved slot opens its flow", false), TASK),
+        searched(case("one of a moved slot is noted and searched for", true), none),
+        searched(case("a note leads any ingress node to search", false), noted(176)),
+        DATAGRAM.caches(
+            DATAGRAM.opens_at(case("an old note does not", false), TASK),
+            noted(184),
+            noted(184),
+        ),
+        DATAGRAM.reaches(session, TASK).keeps(DATAGRAM.flow_at(TASK)),
+        searched(case("a flow that was idle for long is no session", true).when(silent(128)), none),
+        DNS.opens_at(DNS.selected("DNS has no sessions", true), TASK),
+        DATAGRAM.leaves(case("a session's task is gone", true).when(gone), macs(miss(0)), THERE),
+        case("other datagrams for that task are dropped", false)
+            .when(gone)
+            .is(Verdict::DROP, Reason::MeshNoEndpoint),
+        DATAGRAM.caches(
+            DATAGRAM.opens_at(last, TASK),
+            noted(4),
+            Cache { removed_note: Some(4), ..none },
+        ),
+    ]
+}
+
+fn had(task: Ipv4Addr) -> impl FnOnce(&mut World) {
+    move |world| world.kept.extend([(task, 5)])
+}
+
+fn clients() -> Vec<Case> {
+    let case = |name| OPENING.selected(name, false).when(sticky);
+    let last = |name, marked| OPENING.relayed(name, for_task(TASK_MAC, marked)).when(sticky);
+    let asked = |name| OPENING.queried(name, LOCAL_BACKEND).when(sticky).when(had(SECOND));
+    let drains = |world: &mut World| {
+        world.backends.entry(SECOND_BACKEND).and_modify(|it| it.affinity = 0);
+    };
+    vec![
+        OPENING.misses(case("an unknown client is searched for")),
+        keeps(OPENING.opens_at(case("a known client stays").when(had(TASK)), TASK), TASK),
+        keeps(OPENING.opens_at(last("after a search, a task keeps the client", false), TASK), TASK),
+        OPENING.opens_at(last("a task that stands in does not", true), TASK),
+        keeps(OPENING.responds(asked("a query finds a client"), Found, SECOND_BACKEND), SECOND),
+        OPENING.responds(asked("not at a draining task").when(drains), Absent, LOCAL_BACKEND),
+    ]
+}
+
+/// More local tasks than one run looks at, between `TASK` and `SECOND`.
+fn crowd(world: &mut World) {
+    let (backend, endpoint) = (world.backends[&LOCAL_BACKEND], world.endpoints[&TASK_MAC]);
+    let mut last = LOCAL_BACKEND;
+    for index in 300..600_u16 {
+        let [high, low] = index.to_be_bytes();
+        let (number, mac) = (u32::from(index), [2, 0x42, 10, 0, high, low]);
+        world.backends.insert(number, Backend { mac, ..backend });
+        let endpoint = Endpoint { address: bytes([10, 0, high, low]), ..endpoint };
+        world.endpoints.insert(mac, endpoint.with_backend(number));
+        world.backends.entry(last).and_modify(|it| it.links.next_local = number);
+        last = number;
+    }
+}
+
+fn queries() -> Vec<Case> {
+    let at_second = SEGMENT.flow_at(SECOND);
+    let asked = |name, entry| SEGMENT.queried(name, LOCAL_BACKEND).when(having(entry));
+    let found = |case| SEGMENT.responds(case, Found, SECOND_BACKEND);
+    let absent = |case| SEGMENT.responds(case, Absent, LOCAL_BACKEND);
+    let session = |name, seconds| {
+        let flow = in_state(DATAGRAM.flow_at(SECOND), 0, ago(seconds));
+        DATAGRAM.queried(name, LOCAL_BACKEND).when(having(flow))
+    };
+    let removed = |world: &mut World| assert!(world.backends.remove(&SECOND_BACKEND).is_some());
+    let no_tasks = |world: &mut World| {
+        world.backends.values_mut().for_each(|it| it.links.next_local = 0);
+    };
+    let unsure = Message { flags: Message::INCOMPLETE, ..message(Absent, LOCAL_BACKEND, 1) };
+    vec![
+        absent(SEGMENT.queried("no local task has the connection", LOCAL_BACKEND)),
+        found(asked("a query covers all local tasks", at_second)),
+        found(asked("however many they are", at_second).when(crowd)),
+        found(asked("the last ACK finds its task", in_state(at_second, FINISHED, FINISHED))),
+        absent(asked("a closed connection is not found", in_state(at_second, CLOSED, FINISHED))),
+        found(SEGMENT.queried("the named task may be unknown", NO_BACKEND).when(having(at_second))),
+        SEGMENT.responds(
+            SEGMENT.queried("the node may have no task left", NO_BACKEND).when(no_tasks),
+            Absent,
+            NO_BACKEND,
+        ),
+        SEGMENT.leaves(
+            asked("a task that is being removed leaves a query open", at_second).when(removed),
+            macs(unsure),
+            THERE,
+        ),
+        DATAGRAM.responds(session("a query finds a session", 120), Found, SECOND_BACKEND),
+        DATAGRAM.responds(session("but not one that has ended", 128), Absent, LOCAL_BACKEND),
+    ]
+}

@@ -1,0 +1,124 @@
+//! Runs a case on the library: a packet in a vector, tables in collections.
+
+mod buffer;
+mod memory;
+mod node;
+
+use std::net::Ipv4Addr;
+use std::sync::atomic::AtomicU64;
+
+use shoal_datapath::abi::Stage;
+use shoal_datapath::wire::ip::{ETHERTYPE_IPV6, Family, V4, V6, unmapped};
+use shoal_datapath::{Action, Verdict, stages, wire::packet::ethertype};
+
+use self::buffer::Buffer;
+pub use self::buffer::{FIRST_PART, SEGMENT};
+use self::memory::Memory;
+pub use self::node::{Clients, Node, Sent};
+use super::world::OTHER_MACS;
+use super::{Case, Hook, Outcome};
+
+/// The kernel's limit.
+const TAIL_CALLS: usize = 33;
+
+/// Runs a case.
+pub fn run(case: &Case) -> Outcome {
+    let tables = Memory::new(&case.world);
+    let mut packet = Buffer::of(case);
+    let verdict = run_programs(case.hook, &mut packet, &tables);
+    // Only the kernel's stack behind the VXLAN device would refuse the task's frame.
+    assert_eq!(
+        packet.claimed && verdict != Verdict::DROP,
+        case.hook == Hook::MeshTc && verdict.action == Action::Peer,
+        "{}: a frame out of a tunnel is claimed for the task, and no other",
+        case.name
+    );
+    let redirected = matches!(verdict.action, Action::Redirect | Action::Inside);
+    let tunnel = packet.leaves.filter(|_| redirected);
+    Outcome {
+        verdict,
+        packet: packet.bytes,
+        tunnel: tunnel.map(|t| (t.vni, Ipv4Addr::from(unmapped(&t.remote)))),
+        verified: packet.context.verified,
+        decap_refused: packet.decap_refused,
+        reasons: tables.reasons.into_inner(),
+        services: tables.services.into_inner(),
+        flows: tables.flows.into_inner().into_iter().map(|(key, flow)| (key, *flow)).collect(),
+        fragments: tables.fragments.into_inner(),
+        slow_paths: tables
+            .slow_paths
+            .into_inner()
+            .into_iter()
+            .filter(|(_, until)| *until != 0)
+            .collect(),
+        snat: tables.snat.into_inner().into_iter().map(|(key, flow)| (key, *flow)).collect(),
+        snat_ports: tables.snat_ports.into_inner(),
+        marks: tables.marks.into_inner(),
+        other_macs: OTHER_MACS
+            .zip(tables.other_macs.into_iter().map(|words| words.map(AtomicU64::into_inner)))
+            .filter(|(_, words)| *words != [0; 2])
+            .collect(),
+        probes: tables.probes.into_inner(),
+        observed: tables.connections.observed(),
+        charged: tables.rates.charged(&case.world),
+        kept: tables.clients.kept(&case.world),
+        searches: tables.searches.tables.into_inner(),
+    }
+}
+
+/// The stage that a case's hook leaves its packet to.
+pub fn stage(case: &Case) -> Option<Stage> {
+    stage_in(run_hook(case.hook, &mut Buffer::of(case), &Memory::new(&case.world)))
+}
+
+/// How often a case's hook reads a table, and how often it calls a search or writes a flow.
+pub fn cost(case: &Case) -> [u32; 2] {
+    let tables = Memory::new(&case.world);
+    run_hook(case.hook, &mut Buffer::of(case), &tables);
+    tables.cost.get()
+}
+
+/// Runs a hook and the stages that follow.
+fn run_programs(hook: Hook, packet: &mut Buffer, tables: &Memory<'_>) -> Verdict {
+    let mut verdict = run_hook(hook, packet, tables);
+    if verdict == Verdict::FRAMED {
+        verdict = shoal_datapath::ingress_tc(packet, tables);
+    }
+    for _ in 0..TAIL_CALLS {
+        let Some(stage) = stage_in(verdict) else { return verdict };
+        verdict = match ethertype(packet) {
+            ETHERTYPE_IPV6 => run_stage::<V6>(stage, packet, tables),
+            _ => run_stage::<V4>(stage, packet, tables),
+        };
+    }
+    panic!("more than {TAIL_CALLS} tail calls");
+}
+
+fn stage_in(verdict: Verdict) -> Option<Stage> {
+    Stage::ALL.iter().copied().find(|stage| verdict == Verdict::stage(*stage))
+}
+
+fn run_stage<F: Family>(stage: Stage, packet: &mut Buffer, tables: &Memory<'_>) -> Verdict {
+    macro_rules! dispatch {
+        ($($(#[$doc:meta])+ $stage:ident: $module:ident, $v4:ident, $v6:ident;)+) => {
+            match stage {
+                $(Stage::$stage => stages::$module::run::<F, _, _>(packet, tables),)+
+            }
+        };
+    }
+    shoal_datapath::with_stages!(dispatch)
+}
+
+fn run_hook(hook: Hook, packet: &mut Buffer, tables: &Memory<'_>) -> Verdict {
+    match hook {
+        Hook::IngressXdp => shoal_datapath::ingress_xdp(packet, tables),
+        Hook::IngressTc => shoal_datapath::ingress_tc(packet, tables),
+        Hook::MeshTc => shoal_datapath::mesh_tc(packet, tables),
+        Hook::TaskTc => shoal_datapath::task_tc(packet, tables),
+        Hook::OverlayTc => shoal_datapath::overlay_tc(packet, tables),
+        Hook::HostTc => shoal_datapath::host_tc(packet, tables),
+        Hook::NamesTc => shoal_datapath::names_tc(packet),
+        Hook::L3Tc => shoal_datapath::l3_tc(packet, tables),
+        Hook::DecryptedTc => shoal_datapath::decrypted_tc(packet, tables),
+    }
+}

@@ -1,0 +1,67 @@
+//! A seeded model of a cluster: the real plans and the real datapath of up to six nodes, each with
+//! its own rings and its own suspicions, under random sequences of events.
+//!
+//! After each event, every flow sends a packet, which must reach the flow's task and no other.
+//! `SHOAL_FIRST_SEED` and `SHOAL_SEEDS` choose the sequences.
+
+mod cluster;
+mod traffic;
+
+use cluster::{Cluster, Event};
+use traffic::Traffic;
+
+const EVENTS: usize = 12;
+
+/// Random numbers from a seed.
+struct Dice(u64);
+
+impl Dice {
+    fn below(&mut self, bound: usize) -> usize {
+        self.0 = shoal_routing::ring::mix(self.0);
+        usize::try_from(self.0 % bound as u64).expect("below the bound")
+    }
+
+    fn pick<T>(&mut self, all: impl IntoIterator<Item = T>) -> Option<T> {
+        let mut all: Vec<T> = all.into_iter().collect();
+        (!all.is_empty()).then(|| all.swap_remove(self.below(all.len())))
+    }
+}
+
+/// Returns the number of packets that were checked, or what went wrong.
+///
+/// * `searches` - false for a cluster with a node of an older release.
+fn run(seed: u64, searches: bool) -> Result<usize, String> {
+    let mut dice = Dice(seed);
+    let (mut cluster, mut traffic) = (Cluster::new(&mut dice, searches), Traffic::default());
+    let (mut events, mut checked) = (Vec::new(), 0);
+    for _ in 0..=EVENTS {
+        checked += traffic
+            .round(&mut cluster, &mut dice)
+            .map_err(|error| format!("seed {seed}: {error}, after {events:?}"))?;
+        let event = Event::draw(&cluster, &mut dice);
+        cluster.apply(event, &mut dice);
+        events.push(event);
+    }
+    Ok(checked)
+}
+
+fn number(variable: &str, default: u64) -> u64 {
+    std::env::var(variable).map_or(default, |text| text.parse().expect(variable))
+}
+
+#[test]
+fn no_sequence_of_events_moves_a_connection_a_session_or_a_sticky_client() {
+    let (first, count) = (number("SHOAL_FIRST_SEED", 0), number("SHOAL_SEEDS", 60));
+    let results: Vec<_> = (first..first + count).map(|seed| run(seed, true)).collect();
+    let failures: Vec<_> = results.iter().filter_map(|it| it.clone().err()).collect();
+    assert!(failures.is_empty(), "{} of {count} failed:\n{}", failures.len(), failures.join("\n"));
+    let checked: usize = results.into_iter().flatten().sum();
+    println!("{count} sequences, {checked} packets of older flows");
+    assert!(checked as u64 > 100 * count, "only {checked} packets");
+}
+
+#[test]
+fn the_model_loses_connections_without_the_search() {
+    let is_lost = |seed| run(seed, false).is_err_and(|error| error.contains("Connection"));
+    assert!((0..60).any(is_lost));
+}

@@ -1,0 +1,137 @@
+//! The model's clients, and what their packets must do.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+use shoal_datapath::Action;
+use shoal_datapath::wire::protocol::{ACK, SYN};
+use shoal_tests::testbed::Hook;
+use shoal_tests::testbed::host::Node;
+use shoal_tests::testbed::packet::frame;
+use shoal_tests::testbed::world::{ROUTER_MAC, UPLINK_MAC};
+
+use super::Dice;
+use super::cluster::{Cluster, FLOATING, PORT, address_of, mac_of};
+
+/// Of each kind, after each event.
+const NEW_FLOWS: usize = 3;
+/// Two for each of six nodes and one more, a miss and the delivery.
+const HOPS_MAX: usize = 17;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Kind {
+    Connection,
+    Session,
+    /// Opens a new connection each time, through any node.
+    Sticky,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Flow {
+    kind: Kind,
+    client: Ipv4Addr,
+    port: u16,
+    /// The node whose address it uses; `None` for the floating IP.
+    node: Option<u16>,
+    task: u32,
+}
+
+#[derive(Default)]
+pub struct Traffic {
+    flows: Vec<Flow>,
+    opened: u32,
+}
+
+/// The nodes' programs, and the links between them.
+struct Network<'c> {
+    cluster: &'c Cluster,
+    nodes: BTreeMap<u16, Node<'c>>,
+}
+
+impl Network<'_> {
+    fn ingress(&self, flow: &Flow) -> u16 {
+        flow.node.unwrap_or(self.cluster.holder)
+    }
+
+    /// The task that gets a packet; `None` if it is dropped or lost.
+    fn send(&self, flow: &Flow, is_first: bool) -> Option<u32> {
+        let to = flow.node.map_or(FLOATING, address_of);
+        let packet = frame(UPLINK_MAC, ROUTER_MAC).ipv4(flow.client, to);
+        let packet = match flow.kind {
+            Kind::Session => packet.udp(flow.port, PORT),
+            Kind::Connection if !is_first => packet.tcp_with(ACK, flow.port, PORT),
+            _ => packet.tcp_with(SYN, flow.port, PORT),
+        };
+        let mut at = self.ingress(flow);
+        let mut sent = self.nodes[&at].run(Hook::IngressTc, packet.bytes(), None);
+        for _ in 0..HOPS_MAX {
+            if sent.verdict.action == Action::Peer {
+                let is_named = |task: &u32| sent.packet.starts_with(&mac_of(*task));
+                return self.cluster.tasks.keys().copied().find(is_named);
+            }
+            let (vni, to) = sent.tunnel?;
+            let next = u16::from(to.octets()[3]);
+            if self.cluster.cuts.contains(&(at, next)) {
+                return None;
+            }
+            sent = self.nodes[&next].run(Hook::MeshTc, sent.packet, Some((vni, address_of(at))));
+            at = next;
+        }
+        panic!("{flow:?} circles");
+    }
+
+    /// Sends a flow's next packet. Returns whether the flow goes on.
+    fn check(&self, flow: &Flow) -> Result<bool, String> {
+        let Some(task) = self.cluster.tasks.get(&flow.task) else { return Ok(false) };
+        if flow.kind == Kind::Sticky && task.is_draining {
+            return Ok(false);
+        }
+        let is_suspected = self.cluster.hosts[&self.ingress(flow)].suspects.contains(&task.node);
+        match self.send(flow, false) {
+            Some(got) if got == flow.task => Ok(true),
+            // While its task seems to be down, a connection waits, and the others go elsewhere.
+            None if is_suspected && flow.kind == Kind::Connection => Ok(true),
+            _ if is_suspected && flow.kind != Kind::Connection => Ok(flow.kind == Kind::Sticky),
+            got => Err(format!("{flow:?} got to {got:?} through node {}", self.ingress(flow))),
+        }
+    }
+}
+
+impl Traffic {
+    /// Checks all flows and opens new ones. Returns how many were checked.
+    pub fn round(&mut self, cluster: &mut Cluster, dice: &mut Dice) -> Result<usize, String> {
+        let hosts = cluster.hosts.iter();
+        let nodes = hosts.map(|(number, it)| (*number, Node::new(&it.world, it.clients.clone())));
+        let network = Network { cluster, nodes: nodes.collect() };
+        let checked = self.flows.len();
+        for mut flow in std::mem::take(&mut self.flows) {
+            if flow.kind == Kind::Sticky {
+                (flow.node, flow.port) = (entry(cluster, dice), flow.port + 1);
+            }
+            // Twice: the first packet may leave a pin for the second.
+            if network.check(&flow)? && network.check(&flow)? {
+                self.flows.push(flow);
+            }
+        }
+        for kind in [Kind::Connection, Kind::Session, Kind::Sticky].repeat(NEW_FLOWS) {
+            // A task that stands in keeps no clients.
+            if kind != Kind::Sticky || cluster.is_sticky && cluster.is_steady() {
+                self.opened += 1;
+                let (client, node) =
+                    (Ipv4Addr::from(0xc612_0000 + self.opened), entry(cluster, dice));
+                let flow = Flow { kind, client, port: 40_000, node, task: 0 };
+                let opened = network.send(&flow, true).map(|task| Flow { task, ..flow });
+                self.flows.extend(opened);
+            }
+        }
+        let stored: Vec<_> = network.nodes.into_values().map(Node::finish).collect();
+        for (host, store) in cluster.hosts.values_mut().zip(stored) {
+            host.clients = store(&mut host.world);
+        }
+        Ok(checked)
+    }
+}
+
+fn entry(cluster: &Cluster, dice: &mut Dice) -> Option<u16> {
+    dice.pick(cluster.hosts.keys().copied()).filter(|_| dice.below(2) == 0)
+}
