@@ -150,14 +150,6 @@ impl Cluster {
         self.lab.tasks().into_iter().filter_map(typed).collect()
     }
 
-    /// The slots in which tasks of `web` run.
-    pub fn web_slots(&self) -> BTreeSet<usize> {
-        let slot = |task: tasks::Task| -> Option<usize> {
-            task.name.strip_prefix("web.")?.split('.').next()?.parse().ok()
-        };
-        self.lab.tasks().into_iter().filter_map(slot).collect()
-    }
-
     /// The process of a service's first task.
     pub fn process(&self, service: Service) -> Result<tasks::Task> {
         let prefix = format!("{service}.");

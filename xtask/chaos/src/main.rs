@@ -52,9 +52,6 @@ struct Cli {
     /// After a failure, search for a shorter plan that violates the same oracle.
     #[arg(long)]
     shrink: bool,
-    /// Fail on known violations, too.
-    #[arg(long)]
-    strict: bool,
     /// Print the plan, and do not run it.
     #[arg(long)]
     dry_run: bool,
@@ -117,7 +114,7 @@ impl Cli {
         let binary =
             binary.canonicalize().with_context(|| format!("no binary {}", binary.display()))?;
         setup::for_chaos()?;
-        let runner = Runner { prefix: &self.prefix, binary: &binary, is_strict: self.strict };
+        let runner = Runner { prefix: &self.prefix, binary: &binary };
         guard::guarded(&self.prefix, || {
             let end = Instant::now() + Duration::from_mins(self.minutes.unwrap_or(0).into());
             let (mut seed, mut code) = (first, ExitCode::SUCCESS);
@@ -144,8 +141,7 @@ impl Cli {
     fn command(&self, plan: &Plan) -> String {
         let quoted = |path: &PathBuf| path.display().to_string().replace('\'', r"'\''");
         let binary = self.binary.as_ref().map(|it| format!("--binary '{}' ", quoted(it)));
-        let strict = if self.strict { "--strict " } else { "" };
-        format!("cargo xtask chaos {}{strict}{plan}", binary.unwrap_or_default())
+        format!("cargo xtask chaos {}{plan}", binary.unwrap_or_default())
     }
 
     fn passes(&self, runner: &Runner<'_>, seed: u64) -> Result<bool> {
@@ -153,7 +149,7 @@ impl Cli {
         let seed = self.steps.is_empty().then_some(seed);
         let name = seed.map_or_else(|| "the plan".to_owned(), |it| format!("seed {it}"));
         eprintln!("{name}: {plan}");
-        let Outcome { steps, responses, failures, known, logs } = runner.run(&plan)?;
+        let Outcome { steps, responses, failures, logs } = runner.run(&plan)?;
         let seconds = started.elapsed().as_secs();
         plan.steps.truncate(steps);
         if let Some(failure) = failures.first().filter(|_| self.shrink) {
@@ -171,21 +167,19 @@ impl Cli {
             std::fs::write(logs.join("failure.txt"), format!("{replay}\n{causes}\n"))?;
         }
         match (self.format, &logs) {
-            (Format::Text, None) => println!(
-                "{name} passed: {steps} steps, {responses} responses, {} known violations, {seconds} s",
-                known.len()
-            ),
+            (Format::Text, None) => {
+                println!("{name} passed: {steps} steps, {responses} responses, {seconds} s")
+            }
             (Format::Text, Some(logs)) => {
                 println!("{name} FAILED: {}", join(failures.iter().map(|it| it.oracle), ", "));
                 println!("  replay: {replay}\n  logs: {}", logs.display());
             }
             (Format::Json, _) => {
-                let shown = |it: &Violation| json!({ "Oracle": it.oracle.to_string(), "Detail": it.detail, "Known": it.known });
-                let [failures, known] =
-                    [&failures, &known].map(|all| Vec::from_iter(all.iter().map(shown)));
+                let shown = |it: &Violation| json!({ "Oracle": it.oracle.to_string(), "Detail": it.detail });
+                let failures = Vec::from_iter(failures.iter().map(shown));
                 let result = json!({
                     "Seed": seed, "Steps": steps, "Responses": responses, "Seconds": seconds,
-                    "Failures": failures, "Known": known, "Replay": replay, "Logs": logs,
+                    "Failures": failures, "Replay": replay, "Logs": logs,
                 });
                 println!("{result}");
             }

@@ -1,7 +1,5 @@
 //! Planted faults: real damage, one kind for each oracle, to show that it fires.
 
-use std::time::Duration;
-
 use anyhow::Result;
 use shoal_tests::lab::netns::Netns;
 
@@ -23,12 +21,8 @@ pub fn plant(cluster: &Cluster, oracle: Oracle) -> Result<()> {
     match oracle {
         Oracle::Connections => briefly(Service::Web, "tcp flags psh reject with tcp reset"),
         Oracle::Sessions => inside(Service::Web, &filter("udp dport 80 drop")),
-        Oracle::Moves => {
-            // Each session needs a response from its first task.
-            std::thread::sleep(Duration::from_secs(1));
-            // It moves about half of the sessions, and stops no task.
-            operator.run("service update -d --prefer node web")
-        }
+        // It needs the feature `affinity`, and stops no task.
+        Oracle::Moves => operator.run("service update -d --affinity none web"),
         Oracle::Requests => briefly(Service::Web, "tcp flags syn reject with tcp reset"),
         Oracle::Names => briefly(Service::Edge, "meta l4proto udp reject"),
         Oracle::Tasks => operator.run("service update -d --force web"),

@@ -15,14 +15,12 @@ use crate::clients::{Clients, Incident, Kind};
 use crate::cluster::{Cluster, Tasks};
 use crate::oracles::leaks::Inventory;
 use crate::oracles::step::Record;
-use crate::oracles::{Violation, known, settled};
+use crate::oracles::{Violation, settled};
 use crate::plan::{Host, Oracle, Plan, Service, Step};
 
 pub struct Runner<'a> {
     pub prefix: &'a str,
     pub binary: &'a Path,
-    /// Whether known violations fail, too.
-    pub is_strict: bool,
 }
 
 #[derive(Default)]
@@ -31,7 +29,6 @@ pub struct Outcome {
     pub steps: usize,
     pub responses: usize,
     pub failures: Vec<Violation>,
-    pub known: Vec<Violation>,
     /// Where the daemons' logs are kept, after a failure.
     pub logs: Option<PathBuf>,
 }
@@ -40,7 +37,6 @@ pub struct Outcome {
 struct State {
     clients: Clients,
     tasks: Tasks,
-    history: known::History,
 }
 
 impl Runner<'_> {
@@ -67,18 +63,14 @@ impl Runner<'_> {
             .deploy()
             .and_then(|()| settled::settle(cluster, &[]))
             .context("cannot deploy the services")?;
-        let mut state = State {
-            clients: Clients::new(cluster)?,
-            tasks: cluster.tasks(),
-            history: known::History::default(),
-        };
+        let mut state = State { clients: Clients::new(cluster)?, tasks: cluster.tasks() };
         let mut outcome = Outcome::default();
         for (number, step) in (1..).zip(steps) {
             eprintln!("{} step {number} of {}: {step}", time_of_day(), steps.len());
-            let (responses, violations) = self.step(cluster, &mut state, &steps[..number]);
+            let (responses, violations) = Self::step(cluster, &mut state, &steps[..number]);
             outcome.steps = number;
             outcome.responses += responses;
-            self.report(violations, &mut outcome);
+            report(violations, &mut outcome);
             if !outcome.failures.is_empty() {
                 return Ok(outcome);
             }
@@ -88,18 +80,13 @@ impl Runner<'_> {
         let clean =
             clean.and_then(|all| all.iter().try_for_each(|it| it.is_restored(&cluster.lab)));
         let leak = clean.err().map(|error| Violation::new(Oracle::Leaks, error));
-        self.report(leak.into_iter().chain(panics(&cluster.lab)).collect(), &mut outcome);
+        report(leak.into_iter().chain(panics(&cluster.lab)).collect(), &mut outcome);
         Ok(outcome)
     }
 
     /// Performs and judges the last of these steps. Returns the number of responses, too.
-    fn step(
-        &self,
-        cluster: &Cluster,
-        state: &mut State,
-        steps: &[Step],
-    ) -> (usize, Vec<Violation>) {
-        let State { clients, tasks, history } = state;
+    fn step(cluster: &Cluster, state: &mut State, steps: &[Step]) -> (usize, Vec<Violation>) {
+        let State { clients, tasks } = state;
         let step = steps.last().expect("steps count from 1");
         let (started, mut times) = (Instant::now(), Times::default());
         let (settled, log, census) = clients.during(cluster, || {
@@ -115,53 +102,33 @@ impl Runner<'_> {
             census: &census,
             after: tasks,
         };
-        let slots = cluster.web_slots();
-        history.add(&record, &slots);
-
         let judge = |incident: &Incident| {
-            let violation =
-                Violation::new(record.judge(incident)?, describe(&record, incident, started));
-            Some(Violation { known: history.incident(&record, incident), ..violation })
+            Some(Violation::new(record.judge(incident)?, describe(&record, incident, started)))
         };
         let mut violations: Vec<_> = log.incidents.iter().filter_map(judge).collect();
         let stopped = Service::value_variants().iter().filter_map(|it| record.stopped(*it));
         violations.extend(stopped.map(|detail| Violation::new(Oracle::Tasks, detail)));
-        let known = known::imbalance(&slots);
-        match settled.and_then(|()| settled::imbalance(cluster, known.is_none() || self.is_strict))
-        {
-            Ok(None) => {}
-            Ok(Some(detail)) => {
-                // The autoscaler may have removed a task meanwhile.
-                let known = known.or_else(|| known::imbalance(&cluster.web_slots()));
-                violations.push(Violation { oracle: Oracle::Balance, detail, known });
-            }
+        match settled.and_then(|()| settled::imbalance(cluster)) {
+            Ok(uneven) => violations.extend(uneven.map(|it| Violation::new(Oracle::Balance, it))),
             Err(error) => violations.push(Violation::new(Oracle::Status, error)),
         }
         (log.responses, violations)
     }
+}
 
-    /// Prints and keeps one line for each kind of violation.
-    fn report(&self, violations: Vec<Violation>, outcome: &mut Outcome) {
-        let mut kinds: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for Violation { oracle, detail, known } in violations {
-            kinds.entry((oracle, known)).or_default().push(detail);
-        }
-        for ((oracle, known), details) in kinds {
-            let detail = match &details[..] {
-                [first, .., last] => format!("{} times; first {first}; last {last}", details.len()),
-                only => only.concat(),
-            };
-            match known.filter(|_| !self.is_strict) {
-                Some(entry) => {
-                    eprintln!("  known ({entry}): {}", details.len());
-                    outcome.known.push(Violation { oracle, detail, known });
-                }
-                None => {
-                    eprintln!("  VIOLATED {oracle}: {detail}");
-                    outcome.failures.push(Violation { oracle, detail, known });
-                }
-            }
-        }
+/// Prints and keeps one line for each oracle that is violated.
+fn report(violations: Vec<Violation>, outcome: &mut Outcome) {
+    let mut kinds: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for Violation { oracle, detail } in violations {
+        kinds.entry(oracle).or_default().push(detail);
+    }
+    for (oracle, details) in kinds {
+        let detail = match &details[..] {
+            [first, .., last] => format!("{} times; first {first}; last {last}", details.len()),
+            only => only.concat(),
+        };
+        eprintln!("  VIOLATED {oracle}: {detail}");
+        outcome.failures.push(Violation { oracle, detail });
     }
 }
 

@@ -62,7 +62,9 @@ mod planted {
     /// * `details` - what the oracle must name.
     fn fires(oracle: &str, details: &[&str]) {
         needs_root!();
-        let (code, results) = chaos(&oracle[..2], &["--steps", &format!("plant {oracle} for 2s")]);
+        let step = format!("plant {oracle} for 2s");
+        let features = if oracle == "moves" { &["--features", "affinity"][..] } else { &[] };
+        let (code, results) = chaos(&oracle[..2], &[&["--steps", &step], features].concat());
         assert_eq!(code, Some(1), "{results:?}");
         let failures = results[0]["Failures"].as_array().unwrap();
         let failure = failures.iter().find(|it| it["Oracle"] == oracle);

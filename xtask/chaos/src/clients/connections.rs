@@ -25,6 +25,8 @@ struct Connection {
     entry: Entry,
     stream: TcpStream,
     flow: Flow,
+    /// The steps that it has lived through.
+    age: usize,
     is_busy: bool,
     /// When the request was sent that has no response yet.
     asked: Option<Instant>,
@@ -75,14 +77,14 @@ impl Connection {
 
 impl Client for Connections {
     fn prepare(&mut self, log: &mut Log) {
-        self.open.iter_mut().for_each(|it| it.flow.age += 1);
-        self.open.retain(|it| it.flow.age < LIFETIME);
+        self.open.iter_mut().for_each(|it| it.age += 1);
+        self.open.retain(|it| it.age < LIFETIME);
         for &(entry, is_busy) in &self.batch {
             self.open.extend(log.request(entry, || {
                 let stream = Source::fresh().connect(entry.address, TIMEOUT)?;
                 let task = wire::identity(&wire::exchange(&stream, "")?)?.task;
                 stream.set_nonblocking(true)?;
-                Ok(Connection { entry, stream, flow: Flow { task, age: 0 }, is_busy, asked: None })
+                Ok(Connection { entry, stream, flow: Flow { task }, age: 0, is_busy, asked: None })
             }));
         }
     }

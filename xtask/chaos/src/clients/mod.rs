@@ -63,8 +63,6 @@ pub enum How {
 pub struct Flow {
     /// The ID of its task.
     pub task: String,
-    /// The steps that it has lived through before this one.
-    pub age: usize,
 }
 
 /// What the clients did during a step.

@@ -11,20 +11,21 @@ use crate::cluster::{Cluster, Entry};
 
 const SESSIONS: usize = 20;
 
-/// The task that a client has reached last.
+/// The tasks that a client has had, the present one last.
 #[derive(Default)]
-struct Session(Option<Flow>);
+struct Session(Vec<String>);
 
 impl Session {
-    fn reached(&mut self, task: String, who: &str, entry: Entry, log: &mut Log) {
-        if let Some(former) = self.0.take_if(|it| it.task != task) {
-            log.add(entry, Kind::Moved(former), format!("{who} moved to task {task}"));
+    /// Returns the task that the client has left. A return to an earlier one is no move of its own:
+    /// it undoes one that has been judged.
+    fn reached(&mut self, task: &str) -> Option<Flow> {
+        if let Some(at) = self.0.iter().position(|it| it == task) {
+            self.0.truncate(at + 1);
+            return None;
         }
-        self.0.get_or_insert(Flow { task, age: 0 });
-    }
-
-    fn grow_older(&mut self) {
-        self.0.iter_mut().for_each(|flow| flow.age += 1);
+        let left = self.0.last().map(|task| Flow { task: task.clone() });
+        self.0.push(task.to_owned());
+        left
     }
 }
 
@@ -54,7 +55,10 @@ impl Client for Datagrams {
             while let Ok(length) = it.socket.recv(&mut buffer) {
                 let response = String::from_utf8_lossy(&buffer[..length]);
                 if let Some(identity) = log.request(it.entry, || wire::identity(&response)) {
-                    it.session.reached(identity.task, "a UDP session", it.entry, log);
+                    if let Some(left) = it.session.reached(&identity.task) {
+                        let detail = format!("a UDP session moved to task {}", identity.task);
+                        log.add(it.entry, Kind::Moved(left), detail);
+                    }
                     it.heard = Instant::now();
                 }
             }
@@ -70,8 +74,7 @@ impl Client for Datagrams {
             std::thread::sleep(PACE);
             self.round(log);
         }
-        for it in &mut self.0 {
-            it.session.grow_older();
+        for it in &self.0 {
             if it.heard < settled {
                 log.add(it.entry, Kind::Silent, "a UDP session gets no response");
             }
@@ -96,6 +99,10 @@ impl Sticky {
 }
 
 impl Client for Sticky {
+    fn prepare(&mut self, log: &mut Log) {
+        self.round(log);
+    }
+
     fn round(&mut self, log: &mut Log) {
         self.turn += 1;
         let entry = self.entries[self.turn % self.entries.len()];
@@ -103,12 +110,19 @@ impl Client for Sticky {
             let Some(identity) = log.request(entry, || source.ask(entry.address, "")) else {
                 return;
             };
-            session.reached(identity.task, "a sticky client", entry, log);
+            if session.reached(&identity.task).is_some() {
+                // Tasks that stand in keep no clients, so the step's first task must explain it.
+                let left = Flow { task: session.0[0].clone() };
+                let detail = format!("a sticky client moved to task {}", identity.task);
+                log.add(entry, Kind::Moved(left), detail);
+            }
         }
     }
 
     fn verify(&mut self, _: &Cluster, log: &mut Log) {
         (0..self.entries.len()).for_each(|_| self.round(log));
-        self.clients.iter_mut().for_each(|(_, session)| session.grow_older());
+        for (_, session) in &mut self.clients {
+            session.0 = Vec::from_iter(session.0.pop());
+        }
     }
 }

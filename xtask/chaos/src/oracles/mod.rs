@@ -1,6 +1,5 @@
 //! The oracles: the guarantees, as clients and operators can observe them.
 
-pub mod known;
 pub mod leaks;
 pub mod settled;
 pub mod step;
@@ -12,12 +11,10 @@ use crate::plan::Oracle;
 pub struct Violation {
     pub oracle: Oracle,
     pub detail: String,
-    /// The entry of [`known`] that covers it.
-    pub known: Option<&'static str>,
 }
 
 impl Violation {
     pub fn new(oracle: Oracle, detail: impl std::fmt::Display) -> Self {
-        Self { oracle, detail: format!("{detail:#}"), known: None }
+        Self { oracle, detail: format!("{detail:#}") }
     }
 }

@@ -117,9 +117,7 @@ fn shares<'t>(
 }
 
 /// Names the shares of the tasks of `web` if they are uneven; with locality, of those on one node.
-///
-/// * `is_patient` - whether to wait for them to become even.
-pub fn imbalance(cluster: &Cluster, is_patient: bool) -> Result<Option<String>> {
+pub fn imbalance(cluster: &Cluster) -> Result<Option<String>> {
     let started = Instant::now();
     poll("a sample of the load", DEADLINE, Duration::from_secs(3), || {
         let tasks = cluster.tasks();
@@ -134,7 +132,7 @@ pub fn imbalance(cluster: &Cluster, is_patient: bool) -> Result<Option<String>> 
             let mean = shares.iter().sum::<usize>() / shares.len();
             shares.iter().any(|it| it.abs_diff(mean) * 100 > mean * TOLERANCE_PERCENT)
         });
-        ensure!(uneven.is_none() || !is_patient || started.elapsed() > FLAPPING, "it is uneven");
+        ensure!(uneven.is_none() || started.elapsed() > FLAPPING, "it is uneven");
         Ok(uneven.map(|shares| format!("the tasks of web get {} connections", join(shares, ", "))))
     })
 }

@@ -46,7 +46,7 @@ impl Record<'_> {
                 (Oracle::Connections, is_address_down || !self.lives(flow, *at))
             }
             Kind::Stalled(flow) => (Oracle::Connections, self.is_cut_off(*entry, flow)),
-            // Sessions leave a task when it drains.
+            // Sticky clients leave a task when it drains.
             Kind::Moved(flow) => (
                 Oracle::Moves,
                 !self.after.contains_key(&flow.task) || self.is_cut_off(*entry, flow),
