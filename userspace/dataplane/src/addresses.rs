@@ -132,14 +132,23 @@ impl Addresses {
     }
 
     /// Whether other nodes may have the address too, each behind a NAT of its own, as every
-    /// VirtualBox guest has `10.0.2.15`. Only an interface's first IPv4 address counts: further
-    /// ones may move between nodes with their connections, as those of keepalived do.
+    /// `VirtualBox` guest has `10.0.2.15`. Only an interface's oldest address counts: later ones
+    /// may move between nodes with their connections, as those of keepalived do.
     fn is_private(&self, seen: &HostNetwork, address: IpAddr) -> bool {
-        let ipv4 = || seen.addresses.iter().filter(|(_, address)| address.is_ipv4());
-        let first_of = |index| ipv4().find(|(of, _)| *of == index).map(|(_, first)| *first);
+        let oldest = |index| {
+            let own = seen.addresses.iter().filter(|(of, _)| *of == index).map(|(_, it)| *it);
+            let mut own = own.filter(|it| it.is_ipv4() == address.is_ipv4());
+            // Linux lists IPv6 addresses newest first.
+            if address.is_ipv4() { own.next() } else { own.next_back() }
+        };
+        let is_reused = match address {
+            // With the range of carrier-grade NAT.
+            IpAddr::V4(it) => it.is_private() || matches!(it.octets(), [100, 64..128, ..]),
+            IpAddr::V6(it) => it.is_unique_local(),
+        };
         let is_data_path = |index| seen.addresses.contains(&(index, self.data_path));
-        matches!(address, IpAddr::V4(address) if address.is_private())
-            && ipv4().any(|(index, _)| !is_data_path(*index) && first_of(*index) == Some(address))
+        let mut interfaces = seen.addresses.iter().map(|(index, _)| *index);
+        is_reused && interfaces.any(|index| !is_data_path(index) && oldest(index) == Some(address))
     }
 
     /// At most [`ADDRESSES_MAX`] of them.

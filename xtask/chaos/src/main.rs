@@ -168,7 +168,7 @@ impl Cli {
         }
         match (self.format, &logs) {
             (Format::Text, None) => {
-                println!("{name} passed: {steps} steps, {responses} responses, {seconds} s")
+                println!("{name} passed: {steps} steps, {responses} responses, {seconds} s");
             }
             (Format::Text, Some(logs)) => {
                 println!("{name} FAILED: {}", join(failures.iter().map(|it| it.oracle), ", "));

@@ -42,10 +42,11 @@ impl Links {
 #[repr(C)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Message {
-    /// A backend on the node that is queried, or the one that has the flow.
+    /// A backend on the node that is queried.
     pub backend: u32,
-    /// The backend that got the packet first; 0 if its task is gone.
-    pub missed: u32,
+    /// The backend that got the packet first; 0 if its task is gone. In `Found`, the one that has
+    /// the flow.
+    pub task: u32,
     /// The local backend at which a query continues, or 0. Not on the wire.
     pub cursor: u32,
     /// Number of the node that was queried first.
@@ -59,7 +60,8 @@ pub struct Message {
 impl Message {
     /// The search has left out a task that may have the flow.
     pub const INCOMPLETE: u8 = 1;
-    /// No other node is queried after this one.
+    /// No other node is queried after this one. Without [`Self::INCOMPLETE`], a query's node
+    /// delivers the packet itself, to a task that is newer than the ingress node's tables.
     pub const LAST: u8 = 2;
     /// This node has queried itself. Not on the wire.
     pub const OWN: u8 = 4;

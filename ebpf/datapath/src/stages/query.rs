@@ -11,7 +11,7 @@ use crate::{
     hooks::mesh_tc::arrival,
     nat::headers::read,
     stages::begin::finish,
-    stages::relay::send_message,
+    stages::relay::{deliver_finally, send_message},
     wire::bytes::mac_words,
     wire::ip::{Family, V4, V6, is_mapped},
     wire::protocol::begins,
@@ -50,8 +50,13 @@ fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Decision 
         key.task = F::wide(task);
         tables.note(&key, true);
     }
-    if tables.message().is_some_and(|it| it.kind == MessageKind::Query) {
+    let message = tables.message().ok_or(Reason::NotReady)?;
+    if message.kind == MessageKind::Query {
         return Ok(leave_to(Stage::Query));
+    }
+    if message.kind == MessageKind::Found && message.flags == Message::LAST {
+        let backend = tables.backend(message.task).ok_or(Reason::FlowUnknown)?;
+        return deliver_finally(packet, (backend, false), request, tables);
     }
     if request.caller != Caller::Mesh || message.flags & Message::OWN != 0 {
         return Ok(leave_to(Stage::Search));
@@ -75,12 +80,7 @@ fn scan<T: Tables>(
     for _ in 0..TASKS_PER_RUN {
         let next = tables.query_task(key, (flow, is_syn), (request.service, number));
         if next == FOUND {
-            return Some(Message {
-                backend: number,
-                cursor: 0,
-                kind: MessageKind::Found,
-                ..*query
-            });
+            return Some(Message { task: number, cursor: 0, kind: MessageKind::Found, ..*query });
         }
         if next == 0 {
             // The daemon is removing it, unless there is no local task at all.

@@ -16,7 +16,7 @@ use crate::{
 /// * `missed` - that task's backend number, or 0.
 #[inline(always)]
 pub(crate) fn report_miss<T: Tables>(missed: u32, tables: &T) -> Decision {
-    tables.leave_message(&Message { missed, ..Message::default() });
+    tables.leave_message(&Message { task: missed, ..Message::default() });
     Ok(leave_to(Stage::Query))
 }
 

@@ -48,7 +48,7 @@ fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T, add: Counter
         MessageKind::Found => {
             tables.count(Reason::SearchFound, add);
             search.note_response(received, tables);
-            search.found(received, tables)?
+            search.found(received, tables)
         }
         MessageKind::Absent => {
             search.note_response(received, tables);
@@ -66,7 +66,8 @@ fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T, add: Counter
         tables.leave_message(&Message { flags: next.flags | Message::OWN, ..next });
         return Ok(leave_to(Stage::Query));
     }
-    if !may_query(index_of(backend.node, request.service), tables) {
+    // A delivery gets no response.
+    if next.flags != Message::LAST && !may_query(index_of(backend.node, request.service), tables) {
         tables.leave_message(&Message { flags: next.flags | Message::INCOMPLETE, ..next });
         return Ok(leave_to(Stage::Search));
     }
@@ -109,7 +110,7 @@ impl Search {
         add: Counter,
         tables: &T,
     ) -> Result<Message, Reason> {
-        let pinned = Some(tables.pinned(self.place.key)).filter(|pinned| *pinned != miss.missed);
+        let pinned = Some(tables.pinned(self.place.key)).filter(|pinned| *pinned != miss.task);
         let hint = self.hint(pinned.unwrap_or(0), false, tables);
         let flags = if self.account.begin(hint != 0 && Some(hint) == pinned, tables) {
             tables.count(Reason::SearchStarted, add);
@@ -194,23 +195,25 @@ impl Search {
             }
             let flags = Message::INCOMPLETE | Message::LAST;
             return Ok(Message { backend, kind: MessageKind::Query, flags, ..*last });
-        } else if self.backend(last.missed, tables).is_some() {
+        } else if self.backend(last.task, tables).is_some() {
             // It may have the connection as closed, or have evicted it.
-            end.backend = last.missed;
+            end.backend = last.task;
         }
         Ok(end)
     }
 
     #[inline(always)]
-    fn found<T: Tables>(&self, found: &Message, tables: &T) -> Result<Message, Reason> {
-        self.backend(found.backend, tables).ok_or(Reason::FlowUnknown)?;
+    fn found<T: Tables>(&self, found: &Message, tables: &T) -> Message {
         self.account.found(found.flags & Message::LAST != 0, tables);
-        let is_selected = found.backend == self.slot.backend();
-        tables.pin(self.place.key, if is_selected { 0 } else { found.backend });
+        if self.backend(found.task, tables).is_none() {
+            return Message { kind: MessageKind::Query, flags: Message::LAST, ..*found };
+        }
+        let is_selected = found.task == self.slot.backend();
+        tables.pin(self.place.key, if is_selected { 0 } else { found.task });
         if !is_selected {
             tables.mark_pinned(self.place.ring, self.place.hash);
         }
-        Ok(Message { flags: 0, ..*found })
+        Message { backend: found.task, flags: 0, ..*found }
     }
 
     #[inline(always)]

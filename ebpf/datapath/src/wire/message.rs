@@ -31,9 +31,9 @@ impl Message {
             2 => MessageKind::Absent,
             _ => MessageKind::Found,
         };
-        let [backend, missed] = request.previous_owners;
+        let [backend, task] = request.previous_owners;
         let (flags, start) = ((bits >> NODE_BITS & 3) as u8, bits & ((1 << NODE_BITS) - 1));
-        Self { backend, missed, cursor: 0, start, kind, flags }
+        Self { backend, task, cursor: 0, start, kind, flags }
     }
 
     /// Its destination and source MAC.
@@ -44,7 +44,7 @@ impl Message {
     pub const fn macs(&self, marks: u8) -> [MacWords; 2] {
         let bits = ((self.kind as u16) << 2 | self.flags as u16) << NODE_BITS | self.start;
         let source = PreviousOwners {
-            backends: [self.backend, self.missed],
+            backends: [self.backend, self.task],
             open_only: false,
             is_daisy_chained: true,
             ingress_marks: marks,

@@ -49,6 +49,31 @@ fn clients_keep_their_task_through_any_node_while_a_service_grows_and_leave_one_
 }
 
 #[test]
+fn clients_reach_their_task_through_a_node_that_has_not_heard_of_it() {
+    needs_root!();
+    let cluster = Cluster::up_with("id", 1, 1);
+    let addresses = "for i in $(seq 135 164); do ip address add 10.88.0.$i/24 dev eth0; done";
+    cluster.must(cluster.lab.sh(CLIENT, addresses));
+    let flags = "-p 8080:80 --affinity client-ip --constraint node.hostname==n1";
+    cluster.responders("web", &flags.split(' ').collect::<Vec<_>>());
+    cluster.must(cluster.lab.kill("n2"));
+    shoal(&cluster, "service scale --detach web=3");
+    cluster.wait("three tasks to run", 30, || {
+        let running = shoal(&cluster, "service ls --format {{.Replicas}}");
+        anyhow::ensure!(running.starts_with("3/3"), "{running}");
+        Ok(())
+    });
+    let [fresh, stale] = ["n1", "n2"].map(|host| {
+        let target = SocketAddr::from((cluster.lab.addr(host), 8080));
+        let ask = || (135..165).map(|last| task_for([10, 88, 0, last].into(), target)).collect();
+        let tasks: Result<Vec<String>> = cluster.must(cluster.lab.inside(CLIENT, ask));
+        cluster.must(tasks)
+    });
+    assert!(distinct(&fresh) > 1);
+    assert_eq!(stale, fresh);
+}
+
+#[test]
 fn udp_flows_keep_their_task_while_a_service_grows() {
     needs_root!();
     let cluster = Cluster::up_with("iu", 1, 2);

@@ -222,6 +222,41 @@ fn clients_of_two_nodes_with_one_address_and_port_have_flows_of_their_own() {
 }
 
 #[test]
+fn clients_with_one_private_address_behind_two_nats_have_flows_of_their_own() {
+    needs_root!();
+    // n3 and n4 are no nodes: each is the NAT of one.
+    let cluster = Cluster::hosts("in", 4);
+    let lab = &cluster.lab;
+    for (node, nat) in [("n1", "n3"), ("n2", "n4")] {
+        let link =
+            format!("ip link add eth1 type veth peer name eth1 netns {}", lab.netns_name(nat));
+        cluster.must(lab.sh(node, &link));
+        for (host, last) in [(node, 15), (nat, 2)] {
+            let script = format!(
+                "ip address add 10.0.2.{last}/24 dev eth1; ip link set eth1 up
+                 ip address add fd17::{last}/64 dev eth1 nodad"
+            );
+            cluster.must(lab.sh(host, &script));
+        }
+        cluster.must(lab.start(node));
+    }
+    cluster.shoal(&["init", "--advertise-addr", "eth0"]);
+    let token = cluster.must(lab.token("worker"));
+    cluster.must(lab.shoal("n2", &["join", "--token", &token, "10.88.0.1"]));
+    cluster.responders("web", &["-p", "8080:80/udp"]);
+    for [client, target] in
+        [["10.0.2.2:4000", "10.0.2.15:8080"], ["[fd17::2]:4000", "[fd17::15]:8080"]]
+    {
+        let seen = ["n3", "n4"].map(|nat| {
+            let socket = cluster.must(lab.inside(nat, || UdpSocket::bind(client))).unwrap();
+            socket.connect(target).and_then(|()| socket.set_read_timeout(Some(TIMEOUT))).unwrap();
+            cluster.must(Socket::Udp(socket).ask()).client
+        });
+        assert_ne!(seen[0], seen[1], "the task cannot tell them apart");
+    }
+}
+
+#[test]
 fn a_flood_of_stray_acks_is_not_multiplied_and_starves_no_search() {
     needs_root!();
     let cluster = Cluster::up_with("ik", 1, 2);

@@ -69,7 +69,7 @@ fn text(way: &ExplainResponse, nodes: &Nodes) -> String {
     if way.candidates.len() > 1 {
         text += "A connection that began with an earlier task stays there as long as it lives.\n";
         if way.options.contains_key("affinity") {
-            text += "So does what session affinity keeps there, unless that task drains.\n";
+            text += "A client that an earlier task keeps by session affinity goes there, too.\n";
         }
     }
     text

@@ -1,6 +1,6 @@
 //! At the ingress node: where a search begins, goes on and ends, and what it costs.
 
-use shoal_datapath::abi::MessageKind::{Absent, Found, Query};
+use shoal_datapath::abi::MessageKind::{Absent, Query};
 
 use super::*;
 
@@ -142,12 +142,18 @@ fn budgets() -> Vec<Case> {
 fn steps() -> Vec<Case> {
     let absent = |name, start| SEGMENT.relayed(name, macs(message(Absent, REMOTE_BACKEND, start)));
     let found = |name, backend| {
-        SEGMENT.relayed(name, macs(message(Found, backend, 2))).counts(Reason::SearchFound)
+        SEGMENT
+            .relayed(name, macs(found_at(backend, REMOTE_BACKEND, 2)))
+            .counts(Reason::SearchFound)
+    };
+    let unknown = |name, task| {
+        let query = Message { task, flags: Message::LAST, ..message(Query, REMOTE_BACKEND, 2) };
+        SEGMENT.caches(SEGMENT.queries(found(name, task), query, THERE), NONE, owing(0, 0))
     };
     let pinned = Cache { pin: Some((PREVIOUS_BACKEND, 0)), is_marked: true, ..owing(0, 5) };
     let home = found("one at the ring's task loses its pin", REMOTE_BACKEND);
-    let session =
-        DATAGRAM.relayed("a session earns budget", macs(message(Found, REMOTE_BACKEND, 2)));
+    let session = DATAGRAM
+        .relayed("a session earns budget", macs(found_at(REMOTE_BACKEND, REMOTE_BACKEND, 2)));
     let session = session.when(ring(REMOTE_BACKEND, 0, 0)).counts(Reason::SearchFound);
     let past = absent("a suspected node is passed by", 2).when(suspect_third);
     let past = past.when(having(SEGMENT.flow_at(TASK))).counts(Reason::SearchFound);
@@ -180,8 +186,8 @@ fn steps() -> Vec<Case> {
             Cache { pin: Some((PREVIOUS_BACKEND, 4)), ..NONE },
             owing(0, 0),
         ),
-        found("another service's task is not believed", LOCAL_PEER_BACKEND)
-            .is(Verdict::DROP, Reason::FlowUnknown),
+        unknown("a task that is newer than the tables gets it from its node", NO_BACKEND),
+        unknown("another service's task is never pinned", LOCAL_PEER_BACKEND),
         DATAGRAM.caches(
             DATAGRAM.leaves(session, for_task(REMOTE_MAC, false), THERE),
             owing(2, 9 * DATAGRAM_PRICE),
@@ -213,7 +219,7 @@ fn ends() -> Vec<Case> {
     let open = |name| SEGMENT.after_all(name, Message::INCOMPLETE);
     let pin = Some((PREVIOUS_BACKEND, 4));
     let elsewhere = ring(REMOTE_BACKEND, 0, 0);
-    let orphan = Message { missed: 0, ..message(Absent, PREVIOUS_BACKEND, 1) };
+    let orphan = Message { task: 0, ..message(Absent, PREVIOUS_BACKEND, 1) };
     let orphan = SEGMENT.relayed("or the ring's, if that is gone", macs(orphan)).when(elsewhere);
     let suspect = |case: Case, pin| {
         let query = Message { flags: SHORT, ..message(Query, PREVIOUS_BACKEND, 1) };

@@ -31,7 +31,13 @@ impl Client {
     }
 
     fn responds(self, case: Case, kind: MessageKind, backend: u32) -> Case {
-        self.leaves(case, macs(message(kind, backend, 1)), THERE)
+        let named = PreviousOwners::from_mac(case.packet[6..].first_chunk().expect("a MAC"));
+        let response = if kind == Found {
+            found_at(backend, named.backends[0], 1)
+        } else {
+            message(kind, backend, 1)
+        };
+        self.leaves(case, macs(response), THERE)
     }
 }
 
@@ -168,10 +174,13 @@ fn queries() -> Vec<Case> {
     let no_tasks = |world: &mut World| {
         world.backends.values_mut().for_each(|it| it.links.next_local = 0);
     };
+    let delivery = Message { flags: Message::LAST, ..message(Query, LOCAL_BACKEND, 1) };
+    let delivery = SEGMENT.relayed("a node may deliver what it has found", macs(delivery));
     let unsure = Message { flags: Message::INCOMPLETE, ..message(Absent, LOCAL_BACKEND, 1) };
     vec![
         absent(SEGMENT.queried("no local task has the connection", LOCAL_BACKEND)),
         found(asked("a query covers all local tasks", at_second)),
+        SEGMENT.reaches(delivery.when(having(at_second)), SECOND).counts(Reason::FlowSecond),
         found(asked("however many they are", at_second).when(crowd)),
         found(asked("the last ACK finds its task", in_state(at_second, FINISHED, FINISHED))),
         absent(asked("a closed connection is not found", in_state(at_second, CLOSED, FINISHED))),

@@ -126,7 +126,7 @@ impl Client {
 fn macs(message: Message) -> [Mac; 2] {
     let [high, low] = message.start.to_be_bytes();
     let first = (message.kind as u8) << 6 | message.flags << 4 | high;
-    let backends = [message.backend, message.missed];
+    let backends = [message.backend, message.task];
     let source = PreviousOwners { is_daisy_chained: true, ..PreviousOwners::of(backends) };
     [[0x0e, b'S', b'H', b'L', first, low], source.to_mac()]
 }
@@ -137,13 +137,18 @@ fn for_task(task: Mac, open_only: bool) -> [Mac; 2] {
     [task, if open_only { marked } else { NO_PREVIOUS_OWNERS }]
 }
 
-fn miss(missed: u32) -> Message {
-    Message { missed, ..Message::default() }
+fn miss(task: u32) -> Message {
+    Message { task, ..Message::default() }
 }
 
 /// Of a search that `TASK`'s miss has begun.
 fn message(kind: MessageKind, backend: u32, start: u16) -> Message {
     Message { backend, start, kind, ..miss(LOCAL_BACKEND) }
+}
+
+/// The response of a node that was queried by the name of one backend, and has the flow at a task.
+fn found_at(task: u32, backend: u32, start: u16) -> Message {
+    Message { task, ..message(MessageKind::Found, backend, start) }
 }
 
 fn link(world: &mut World) {

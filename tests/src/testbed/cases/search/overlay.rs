@@ -1,6 +1,6 @@
 //! Searches behind a virtual IP, whose tasks are `LOCAL_PEER` and `REMOTE_PEER`.
 
-use shoal_datapath::abi::MessageKind::{Absent, Found, Query};
+use shoal_datapath::abi::MessageKind::{Absent, Query};
 use shoal_datapath::abi::UNCONFIRMED;
 
 use super::*;
@@ -81,7 +81,11 @@ pub fn cases() -> Vec<Case> {
             macs(miss(LOCAL_PEER_BACKEND)),
         ),
         sent(
-            from_node("it pins what was found", ASKER, saying(Found, REMOTE_PEER_BACKEND, 1)),
+            from_node(
+                "it pins what was found",
+                ASKER,
+                macs(found_at(REMOTE_PEER_BACKEND, REMOTE_PEER_BACKEND, 1)),
+            ),
             ASKER,
             [REMOTE_PEER_MAC, last],
         )
