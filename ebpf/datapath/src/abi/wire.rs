@@ -40,7 +40,8 @@ pub const L3_MAC: Mac = [0x02, 0, 0, 0, 0, 3];
 /// The other five are: marks ([`OPEN_ONLY`], [`DAISY_CHAINED`]), with the upper three bits of two
 /// backends' numbers above them, the first one's lower; then the numbers' lower 16 bits, most
 /// significant byte first. There the packet's flow may be known if it is not where the packet goes.
-/// 0 stands for none, and after one without a number comes none with one.
+/// 0 stands for none, and after one without a number comes none with one, except in a datagram that
+/// renews a [note](crate::lb::pins).
 pub const PREVIOUS_OWNERS_MAC: u8 = 0x02;
 /// Mark: the task takes the packet only for a flow that it has open. What follows from that:
 ///

@@ -142,7 +142,7 @@ fn track_request<F: Family, P: Skb, T: Tables>(
     }
     cold_path();
     if kind == Kind::Udp
-        && !(is_known && flow.state().is_session(segment.number))
+        && !(is_known && flow.state().is_session(segment.number) && !request.is_renewal())
         && (request.open_only || tables.is_noted(key))
     {
         return false;

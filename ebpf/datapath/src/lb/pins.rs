@@ -198,8 +198,8 @@ pub fn steer<T: PinTables + BudgetTables + LbTables>(
     let now = tables.now();
     if packet != Steered::Fragment && entry.age(now) >= RENEW_AFTER {
         tables.set_pin_entry(index, Entry::new(key, entry.backend(), now).0);
-        if is_udp {
-            return slot;
+        if is_udp && entry.backend() != slot.backend() {
+            return Slot::new(slot.backend(), [0, entry.backend()]).with(Slot::SEARCH);
         }
     }
     slot.with_backend(entry.backend())

@@ -37,10 +37,16 @@ pub trait LbTables: NodeTables + ScreeningTables {
         self.backend(number).filter(|backend| backend.service == service)
     }
 
+    /// Any backend that gets new flows of a service.
+    #[inline(always)]
+    fn any_backend(&self, service: u16) -> Option<&Backend> {
+        self.backend(self.slot(service.into(), 0)?.backend())
+    }
+
     /// The links of any backend of a service, if all nodes can search.
     #[inline(always)]
     fn links_of(&self, service: u16) -> Option<&Links> {
-        let links = &self.backend(self.slot(service.into(), 0)?.backend())?.links;
+        let links = &self.any_backend(service)?.links;
         (links.next_node != 0).then_some(links)
     }
 

@@ -69,6 +69,13 @@ impl Request {
         self.named_by != NamedBy::DaisyChain
     }
 
+    /// Whether it is the datagram that [renews a note](crate::lb::pins). Its task must not take it,
+    /// even if it has served the session a moment ago, while the pinned task was suspected.
+    #[inline(always)]
+    pub(crate) const fn is_renewal(&self) -> bool {
+        self.previous_owners[0] == 0 && self.previous_owners[1] != 0
+    }
+
     /// Whether a miss begins a [search](crate::stages::search), and not a daisy chain.
     #[inline(always)]
     pub(crate) fn may_search<T: LbTables>(&self, tables: &T) -> bool {
@@ -80,7 +87,8 @@ impl Request {
     pub(crate) fn needs_affinity<T: LbTables>(&self, endpoint: &Endpoint, tables: &T) -> bool {
         match self.named_by {
             NamedBy::Ring | NamedBy::Port => {
-                tables.backend(endpoint.backend()).is_some_and(|it| it.affinity != 0)
+                // The ingress node may hear of a task a moment before the task's own node does.
+                tables.backend(endpoint.backend()).is_none_or(|it| it.affinity != 0 || it.node == 0)
             }
             NamedBy::DaisyChain => true,
             NamedBy::Affinity => false,

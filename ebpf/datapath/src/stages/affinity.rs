@@ -19,7 +19,7 @@ use crate::{
     stages::begin::finish,
     stages::daisy_chain::candidates_of,
     stages::relay::{pass_on, report_miss},
-    wire::bytes::mac_words,
+    wire::bytes::{MacWords, mac_words},
     wire::ip::Family,
 };
 
@@ -45,6 +45,14 @@ fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T, add: Counter
     // Too few for a loop, whose shape Linux 6.1's verifier may refuse.
     const { assert!(PREVIOUS_OWNERS == 2) };
     let searches = request.may_search(tables);
+    let is_last = request.is_first_hop() || request.previous_owners[0] == 0;
+    if is_last && tables.backend(named).is_none_or(|backend| backend.node == 0) {
+        // The task is so new that it keeps no client, and this node has not written its backend.
+        if searches && tables.any_backend(request.service).is_some_and(Backend::keeps_clients) {
+            return report_miss(named, tables);
+        }
+        return take(request.mac(), request, tables);
+    }
     let first = if searches { Candidates::EMPTY } else { candidates_of(request, named) };
     let (second, third) = (first.rest(), first.rest().rest());
     let mut offer = Offer { request, key: &mut key, flow: &flow, node: config.node, searches };
@@ -64,7 +72,12 @@ fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T, add: Counter
     if !rest.is_empty() && (number != named || !request.is_first_hop()) {
         tables.count(Reason::FlowSecond, add);
     }
-    let (mac_start, mac_end) = mac_words(&backend.mac);
+    take(mac_words(&backend.mac), request, tables)
+}
+
+/// Has a local task take the packet.
+#[inline(always)]
+fn take<T: Tables>((mac_start, mac_end): MacWords, request: &Request, tables: &T) -> Decision {
     let (named_by, previous_owners) = (NamedBy::Affinity, [0; PREVIOUS_OWNERS]);
     tables.hand_over(&Request { mac_start, mac_end, previous_owners, named_by, ..*request });
     Ok(leave_to(Stage::Begin))

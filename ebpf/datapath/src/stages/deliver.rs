@@ -61,7 +61,7 @@ pub(crate) fn deliver<F: Family, P: Skb, T: Tables>(
     key.task = F::wide(F::address_of(endpoint).ok_or_else(|| request.no_endpoint())?);
     let is_syn = begins(segment.flags);
     let found = tables.find_client_port(&key, &flow, is_syn);
-    if !found.is_alive()
+    if (!found.is_alive() || request.is_renewal())
         && segment.flags & SYN == 0
         && is_miss(&key, found, (request, endpoint), tables)
     {

@@ -100,6 +100,8 @@ fn datagrams() -> Vec<Case> {
     let searched = |case, before| DATAGRAM.caches(DATAGRAM.misses(case), before, noted(0));
     let (none, case) = (Cache::default(), |name, marked| DATAGRAM.selected(name, marked));
     let last = DATAGRAM.relayed("a new flow ends its note", for_task(TASK_MAC, false));
+    let renews = DATAGRAM.packet([TASK_MAC, renewal()]);
+    let renews = Case::new(Hook::MeshTc, "a task that stood in does not take a renewal", &renews);
     let session = case("a session stays without a search", true).when(silent(120));
     vec![
         DATAGRAM.opens_at(case("a datagram of an unmoved slot opens its flow", false), TASK),
@@ -111,6 +113,7 @@ fn datagrams() -> Vec<Case> {
             noted(184),
         ),
         DATAGRAM.reaches(session, TASK).keeps(DATAGRAM.flow_at(TASK)),
+        searched(renews.through(VNI_INGRESS, THERE).when(link).when(silent(32)), none),
         searched(case("a flow that was idle for long is no session", true).when(silent(128)), none),
         DNS.opens_at(DNS.selected("DNS has no sessions", true), TASK),
         DATAGRAM.leaves(case("a session's task is gone", true).when(gone), macs(miss(0)), THERE),
@@ -129,6 +132,11 @@ fn had(task: Ipv4Addr) -> impl FnOnce(&mut World) {
     move |world| world.kept.extend([(task, 5)])
 }
 
+fn unwritten(world: &mut World) {
+    world.backends.remove(&LOCAL_BACKEND);
+    world.fill(LOCAL_SERVICE, SECOND_BACKEND, [0; 2]);
+}
+
 fn clients() -> Vec<Case> {
     let case = |name| OPENING.selected(name, false).when(sticky);
     let last = |name, marked| OPENING.relayed(name, for_task(TASK_MAC, marked)).when(sticky);
@@ -140,6 +148,13 @@ fn clients() -> Vec<Case> {
         OPENING.misses(case("an unknown client is searched for")),
         keeps(OPENING.opens_at(case("a known client stays").when(had(TASK)), TASK), TASK),
         keeps(OPENING.opens_at(last("after a search, a task keeps the client", false), TASK), TASK),
+        OPENING
+            .misses(case("a task whose backend is not written yet searches, too").when(unwritten)),
+        OPENING.opens_at(last("and takes a client that nobody has", false).when(unwritten), TASK),
+        OPENING.opens_at(
+            OPENING.selected("without affinity it takes any", false).when(unwritten),
+            TASK,
+        ),
         OPENING.opens_at(last("a task that stands in does not", true), TASK),
         keeps(OPENING.responds(asked("a query finds a client"), Found, SECOND_BACKEND), SECOND),
         OPENING.responds(asked("not at a draining task").when(drains), Absent, LOCAL_BACKEND),

@@ -137,6 +137,11 @@ fn for_task(task: Mac, open_only: bool) -> [Mac; 2] {
     [task, if open_only { marked } else { NO_PREVIOUS_OWNERS }]
 }
 
+/// The source MAC of a datagram that is pinned to node 3, and renews its note.
+fn renewal() -> Mac {
+    PreviousOwners { open_only: true, ..PreviousOwners::of([0, PREVIOUS_BACKEND]) }.to_mac()
+}
+
 fn miss(task: u32) -> Message {
     Message { task, ..Message::default() }
 }
