@@ -23,7 +23,7 @@ pub struct Searches {
     pub pins: BTreeMap<u32, u64>,
     /// Of `SEARCH_BUDGETS`.
     pub budgets: BTreeMap<u32, u64>,
-    /// Of `DEFERRED`.
+    /// Of the deferred connections.
     pub deferred: BTreeMap<u32, u64>,
     /// Of `UNANSWERED`.
     pub unanswered: BTreeMap<u32, u64>,

@@ -1,5 +1,5 @@
 //! Tables that take memory by need, as maps in an array of maps: arrays in pages, and hash maps
-//! that are replaced by larger ones. No program is reloaded for that. The first inner map of each
+//! that are replaced by larger ones. No program is reloaded for that. The first inner map of most
 //! is created at startup, so that a node's first service waits for no grace period.
 //!
 //! Each inner map is also pinned, as `NAME_INDEX`. Before Linux 6.8, asking the outer map for it
@@ -12,7 +12,9 @@ use std::path::{Path, PathBuf};
 
 use aya::Pod;
 use aya::maps::{Array, HashMap, IterableMap as _, Map, MapData, MapError, PerCpuArray};
-use shoal_datapath::abi::{BACKENDS_PAGE, Backend, Counter, GROWING_MIN, SERVICES_PAGE, maps};
+use shoal_datapath::abi::{
+    BACKENDS_PAGE, Backend, Counter, GROWING_MIN, PINS_ENTRIES, SERVICES_PAGE, maps,
+};
 
 use crate::error::Error;
 use crate::maps::{failed, fd, io_failed, open, sum};
@@ -112,6 +114,33 @@ impl Backends {
             all.extend(used.into_iter().map(|(at, backend)| (first + at, backend)));
         }
         Ok(all)
+    }
+}
+
+/// `PINS`. A node without a ring needs none.
+pub(crate) struct SearchPins(Outer<Array<MapData, u64>>);
+
+impl SearchPins {
+    /// Opens them only to read.
+    pub(crate) fn open(dir: &Path) -> Result<Self, Error> {
+        Outer::open(dir, maps::PINS).map(Self)
+    }
+
+    pub(crate) fn take_over(dir: &Path) -> Result<Self, Error> {
+        Outer::take_over(dir, maps::PINS).map(Self)
+    }
+
+    /// Creates the table, unless it exists.
+    pub(crate) fn provide(&mut self) -> Result<(), Error> {
+        if !self.0.inner.is_empty() {
+            return Ok(());
+        }
+        let table = Array::<_, u64>::create(PINS_ENTRIES, 0);
+        self.0.put(0, table.map_err(failed(maps::PINS))?.map())
+    }
+
+    pub(crate) fn entry(&self, index: u32) -> Option<u64> {
+        self.0.inner.get(&0)?.get(&index, 0).ok()
     }
 }
 

@@ -28,7 +28,7 @@ use shoal_routing::keys::address_bytes;
 
 use crate::error::Error;
 use crate::flow_table::FlowTable;
-use crate::inner_maps::{Backends, ServiceReader};
+use crate::inner_maps::{Backends, SearchPins, ServiceReader};
 use crate::maps::{failed, fd, io_failed, open};
 use crate::net::{Interface, Net};
 use crate::options::Options;
@@ -281,7 +281,7 @@ impl MapReader {
             bound: self.map(maps::BOUND)?,
             rings: self.map(maps::RINGS)?,
             big_rings: self.map(maps::BIG_RINGS)?,
-            pins: self.map(maps::PINS)?,
+            pins: SearchPins::open(&self.options.pin_dir.join("maps"))?,
             flows: FlowTable::open(&self.options.pin_dir.join("maps"))?,
             failed: Cell::default(),
         })
@@ -300,7 +300,7 @@ struct Live {
     bound: HashMap<MapData, BoundKey, Frontend>,
     rings: ArrayOfMaps<MapData, Array<MapData, Ring<RING_SIZE>>>,
     big_rings: ArrayOfMaps<MapData, Array<MapData, Ring<BIG_RING_SIZE>>>,
-    pins: Array<MapData, u64>,
+    pins: SearchPins,
     flows: FlowTable,
     /// A ring or a flow that could not be read, which is not the same as none.
     failed: Cell<Option<Error>>,
@@ -439,7 +439,7 @@ impl LbTables for Live {
 
 impl PinTables for Live {
     fn pin_entry(&self, index: u32) -> u64 {
-        self.pins.get(&index, 0).unwrap_or(0)
+        self.pins.entry(index).unwrap_or(0)
     }
 
     fn set_pin_entry(&self, _: u32, _: u64) {}

@@ -30,7 +30,7 @@ use shoal_routing::lower::ProbeResponses;
 use crate::endpoint_cache::EndpointCache;
 use crate::error::Error;
 use crate::flow_table::FlowTable;
-use crate::inner_maps::{Backends, GrowingHash, ServiceCounters};
+use crate::inner_maps::{Backends, GrowingHash, SearchPins, ServiceCounters};
 use crate::maps::{by_reason, failed, fd, gone, io_failed, open, remove, take};
 use crate::rings::Rings;
 use crate::screening::Screening;
@@ -47,6 +47,7 @@ pub(crate) struct Tables {
     rings: Rings<RING_SIZE>,
     big_rings: Rings<BIG_RING_SIZE>,
     search_budgets: Array<MapData, u64>,
+    search_pins: SearchPins,
     backends: Backends,
     endpoints: HashMap<MapData, EndpointKey, Endpoint>,
     endpoint_cache: EndpointCache,
@@ -101,6 +102,7 @@ impl Tables {
             rings: Rings::open(pins, maps::RINGS)?,
             big_rings: Rings::open(pins, maps::BIG_RINGS)?,
             search_budgets: take(ebpf, maps::SEARCH_BUDGETS)?,
+            search_pins: SearchPins::take_over(pins)?,
             backends: Backends::take_over(pins)?,
             endpoints: take(ebpf, maps::ENDPOINTS)?,
             endpoint_cache: EndpointCache(take(ebpf, maps::ENDPOINT_CACHE)?),
@@ -209,6 +211,7 @@ impl Tables {
         for (key, _) in rings {
             let service = (key & 0xffff) as u16;
             self.services.provide(service)?;
+            self.search_pins.provide()?;
             // Sessions that this ring moves must not pay for the searches after the last change.
             let renewed = self.search_budgets.set(session_budget(service), 0, 0);
             renewed.map_err(failed(maps::SEARCH_BUDGETS))?;

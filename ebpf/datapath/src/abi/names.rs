@@ -108,14 +108,12 @@ pub mod maps {
     pub const PINS: &str = "PINS";
     /// See [`search_budget`](crate::lb::search_budget).
     pub const SEARCH_BUDGETS: &str = "SEARCH_BUDGETS";
-    /// Connections whose search the budget has refused.
-    pub const DEFERRED: &str = "DEFERRED";
     /// See [`unanswered`](crate::lb::unanswered).
     pub const UNANSWERED: &str = "UNANSWERED";
     /// What the stages of a search tell each other, per CPU.
     pub const MESSAGE: &str = "MESSAGE";
     /// All of them.
-    pub const ALL: [&str; 53] = [
+    pub const ALL: [&str; 52] = [
         FRONTENDS,
         ADDRESSES,
         UPLINKS,
@@ -166,7 +164,6 @@ pub mod maps {
         OTHER_MACS,
         PINS,
         SEARCH_BUDGETS,
-        DEFERRED,
         UNANSWERED,
         MESSAGE,
     ];

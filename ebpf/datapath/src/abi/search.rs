@@ -1,11 +1,13 @@
 //! The state of [searches](crate::stages::search): their route, their messages and their tables.
 
-/// Entries of `PINS`, in sets of [`PIN_WAYS`].
+/// Pins and notes in `PINS`, in sets of [`PIN_WAYS`].
 pub const PINS_MAX: u32 = 1 << 18;
 /// Entries among which a flow may have its pin.
 pub const PIN_WAYS: u32 = 4;
-/// Entries of `DEFERRED`.
+/// Entries behind them, for connections whose search the budget has refused.
 pub const DEFERRED_MAX: u32 = 1 << 17;
+/// Entries of the one inner map of `PINS`, which the daemon creates with its first ring.
+pub const PINS_ENTRIES: u32 = PINS_MAX + DEFERRED_MAX;
 /// Entries of `SEARCH_BUDGETS`.
 pub const BUDGETS_MAX: u32 = 256;
 

@@ -26,7 +26,7 @@ const SESSION_EARNS: u64 = 8;
 /// A greater debt is void: the clock has wrapped.
 const DEBT_MAX: u64 = 180_000_000;
 
-/// The memory of `SEARCH_BUDGETS` and `DEFERRED`.
+/// The memory of `SEARCH_BUDGETS`, and of the deferred connections in `PINS`.
 pub trait BudgetTables: Clock {
     /// The microsecond until which a budget is spent.
     fn budget(&self, index: u32) -> u64;
@@ -34,7 +34,7 @@ pub trait BudgetTables: Clock {
     /// Writes it.
     fn set_budget(&self, index: u32, until: u64);
 
-    /// An entry of `DEFERRED`.
+    /// One of [`DEFERRED_MAX`] entries.
     fn deferred(&self, index: u32) -> u64;
 
     /// Writes it.

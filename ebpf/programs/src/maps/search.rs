@@ -2,13 +2,13 @@
 //! [global functions](super::global_functions).
 
 use aya_ebpf::{
-    btf_maps::{Array, PerCpuArray},
+    btf_maps::{Array, ArrayOfMaps, PerCpuArray},
     macros::btf_map,
 };
 use shoal_datapath::{
     SearchTables,
     abi::{
-        BIG_RING_SIZE, BUDGETS_MAX, DEFERRED_MAX, Flow, FlowKey, Message, PINS_MAX, RING_SIZE,
+        BIG_RING_SIZE, BUDGETS_MAX, Flow, FlowKey, Message, PINS_ENTRIES, PINS_MAX, RING_SIZE,
         Ring, Slot, UNANSWERED_MAX,
     },
     hash::{big_slot, slot},
@@ -20,19 +20,23 @@ use shoal_datapath::{
     word::Word,
 };
 
-use super::{BIG_RINGS, Maps, RINGS};
+use super::{BIG_RINGS, Maps, RINGS, inner::InnerArray};
 use crate::atomic::{Atomic, word_at};
 
 #[btf_map]
-static PINS: Array<u64, { PINS_MAX as usize }> = Array::new();
+static PINS: ArrayOfMaps<InnerArray<8, { PINS_ENTRIES as usize }>, 1> = ArrayOfMaps::new();
 #[btf_map]
 static SEARCH_BUDGETS: Array<u64, { BUDGETS_MAX as usize }> = Array::new();
-#[btf_map]
-static DEFERRED: Array<u64, { DEFERRED_MAX as usize }> = Array::new();
 #[btf_map]
 static UNANSWERED: Array<u64, { UNANSWERED_MAX as usize }> = Array::new();
 #[btf_map]
 static MESSAGE: PerCpuArray<Message, 1> = PerCpuArray::new();
+
+#[inline(always)]
+fn pins_word(index: u32) -> Option<&'static Atomic<u64>> {
+    // SAFETY: every bit pattern is a word.
+    unsafe { PINS.get(0)?.get(&index) }
+}
 
 /// See [`steer`](pins::steer).
 #[unsafe(no_mangle)]
@@ -154,12 +158,12 @@ impl SearchTables for Maps {
 impl PinTables for Maps {
     #[inline(always)]
     fn pin_entry(&self, index: u32) -> u64 {
-        word_at(&PINS, index).map_or(0, Word::get)
+        pins_word(index).map_or(0, Word::get)
     }
 
     #[inline(always)]
     fn set_pin_entry(&self, index: u32, entry: u64) {
-        word_at(&PINS, index).inspect(|word| word.set(entry));
+        pins_word(index).inspect(|word| word.set(entry));
     }
 }
 
@@ -176,12 +180,12 @@ impl BudgetTables for Maps {
 
     #[inline(always)]
     fn deferred(&self, index: u32) -> u64 {
-        word_at(&DEFERRED, index).map_or(0, Word::get)
+        pins_word(PINS_MAX + index).map_or(0, Word::get)
     }
 
     #[inline(always)]
     fn set_deferred(&self, index: u32, entry: u64) {
-        word_at(&DEFERRED, index).inspect(|word| word.set(entry));
+        pins_word(PINS_MAX + index).inspect(|word| word.set(entry));
     }
 }
 

@@ -80,10 +80,8 @@ impl Loaded {
         self.fill_hash(maps::LIMITS, wide(&world.limits).into_iter())?;
         rates::fill_cells(&mut self.ebpf, world)?;
         clients::fill(&mut self.ebpf, world)?;
-        self.fill_array(maps::PINS, &old.searches.pins, &world.searches.pins)?;
         self.fill_array(maps::SEARCH_BUDGETS, &old.searches.budgets, &world.searches.budgets)?;
         self.fill_array(maps::UNANSWERED, &old.searches.unanswered, &world.searches.unanswered)?;
-        self.fill_array(maps::DEFERRED, &old.searches.deferred, &world.searches.deferred)?;
         self.fill_rings::<RING_SIZE>(maps::RINGS, &old, world)?;
         self.fill_rings::<BIG_RING_SIZE>(maps::BIG_RINGS, &old, world)?;
         self.clear_counters(services(&old).chain(services(world)))

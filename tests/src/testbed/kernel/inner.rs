@@ -3,7 +3,8 @@
 use anyhow::{Context as _, Result};
 use aya::maps::{Array, ArrayOfMaps, HashMap, IterableMap as _, Map, MapData, PerCpuArray};
 use shoal_datapath::abi::{
-    BACKENDS_PAGE, Backend, Counter, Counters, GROWING_MIN, SERVICES_PAGE, maps,
+    BACKENDS_PAGE, Backend, Counter, Counters, GROWING_MIN, PINS_ENTRIES, PINS_MAX, SERVICES_PAGE,
+    maps,
 };
 use shoal_datapath::lb::deny_bitmap::{DENY_ROWS, DenyRow};
 
@@ -21,6 +22,11 @@ impl Loaded {
         }
         self.fill_inner_hash(maps::PEERS, world.peers.clone().into_iter())?;
         self.fill_inner_hash(maps::PUBLISHED, world.published.clone().into_iter())?;
+        let mut pins = self.pins()?;
+        let deferred = world.searches.deferred.iter().map(|(index, it)| (PINS_MAX + index, *it));
+        for (index, entry) in deferred.chain(world.searches.pins.clone()) {
+            pins.set(index, entry, 0)?;
+        }
         // Once it is there, it stays for later cases.
         let has_bitmap = world.has_deny_bitmap || self.inner.contains_key(&(maps::DENY_BITMAP, 0));
         if has_bitmap && !world.denied.is_empty() && world.denied != self.in_bitmap {
@@ -31,6 +37,12 @@ impl Loaded {
             self.in_bitmap.clone_from(&world.denied);
         }
         Ok(())
+    }
+
+    /// The table in `PINS`. Whoever reads a case's outcome clears its entries.
+    pub(super) fn pins(&mut self) -> Result<Array<&mut MapData, u64>> {
+        let create = || reopened(Array::<_, u64>::create(PINS_ENTRIES, 0)?.map());
+        Ok(self.inner(maps::PINS, 0, create)?.try_into()?)
     }
 
     /// The page of `SERVICES` that has a service's counter, and its index there.

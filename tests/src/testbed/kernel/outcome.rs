@@ -6,7 +6,8 @@ use anyhow::{Context as _, Result, ensure};
 use aya::maps::{Array, ArrayOfMaps, MapData};
 use shoal_datapath::Reason;
 use shoal_datapath::abi::{
-    Counter, FragmentKey, Mark, RING_SIZE, Ring, SLOW_PATHS_MAX, Slot, SnatEntry, SnatKey, maps,
+    Counter, FragmentKey, Mark, PINS_MAX, RING_SIZE, Ring, SLOW_PATHS_MAX, Slot, SnatEntry,
+    SnatKey, maps,
 };
 
 use super::Loaded;
@@ -94,14 +95,15 @@ impl Loaded {
     /// The same for the entries of searches that a case begins with or expects.
     fn take_searches(&mut self, case: &Case) -> Result<Searches> {
         let both = [&case.world.searches, &case.expected.searches];
-        let mut take = |name, of: fn(&Searches) -> &BTreeMap<u32, u64>| {
-            self.take_entries(name, both.into_iter().flat_map(|it| of(it).keys().copied()))
+        let indexes = |of: fn(&Searches) -> &BTreeMap<u32, u64>| {
+            both.into_iter().flat_map(move |it| of(it).keys().copied())
         };
+        let deferred = take(self.pins()?, indexes(|it| &it.deferred).map(|at| PINS_MAX + at))?;
         let mut taken = Searches {
-            pins: take(maps::PINS, |it| &it.pins)?,
-            budgets: take(maps::SEARCH_BUDGETS, |it| &it.budgets)?,
-            deferred: take(maps::DEFERRED, |it| &it.deferred)?,
-            unanswered: take(maps::UNANSWERED, |it| &it.unanswered)?,
+            pins: take(self.pins()?, indexes(|it| &it.pins))?,
+            budgets: self.take_entries(maps::SEARCH_BUDGETS, indexes(|it| &it.budgets))?,
+            deferred: deferred.into_iter().map(|(at, entry)| (at - PINS_MAX, entry)).collect(),
+            unanswered: self.take_entries(maps::UNANSWERED, indexes(|it| &it.unanswered))?,
             marked: BTreeSet::new(),
         };
         for (key, index) in &case.expected.searches.marked {
@@ -122,15 +124,7 @@ impl Loaded {
         name: &str,
         indexes: impl Iterator<Item = u32>,
     ) -> Result<BTreeMap<u32, V>> {
-        let (mut map, mut entries) = (self.array::<V>(name)?, BTreeMap::new());
-        for index in indexes {
-            let value = map.get(&index, 0)?;
-            if value != V::default() {
-                entries.insert(index, value);
-                map.set(index, V::default(), 0)?;
-            }
-        }
-        Ok(entries)
+        take(self.array(name)?, indexes)
     }
 
     /// Reads and clears the rounds of a case's nodes.
@@ -156,6 +150,21 @@ impl Loaded {
         let own = own.into_iter().flat_map(|index| [index, index + 1]);
         self.take_entries(maps::SLOW_PATHS, case.world.slow_paths.keys().copied().chain(own))
     }
+}
+
+fn take<V: aya::Pod + Default + PartialEq>(
+    mut map: Array<&mut MapData, V>,
+    indexes: impl Iterator<Item = u32>,
+) -> Result<BTreeMap<u32, V>> {
+    let mut entries = BTreeMap::new();
+    for index in indexes {
+        let value = map.get(&index, 0)?;
+        if value != V::default() {
+            entries.insert(index, value);
+            map.set(index, V::default(), 0)?;
+        }
+    }
+    Ok(entries)
 }
 
 /// Sum of a counter over all CPUs; `None` when it is zero.
