@@ -119,7 +119,7 @@ fn backends(store: &Store, now: Timestamp) -> BTreeMap<u32, RouteBackend> {
             true => BackendState::Active,
             false => BackendState::Draining,
         };
-        let keeps_place = is_down || (starts && task.by_update && oracle::is_global(service));
+        let keeps_place = is_down || (starts && task.by_update);
         for attachment in &task.attachments {
             let ingress = attachment.vni == 0;
             // A service without ports gets no packets on the ingress network.
