@@ -2,13 +2,15 @@
 //! the daemon.
 //!
 //! The daemon opens each task's sockets and passes them on, with the names. It keeps a copy, so
-//! that queries wait while it replaces a server that has crashed. Each daemon starts its own
-//! server, which takes the tasks over from the former one (`handover.rs`) and so upgrades it.
+//! that queries wait while it replaces a server that has crashed or hangs. Each daemon starts
+//! its own server, which takes the tasks over from the former one (`handover.rs`) and so upgrades
+//! it.
 
 mod channel;
 mod former;
 mod handover;
 mod process;
+mod watchdog;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,11 +22,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use rustix::fs::{fstat, stat};
-use rustix::process::{Pid, PidfdFlags, pidfd_open};
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use shoal_loops::{End, supervise};
 use shoal_routing::Names;
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
+use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::net::UnixStream;
+use tokio::net::unix::WriteHalf;
 use tokio::process::{Child, Command};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -151,9 +154,14 @@ impl Drop for Registration {
 /// A pidfd, unless the number has passed to a process outside the task: its exit would end the
 /// task's answers.
 fn process_in(netns: &OwnedFd, pid: u32) -> Option<OwnedFd> {
-    let process = pidfd_open(Pid::from_raw(pid.try_into().ok()?)?, PidfdFlags::empty()).ok()?;
+    let process = pidfd(pid).ok()?;
     let found = stat(format!("/proc/{pid}/ns/net")).ok()?;
     (found.st_ino == fstat(netns).ok()?.st_ino).then_some(process)
+}
+
+fn pidfd(pid: u32) -> io::Result<OwnedFd> {
+    let pid = pid.try_into().ok().and_then(Pid::from_raw).ok_or(io::ErrorKind::InvalidInput)?;
+    Ok(pidfd_open(pid, PidfdFlags::empty())?)
 }
 
 async fn keep_running(
@@ -165,9 +173,7 @@ async fn keep_running(
     let mut backoff = Backoff::new(RESTART.0, RESTART.1);
     while tasks.wait_for(|tasks| !tasks.is_empty()).await.is_ok() {
         let begun = Instant::now();
-        let served =
-            async { feed(spawn(&options, &tasks_dir).await?, &mut tasks, &mut names).await };
-        if let Err(error) = served.await {
+        if let Err(error) = run(&options, &tasks_dir, &mut tasks, &mut names).await {
             warn!(%error, "the name server has failed; another is started");
             if begun.elapsed() > RESTART.1 {
                 backoff.reset();
@@ -178,8 +184,28 @@ async fn keep_running(
     End::Told
 }
 
-/// Starts a server, and returns the channel to it.
-async fn spawn(options: &Options, tasks_dir: &Path) -> io::Result<UnixStream> {
+/// Runs one server, until it fails or no task is registered.
+async fn run(
+    options: &Options,
+    tasks_dir: &Path,
+    tasks: &mut watch::Receiver<Tasks>,
+    names: &mut watch::Receiver<Names>,
+) -> io::Result<()> {
+    let (mut channel, process) = spawn(options, tasks_dir).await?;
+    let (heartbeats, updates) = channel.split();
+    let served = tokio::select! {
+        fed = feed(updates, tasks, names) => fed,
+        error = watchdog::failure(heartbeats) => Err(error),
+    };
+    if served.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::TimedOut) {
+        // If it woke up, it would answer with old records.
+        pidfd_send_signal(process, Signal::KILL)?;
+    }
+    served
+}
+
+/// Starts a server, and returns the channel to it and its pidfd.
+async fn spawn(options: &Options, tasks_dir: &Path) -> io::Result<(UnixStream, OwnedFd)> {
     let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
     let is_verbose = tracing::enabled!(target: "shoal_agent::resolver", Level::DEBUG);
     let mut command = Command::new(&options.program);
@@ -190,6 +216,8 @@ async fn spawn(options: &Options, tasks_dir: &Path) -> io::Result<UnixStream> {
     command.stdin(OwnedFd::from(theirs)).stdout(Stdio::null()).stderr(Stdio::piped());
     let server = command.spawn()?;
     let pid = server.id().unwrap_or_default();
+    // Opened before the child can be reaped, so that the pid is still its own.
+    let process = pidfd(pid);
     tokio::spawn(relay_log(server));
     if let Some(cgroup) = options.cgroup.as_ref().filter(|cgroup| cgroup.exists())
         && let Err(error) = tokio::fs::write(cgroup.join("cgroup.procs"), pid.to_string()).await
@@ -200,7 +228,7 @@ async fn spawn(options: &Options, tasks_dir: &Path) -> io::Result<UnixStream> {
         raise_weight(cgroup);
     }
     ours.set_nonblocking(true)?;
-    UnixStream::from_std(ours)
+    Ok((UnixStream::from_std(ours)?, process?))
 }
 
 /// The server has no log of its own: it must not hold the daemon's output open.
@@ -223,7 +251,7 @@ async fn relay_log(mut server: Child) {
 
 /// Keeps a new server up to date, until no task is registered.
 async fn feed(
-    mut server: UnixStream,
+    mut server: WriteHalf<'_>,
     tasks: &mut watch::Receiver<Tasks>,
     names: &mut watch::Receiver<Names>,
 ) -> io::Result<()> {
@@ -264,8 +292,6 @@ async fn feed(
                 return Ok(());
             },
             Ok(()) = names.changed() => {}
-            // It never writes.
-            _ = server.read_u8() => return Err(io::Error::other("it has closed its channel")),
         }
     }
 }

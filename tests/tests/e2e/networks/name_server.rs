@@ -5,7 +5,7 @@ use std::io::{Read as _, Write as _};
 use std::net::{TcpStream, UdpSocket};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, TryRecvError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use nix::sys::signal::{Signal, kill};
@@ -233,4 +233,36 @@ fn a_restart_replaces_the_server_of_a_starting_task_even_if_it_hangs() {
         cluster.wait("a leader", 30, || lab.shoal("n1", &["node", "ls"]));
         learns(&cluster, &task, name);
     }
+}
+
+#[test]
+fn a_server_that_hangs_is_replaced_and_one_whose_daemon_hangs_is_not() {
+    needs_root!();
+    let cluster = Cluster::up("nwd", 1);
+    let lab = &cluster.lab;
+    cluster.shoal(&["network", "create", "back"]);
+    let task = cluster.shells("web", &["--network", "back"]).remove(0);
+    cluster.must(task.inside(|| resolve("web")));
+    let first = next_server(&cluster, "n1", 0);
+    kill(Pid::from_raw(first), Signal::SIGSTOP).unwrap();
+    let second = next_server(&cluster, "n1", first);
+    learns(&cluster, &task, "late");
+
+    // A daemon that dies with unread heartbeats resets the channel instead of closing it.
+    let answers_for = |seconds| {
+        let until = Instant::now() + Duration::from_secs(seconds);
+        while Instant::now() < until {
+            cluster.must(task.inside(|| resolve("web")));
+        }
+        assert_eq!(lab.name_servers("n1"), [second]);
+    };
+    let daemon = Pid::from_raw(lab.daemon_pid("n1").unwrap());
+    kill(daemon, Signal::SIGSTOP).unwrap();
+    answers_for(6);
+    kill(daemon, Signal::SIGCONT).unwrap();
+    answers_for(2);
+    kill(daemon, Signal::SIGSTOP).unwrap();
+    answers_for(2);
+    cluster.must(lab.kill("n1"));
+    answers_for(2);
 }

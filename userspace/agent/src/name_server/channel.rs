@@ -10,6 +10,7 @@ use shoal_api::AssignmentChange;
 use shoal_shim::read_with_descriptors;
 use tokio::io::{AsyncWriteExt as _, Interest};
 use tokio::net::UnixStream;
+use tokio::net::unix::WriteHalf;
 
 /// One message. It follows its length, and descriptors come with that.
 #[derive(prost::Message)]
@@ -42,20 +43,21 @@ pub(super) struct Scope {
 }
 
 pub(super) async fn send(
-    stream: &mut UnixStream,
+    stream: &mut WriteHalf<'_>,
     update: &Update,
     descriptors: &[RawFd],
 ) -> io::Result<()> {
     let bytes = update.encode_to_vec();
     let length = u32::try_from(bytes.len()).map_err(io::Error::other)?;
-    send_descriptors(stream, &length.to_le_bytes(), descriptors).await?;
+    send_descriptors(stream.as_ref(), &length.to_le_bytes(), descriptors).await?;
     stream.write_all(&bytes).await
 }
 
 /// Blocks until the next message.
 ///
 /// # Errors
-/// [`io::ErrorKind::UnexpectedEof`] when the daemon has closed its end.
+/// [`io::ErrorKind::UnexpectedEof`] when the daemon has closed its end, or
+/// [`io::ErrorKind::ConnectionReset`] if it had not read all heartbeats by then.
 pub(super) fn receive(
     mut stream: &std::os::unix::net::UnixStream,
 ) -> io::Result<(Update, Vec<OwnedFd>)> {

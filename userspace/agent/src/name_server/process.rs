@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
+use std::io::ErrorKind::{ConnectionReset, UnexpectedEof};
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Weak};
@@ -19,8 +20,8 @@ use tokio::net::UnixListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::channel;
 use super::handover::{self, Sockets};
+use super::{channel, watchdog};
 use crate::priority;
 use crate::resolver::Resolver;
 use crate::resolver::serving::Serving;
@@ -57,6 +58,7 @@ pub fn main() -> io::Result<()> {
         shoal_loops::failed().await;
         std::process::exit(1)
     });
+    runtime.spawn(watchdog::beat(daemon.try_clone()?));
     let mut tasks = {
         let _inside = runtime.enter();
         follow(&daemon)?
@@ -83,7 +85,9 @@ fn follow(daemon: &UnixStream) -> io::Result<JoinSet<()>> {
     loop {
         let (update, descriptors) = match channel::receive(daemon) {
             Ok(received) => received,
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(tasks),
+            Err(error) if matches!(error.kind(), UnexpectedEof | ConnectionReset) => {
+                return Ok(tasks);
+            }
             Err(error) => return Err(error),
         };
         while tasks.try_join_next().is_some() {}
