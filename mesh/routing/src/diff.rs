@@ -360,7 +360,7 @@ impl Unready {
                     [(first, _), (second, _)] => [first, second],
                 };
             let flags = if backend == slot.backend() { slot.0 } else { u64::MAX };
-            Slot::new(backend, previous_owners).with(flags & (Slot::MOVED | Slot::STAND_IN))
+            Slot::new(backend, previous_owners).with(flags & (Slot::MOVED | Slot::FALLBACK))
         });
         Passage::Fallback(Arc::new(fallback.collect()))
     }

@@ -108,7 +108,7 @@ pub fn next(
         let former = former.chain(draining.get(&homes[index]).copied());
         let hints = former.filter(|number| *number != backend && known.contains(number));
         let stands_in = lacks_tasks && held[owners[index]] != homes[index];
-        Slot::new(backend, first_distinct(hints)).with(if stands_in { Slot::STAND_IN } else { 0 })
+        Slot::new(backend, first_distinct(hints)).with(if stands_in { Slot::FALLBACK } else { 0 })
     };
     (0..homes.len()).map(slot).collect()
 }

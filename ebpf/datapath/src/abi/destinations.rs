@@ -168,7 +168,8 @@ pub struct Peer {
     pub backend: u32,
     /// Number of the ring of the virtual IP, or of the task's service; 0 if that has none.
     pub ring: u16,
-    /// Zero, or for a task [`Peer::DRAINING`], [`Peer::ENDED`] or [`Peer::EXPIRED`].
+    /// Zero, or for a task [`Peer::DRAINING`], [`Peer::ENDED`] or [`Peer::EXPIRED`], or for a
+    /// virtual IP [`Peer::UNREACHABLE`].
     pub state: u16,
 }
 
@@ -179,6 +180,9 @@ impl Peer {
     pub const ENDED: u16 = 2;
     /// That was long ago: only open TCP connections go on.
     pub const EXPIRED: u16 = 3;
+    /// The nodes of all its tasks are suspected: only open TCP connections go on, but also those of
+    /// the service's own tasks.
+    pub const UNREACHABLE: u16 = 4;
 }
 
 /// Key of `ENDPOINTS`.

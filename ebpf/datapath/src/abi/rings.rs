@@ -26,8 +26,8 @@ impl Slot {
     pub const PINNED: u64 = 1 << Self::FLAG_SHIFT;
     /// Flag: the slot has changed its owner lately, so a UDP session may be at another task.
     pub const MOVED: u64 = Self::PINNED << 1;
-    /// Flag: the owner stands in for a task that is missing, and keeps no new clients.
-    pub const STAND_IN: u64 = Self::PINNED << 2;
+    /// Flag: the owner is the fallback for a task that is missing, and keeps no new clients.
+    pub const FALLBACK: u64 = Self::PINNED << 2;
     /// Flag of a packet's copy: its task must not open the UDP flow without a search.
     pub const SEARCH: u64 = Self::PINNED << 3;
     /// Flag of a packet's copy: the frontend has this backend in place of a ring.

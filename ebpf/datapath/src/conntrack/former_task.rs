@@ -31,7 +31,7 @@ pub(crate) fn leads_to_service<F: Family, P: Packet, T: ConntrackTables>(
         return false;
     }
     let begins = begins(tcp_flags(packet, ip));
-    if state == Peer::EXPIRED {
+    if state >= Peer::EXPIRED {
         return !begins;
     }
     // Without a protocol, so that it is none of the task's own flows.

@@ -10,7 +10,9 @@
 
 use crate::{
     Reason, Skb, Tables, Verdict,
-    abi::{Caller, Config, Counter, Endpoint, Flow, NO_PREVIOUS_OWNERS, NamedBy, Request, Stage},
+    abi::{
+        Caller, Config, Counter, Endpoint, Flow, NO_PREVIOUS_OWNERS, NamedBy, Peer, Request, Stage,
+    },
     conntrack::{former_task, hairpin, track},
     handover::{Decision, conclude, discard, leave_to, weight},
     hooks::fast_path::deliver_request,
@@ -67,7 +69,7 @@ pub(crate) fn to_peer<F: Family, P: Skb, T: Tables>(
     let asks_service = match peer.state {
         0 => peer.backend == 0,
         // Its fellows mean that very task, as the members of a database do.
-        _ if is_member || peer.ring == 0 => false,
+        Peer::DRAINING..=Peer::EXPIRED if is_member || peer.ring == 0 => false,
         state => former_task::leads_to_service(packet, ip, vni, state, tables),
     };
     if asks_service {

@@ -180,7 +180,7 @@ impl Search {
         self.account.not_found(is_short, tables);
         if self.account.purpose != Purpose::Connection {
             tables.pin(self.place.key, 0);
-            if self.slot.has(Slot::STAND_IN) {
+            if self.slot.has(Slot::FALLBACK) {
                 end.flags |= Message::INCOMPLETE;
             }
         } else if is_short {

@@ -271,7 +271,7 @@ fn a_number_used_again_leaves_the_ring_first() {
     held.frontends.insert(80, FRONTEND);
     let mut want = held.clone();
     want.backends.insert(2, task(12));
-    let stand_in = Slot::MOVED | Slot::STAND_IN;
+    let stand_in = Slot::MOVED | Slot::FALLBACK;
     let only_one = Arc::new([0, stand_in, 0, stand_in, 0].map(|flags| slot(1).with(flags)).into());
     let steps = [
         Step::PutRing(9, only_one),

@@ -4,7 +4,7 @@
 //! `keeps_place`. It stays in its rings, so segments of its connections go toward its node and are
 //! lost there, until the node returns.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use shoal_api::{BackendState, RouteBackend};
 use shoal_datapath::abi::Peer;
@@ -38,13 +38,11 @@ impl State {
             0 => unreached.get(&peer.ring.into()) != Some(&Reach::Down),
             number => !self.backends.get(&number).is_some_and(is_down),
         });
-        // A suspicion may be false, so open connections must pass, as they do at an expired
-        // address. But there the programs would reset those of the service's own tasks.
-        let own = plan.backends.values().filter(|backend| backend.node == plan.node);
-        let own: BTreeSet<u32> = own.map(|backend| backend.service.into()).collect();
-        let is_lost = |ring| unreached.get(&ring) == Some(&Reach::Lost) && !own.contains(&ring);
         // Without a backend: virtual IPs, and the addresses of ended tasks, which lead there too.
         let to_rings = plan.peers.values_mut().filter(|peer| peer.backend == 0);
-        to_rings.filter(|peer| is_lost(peer.ring.into())).for_each(|it| it.state = Peer::EXPIRED);
+        for peer in to_rings.filter(|it| unreached.get(&it.ring.into()) == Some(&Reach::Lost)) {
+            // A suspicion may be false, so open connections must pass.
+            peer.state = if peer.state == 0 { Peer::UNREACHABLE } else { Peer::EXPIRED };
+        }
     }
 }

@@ -51,7 +51,7 @@ impl State {
             && placed(&plan).eq(placed(held))
             && (&plan.allowed, &plan.denied, &plan.limits)
                 == (&held.allowed, &held.denied, &held.limits)
-            && plan.peers == assigned_peers(held, &plan)
+            && plan.peers == assigned_peers(held)
             && assigned(&plan.frontends) == assigned(&held.frontends)
             && assigned(&plan.bound) == assigned(&held.bound);
         // The kernel's rings know the previous owners.
@@ -78,11 +78,9 @@ fn placed(plan: &Plan) -> impl Iterator<Item = (u32, Backend)> {
 
 /// The overlay addresses that a kernel holds, without those of ended tasks, and as if it suspected
 /// no node.
-fn assigned_peers(held: &Plan, plan: &Plan) -> BTreeMap<PeerKey, Peer> {
+fn assigned_peers(held: &Plan) -> BTreeMap<PeerKey, Peer> {
     let assigned = |(key, peer): (&PeerKey, &Peer)| {
-        let bare = Peer { state: 0, ..*peer };
-        let is_virtual_ip = peer.state == Peer::EXPIRED && plan.peers.get(key) == Some(&bare);
-        let peer = if is_virtual_ip { bare } else { *peer };
+        let peer = if peer.state == Peer::UNREACHABLE { Peer { state: 0, ..*peer } } else { *peer };
         (peer.state < Peer::ENDED).then_some((*key, peer))
     };
     held.peers.iter().filter_map(assigned).collect()

@@ -165,7 +165,7 @@ fn a_replica_more_moves_nothing_but_its_own_share() {
 #[test]
 fn a_gap_that_a_scale_down_has_left_has_no_stand_ins() {
     let ring = next(None, &active([1, 2, 5, 6, 7, 8]), 6, 1);
-    assert!(ring.iter().all(|slot| !slot.has(Slot::STAND_IN)));
+    assert!(ring.iter().all(|slot| !slot.has(Slot::FALLBACK)));
 }
 
 #[test]
@@ -322,7 +322,7 @@ proptest! {
         let after = next(None, &others, size.into(), seed);
         for (old, new) in before.iter().zip(&after) {
             prop_assert!(old.backend() == vacant || old.backend() == new.backend());
-            prop_assert_eq!(new.has(Slot::STAND_IN), old.backend() == vacant);
+            prop_assert_eq!(new.has(Slot::FALLBACK), old.backend() == vacant);
         }
     }
 

@@ -18,6 +18,10 @@ fn is(state: u16, ring: u16) -> impl FnOnce(&mut World) {
     }
 }
 
+fn is_member(world: &mut World) {
+    world.backends.get_mut(&ASKER_BACKEND).expect("it").service = REMOTE_RING;
+}
+
 fn segment(flags: u8) -> Packet {
     frame(GATEWAY_MAC, ASKER_MAC).ipv4(ASKER, FORMER).tcp_with(flags, 40_000, 80)
 }
@@ -70,9 +74,11 @@ pub fn cases() -> Vec<Case> {
         led("so does a datagram", datagram(), Peer::ENDED),
         led("and the connection goes on after the minute", segment(ACK), Peer::EXPIRED),
         refused("while new ones are refused then", Peer::EXPIRED),
-        refused("a task's fellows are not led to another one", Peer::ENDED).when(|world| {
-            world.backends.get_mut(&ASKER_BACKEND).expect("it").service = REMOTE_RING;
-        }),
+        refused("a task's fellows are not led to another one", Peer::ENDED).when(is_member),
+        refused("a virtual IP without a reachable task refuses", Peer::UNREACHABLE),
+        refused("its own tasks too", Peer::UNREACHABLE).when(is_member),
+        led("but its open connections go on", segment(ACK), Peer::UNREACHABLE),
+        led("also those of its own tasks", segment(ACK), Peer::UNREACHABLE).when(is_member),
         stays("a draining task keeps its connections", segment(ACK)),
         stays("and gets datagrams", datagram()),
         Case::new(Hook::MeshTc, "a task takes a connection to a former one's address", &arrives)

@@ -38,7 +38,7 @@ fn a_false_alarm_moves_only_the_suspects_slots_and_forgets_no_owner() {
         match before.backend() {
             2 => assert_eq!([alarm, after], [before; 2]),
             _ => assert_eq!(
-                [alarm, after].map(|it| it.without(Slot::MOVED | Slot::STAND_IN)),
+                [alarm, after].map(|it| it.without(Slot::MOVED | Slot::FALLBACK)),
                 [Slot::new(2, [3, 0]), Slot::new(3, [2, 0])]
             ),
         }

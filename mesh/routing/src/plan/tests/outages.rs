@@ -116,12 +116,12 @@ fn a_virtual_ip_refuses_new_connections_once_all_its_tasks_are_lost() {
     let with = |state| Some(Peer { backend: 0, ring: 9, state });
     assert_eq!(peer(&suspecting(&mut state, &[(3, Reach::Silent)]), VIRTUAL_IP), with(0));
     let lost = suspecting(&mut state, &[(3, Reach::Lost)]);
-    assert_eq!(peer(&lost, VIRTUAL_IP), with(Peer::EXPIRED));
+    assert_eq!(peer(&lost, VIRTUAL_IP), with(Peer::UNREACHABLE));
     let mut restarted = State::restore(&state.save(), &lost, "n1").unwrap();
     assert_eq!(peer(&restarted.plan("n1"), VIRTUAL_IP), with(0));
 
     then(&mut state, task(1, BackendState::Starting, false));
-    assert_eq!(peer(&state.plan("n1"), VIRTUAL_IP), with(0), "its own task would be reset");
+    assert_eq!(peer(&state.plan("n1"), VIRTUAL_IP), with(Peer::UNREACHABLE), "beside its own task");
 }
 
 #[test]

@@ -264,7 +264,7 @@ fn new_flows() -> Vec<Case> {
         DATAGRAM.caches(goes(DATAGRAM, new, 0, false), pinned, paid),
         DATAGRAM.caches(goes(DATAGRAM, open, 0, true), NONE, owing(2, 500)),
         goes(OPENING, client("a new client goes to the ring's task", 0), 0, false),
-        goes(OPENING, client("provisionally, if that stands in", 0), Slot::STAND_IN, true),
+        goes(OPENING, client("provisionally, if that stands in", 0), Slot::FALLBACK, true),
         goes(OPENING, client("or if another may have it", Message::INCOMPLETE), 0, true),
     ]
 }
