@@ -18,7 +18,14 @@ fn segments(kind: Kind) -> Vec<Segment> {
     for flags in flags.filter(|flags| flags & PSH == 0) {
         for number in numbers {
             for (is_from_task, marks) in [(true, 0), (false, 0), (false, INGRESS_MARKS)] {
-                all.push(Segment { is_from_task, flags, number, marks, time: 0x24, node: 0 });
+                all.push(Segment {
+                    is_from_task,
+                    flags,
+                    number,
+                    marks,
+                    time: 0x24,
+                    ..Segment::default()
+                });
             }
         }
     }

@@ -18,7 +18,8 @@ pub struct Backend {
     /// its service's address there; 0 where it has none.
     pub service: u16,
     /// For how many minutes after its last new flow a client stays with the task, or
-    /// [`Backend::KEEPS_FLOWS`]. 0 without session affinity, and while the task gets no new flows.
+    /// [`Backend::KEEPS_FLOWS`]. 0 without session affinity. While the task gets no new flows, it
+    /// is 0 or [`Backend::PASSES_CLIENTS`].
     pub affinity: u16,
     /// Where a search goes on.
     pub links: Links,
@@ -27,11 +28,21 @@ pub struct Backend {
 impl Backend {
     /// As [`Backend::affinity`]: UDP flows stay with the task, and clients do not.
     pub const KEEPS_FLOWS: u16 = u16::MAX;
+    /// As [`Backend::affinity`]: the task keeps no clients, but others of its service do. An
+    /// ingress node with another ring may still select it, so its new clients are searched for.
+    pub const PASSES_CLIENTS: u16 = u16::MAX - 1;
 
     /// Whether clients stay with the task.
     #[inline(always)]
     #[must_use]
     pub const fn keeps_clients(&self) -> bool {
+        self.affinity != 0 && self.affinity < Self::PASSES_CLIENTS
+    }
+
+    /// Whether a client that the task does not keep may be another task's.
+    #[inline(always)]
+    #[must_use]
+    pub const fn is_sticky(&self) -> bool {
         self.affinity != 0 && self.affinity != Self::KEEPS_FLOWS
     }
 

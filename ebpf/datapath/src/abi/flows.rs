@@ -23,6 +23,9 @@ pub const VIA_INGRESS: u8 = 0x40;
 pub const NODE_LOCAL: u8 = 0x20;
 /// Mark there, too: the task has sent its FIN first, so its socket ends in `TIME_WAIT`.
 pub const TIME_WAIT: u8 = 0x04;
+/// Mark there, too: the UDP session was opened after an incomplete search, so another task may have
+/// it. A search prefers that one.
+pub const PROVISIONAL: u8 = 0x08;
 /// The marks that an ingress node gives a flow. They have these bits in [`Uplink`](super::Uplink),
 /// in the [inner source MAC](super::PREVIOUS_OWNERS_MAC) and in [`Request`](super::Request), too.
 pub const INGRESS_MARKS: u8 = VIA_INGRESS | NODE_LOCAL;

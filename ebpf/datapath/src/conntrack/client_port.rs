@@ -1,7 +1,7 @@
 //! The result of the [search for a client's port](crate::conntrack::alternate_port).
 
 use crate::{
-    abi::{Flow, FlowKey},
+    abi::{Flow, FlowKey, PROVISIONAL},
     conntrack::flow::{is_same, is_udp},
 };
 
@@ -18,8 +18,10 @@ impl ClientPort {
     /// Whatever flow is, it has neither ended nor gone idle.
     const OPEN: u32 = 1 << 18;
     /// The flow that was looked for is, and still belongs to its task: a connection that has not
-    /// been closed, or a UDP session.
+    /// been closed, or a UDP session that is not provisional.
     const ALIVE: u32 = 1 << 19;
+    /// The flow that was looked for is, as a [`PROVISIONAL`] session.
+    const PROVISIONAL: u32 = 1 << 20;
 
     /// * `there` - what is remembered under `key`.
     #[inline(always)]
@@ -31,7 +33,9 @@ impl ClientPort {
                     true => there.state().is_session(flow.task_end),
                     false => !there.state().has_ended() || there.state().awaits_last(),
                 };
-                let alive = if is_alive { Self::ALIVE } else { 0 };
+                let is_provisional = there.state().has(PROVISIONAL);
+                let alive = if is_provisional { Self::PROVISIONAL } else { Self::ALIVE };
+                let alive = if is_alive { alive } else { 0 };
                 let known = if is_same(there, flow) { Self::KNOWN | alive } else { 0 };
                 let is_over =
                     there.state().has_ended() || is_udp(key) && there.state().is_idle(flow.state());
@@ -78,6 +82,11 @@ impl ClientPort {
     #[inline(always)]
     pub(crate) const fn is_alive(self) -> bool {
         self.0 & Self::ALIVE != 0
+    }
+
+    #[inline(always)]
+    pub(crate) const fn is_provisional(self) -> bool {
+        self.0 & Self::PROVISIONAL != 0
     }
 
     #[inline(always)]

@@ -19,7 +19,8 @@ const ENDS: u8 = 0b11;
 /// The state of a flow. Flows outlive upgrades, so the bytes keep their meaning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FlowState {
-    /// The client's end, with [`UNCONFIRMED`], [`HANDSHAKE`], [`TIME_WAIT`] and [`INGRESS_MARKS`].
+    /// The client's end, with [`UNCONFIRMED`], [`HANDSHAKE`], [`TIME_WAIT`], [`INGRESS_MARKS`] and
+    /// [`PROVISIONAL`](crate::abi::PROVISIONAL).
     client: u8,
     /// The task's end, below six bits of a number. With TCP, it acknowledges the task's FIN, or its
     /// last segment while the flow is unconfirmed. In [`TIME_WAIT`], it is the time of the close,
@@ -53,6 +54,8 @@ pub struct Segment {
     pub marks: u8,
     /// A request's timestamp, if it may change the state.
     pub time: u8,
+    /// The marks that a datagram takes from its flow.
+    pub clears: u8,
     /// A request's ingress node.
     pub node: u16,
 }
@@ -63,15 +66,17 @@ impl Segment {
     #[must_use]
     pub const fn to_bits(self) -> u64 {
         let bytes = [self.flags, self.number, self.marks, self.is_from_task as u8];
-        (self.node as u64) << 48 | (self.time as u64) << 32 | u32::from_le_bytes(bytes) as u64
+        let high = (self.node as u64) << 16 | (self.clears as u64) << 8 | self.time as u64;
+        high << 32 | u32::from_le_bytes(bytes) as u64
     }
 
     /// The reverse.
     #[inline(always)]
     #[must_use]
     pub const fn from_bits(word: u64) -> Self {
-        let [flags, number, marks, from_task, time, ..] = word.to_le_bytes();
-        Self { is_from_task: from_task != 0, flags, number, marks, time, node: (word >> 48) as u16 }
+        let [flags, number, marks, from_task, time, clears, ..] = word.to_le_bytes();
+        let node = (word >> 48) as u16;
+        Self { is_from_task: from_task != 0, flags, number, marks, time, clears, node }
     }
 }
 
@@ -215,7 +220,8 @@ impl FlowState {
     pub fn after(self, kind: Kind, segment: Segment, has_moved: bool) -> (Self, Events) {
         let marks = if has_moved { segment.marks } else { 0 };
         if kind == Kind::Udp {
-            let next = Self { client: self.client & !UNCONFIRMED | marks, task: segment.number };
+            let client = self.client & !(UNCONFIRMED | segment.clears) | marks;
+            let next = Self { client, task: segment.number };
             return (if segment.is_from_task { self } else { next }, Events::NONE);
         }
         let events = self.events(kind == Kind::Direct, segment);

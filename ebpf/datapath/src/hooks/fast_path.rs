@@ -15,7 +15,7 @@ use crate::{
     Reason, Skb, Tables, Verdict,
     abi::{
         Caller, Config, Counter, DIRECT_RETURN, EGRESS, Endpoint, Flow, FlowKey, INGRESS_MARKS,
-        NamedBy, Request, Slot, Stage, VIA_INGRESS, VNI_INGRESS, VNI_RETURN,
+        NamedBy, PROVISIONAL, Request, Slot, Stage, VIA_INGRESS, VNI_INGRESS, VNI_RETURN,
     },
     conntrack::daisy_chain::endpoint_on,
     conntrack::flow::is_same,
@@ -141,8 +141,9 @@ fn track_request<F: Family, P: Skb, T: Tables>(
         return true;
     }
     cold_path();
+    let is_session = || flow.state().is_session(segment.number) && !flow.state().has(PROVISIONAL);
     if kind == Kind::Udp
-        && !(is_known && flow.state().is_session(segment.number) && !request.is_renewal())
+        && !(is_known && is_session() && !request.is_renewal())
         && (request.open_only || tables.is_noted(key))
     {
         return false;

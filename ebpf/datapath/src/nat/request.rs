@@ -2,7 +2,7 @@
 
 use crate::{
     Reason, Skb, Verdict,
-    abi::{Backend, Caller, Endpoint, FlowKey, NamedBy, Request},
+    abi::{Backend, Caller, Endpoint, FlowKey, NamedBy, PROVISIONAL, Request},
     conntrack::flow::request_key,
     conntrack::state::Segment,
     conntrack::track::client_segment,
@@ -12,6 +12,7 @@ use crate::{
     wire::bytes::MacWords,
     wire::ip::{Family, Ip},
     wire::packet::Packet,
+    wire::protocol::{TCP, UDP},
 };
 
 impl Request {
@@ -30,6 +31,16 @@ impl Request {
         tables: &T,
     ) -> Segment {
         Segment { marks: self.marks, node: self.ingress, ..client_segment(packet, ip, tables) }
+    }
+
+    /// [`PROVISIONAL`] if it is a datagram that a complete search has brought here, else 0; and the
+    /// same for an incomplete one. Without a branch, which would double the verifier's work.
+    #[inline(always)]
+    pub(crate) const fn after_search(&self, key: &FlowKey) -> (u8, u8) {
+        const { assert!(NamedBy::Ring as u8 | NamedBy::Port as u8 == 1 && UDP & 1 > TCP & 1) };
+        let is_searched = self.named_by as u8 >> 1 & key.protocol.to_le_bytes()[0] & 1;
+        let is_incomplete = is_searched & self.open_only as u8;
+        ((is_searched ^ is_incomplete) * PROVISIONAL, is_incomplete * PROVISIONAL)
     }
 
     /// Whether another node has named a task of another service. A task whose backend is not

@@ -48,8 +48,8 @@ fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T, add: Counter
     let is_last = request.is_first_hop() || request.previous_owners[0] == 0;
     if is_last && tables.backend(named).is_none_or(|backend| backend.node == 0) {
         // The task is so new that it keeps no client, and this node has not written its backend.
-        if searches && tables.any_backend(request.service).is_some_and(Backend::keeps_clients) {
-            return report_miss(named, tables);
+        if searches && tables.any_backend(request.service).is_some_and(Backend::is_sticky) {
+            return report_miss((named, false), tables);
         }
         return take(request.mac(), request, tables);
     }
@@ -62,7 +62,7 @@ fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T, add: Counter
         .or_else(|| offer.to::<F, _>(second.first(), third, tables))
         .or_else(|| offer.to::<F, _>(third.first(), Candidates::EMPTY, tables));
     if searches && found.is_none() {
-        return report_miss(named, tables);
+        return report_miss((named, false), tables);
     }
     let (number, rest) = found.ok_or(Reason::FlowUnknown)?;
     let backend = tables.backend(number).ok_or(Reason::FlowUnknown)?;
@@ -113,7 +113,7 @@ impl Offer<'_> {
         }
         let endpoint = endpoint_on(self.request.vni, mac_words(&backend.mac), tables)?;
         self.key.task = F::wide(F::address_of(endpoint)?);
-        let is_last = rest.is_empty() && !(self.searches && backend.keeps_clients());
+        let is_last = rest.is_empty() && !(self.searches && backend.is_sticky());
         let takes = is_last
             || is_udp(self.key)
                 && tables.find_client_port(self.key, self.flow, false).is_known(false);

@@ -65,7 +65,7 @@ pub(crate) fn deliver<F: Family, P: Skb, T: Tables>(
         && segment.flags & SYN == 0
         && is_miss(&key, found, (request, endpoint), tables)
     {
-        return report_miss(endpoint.backend(), tables);
+        return report_miss((endpoint.backend(), found.is_provisional()), tables);
     }
     let opens = is_syn || is_udp(&key) && !found.is_known(false);
     if opens && request.needs_affinity(endpoint, tables) {
@@ -95,7 +95,9 @@ pub(crate) fn deliver<F: Family, P: Skb, T: Tables>(
     if request.vni != 0 && V6::narrow(&key.client) == V6::narrow(&key.task) {
         return open_hairpin(packet, ip, (&mut key, &mut flow), (request, task), tables);
     }
-    track_under(&key, &mut flow, (ip.coverage, segment), tables, add)?;
+    let (clears, mark) = request.after_search(&key);
+    flow.client_end |= mark;
+    track_under(&key, &mut flow, (ip.coverage, Segment { clears, ..segment }), tables, add)?;
     // The entry may have become another task's since.
     let is_its = |it: &&Endpoint| F::address_of(it) == Some(F::narrow(&key.task));
     let endpoint =
@@ -116,7 +118,7 @@ fn without_task<T: Tables>(request: &Request, (is_udp, flags): (bool, u8), table
         return Ok(leave_to(if is_query { Stage::Query } else { Stage::Search }));
     }
     if flags & SYN == 0 && (!is_udp || request.open_only) && request.may_search(tables) {
-        return report_miss(0, tables);
+        return report_miss((0, false), tables);
     }
     if candidates_of(request, 0).is_empty() {
         return Err(request.no_endpoint());

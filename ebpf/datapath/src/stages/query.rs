@@ -80,7 +80,8 @@ fn scan<T: Tables>(
     for _ in 0..TASKS_PER_RUN {
         let next = tables.query_task(key, (flow, is_syn), (request.service, number));
         if next == FOUND {
-            return Some(Message { task: number, cursor: 0, kind: MessageKind::Found, ..*query });
+            let kind = MessageKind::Found;
+            return Some(Message { task: number, cursor: 0, kind, ..*tables.message()? });
         }
         if next == 0 {
             // The daemon is removing it, unless there is no local task at all.
@@ -94,6 +95,8 @@ fn scan<T: Tables>(
         number = next;
     }
     let cursor = if kind == MessageKind::Query { number } else { 0 };
+    // It may name a task with a provisional session by now.
+    let query = tables.message()?;
     Some(Message { cursor, kind, flags: query.flags | flags, ..*query })
 }
 
@@ -108,7 +111,8 @@ fn first_local<T: Tables>(named: u32, (service, node): (u16, u16), tables: &T) -
 }
 
 /// [`FOUND`] if a local backend's task has the flow, or keeps the client of a new one. Otherwise
-/// the next local backend, or 0 if this one is gone.
+/// the next local backend, or 0 if this one is gone. The first task with a provisional session is
+/// noted in the message.
 #[inline(always)] // the body of a global function
 pub fn query_task<T: Tables>(
     key: &mut FlowKey,
@@ -125,9 +129,17 @@ pub fn query_task<T: Tables>(
     };
     let Some(address) = address else { return backend.links.next_local };
     key.task = address;
-    let has_it = !is_syn && tables.find_client_port(key, flow, false).is_alive()
-        || (is_syn || is_udp(key))
-            && backend.keeps_clients()
-            && tables.visit(key, backend.affinity, false);
+    if !is_syn {
+        let found = tables.find_client_port(key, flow, false);
+        if found.is_alive() {
+            return FOUND;
+        }
+        if let Some(query) = tables.message().filter(|it| found.is_provisional() && it.task == 0) {
+            tables.leave_message(&Message { task: number, ..*query });
+        }
+    }
+    let has_it = (is_syn || is_udp(key))
+        && backend.keeps_clients()
+        && tables.visit(key, backend.affinity, false);
     if has_it { FOUND } else { backend.links.next_local }
 }

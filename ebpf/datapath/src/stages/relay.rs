@@ -14,9 +14,14 @@ use crate::{
 /// Begins a search: the selected task does not have the flow.
 ///
 /// * `missed` - that task's backend number, or 0.
+/// * `is_provisional` - it has the flow, but as a provisional session.
 #[inline(always)]
-pub(crate) fn report_miss<T: Tables>(missed: u32, tables: &T) -> Decision {
-    tables.leave_message(&Message { task: missed, ..Message::default() });
+pub(crate) fn report_miss<T: Tables>(
+    (missed, is_provisional): (u32, bool),
+    tables: &T,
+) -> Decision {
+    let flags = u8::from(is_provisional) * Message::INCOMPLETE;
+    tables.leave_message(&Message { task: missed, flags, ..Message::default() });
     Ok(leave_to(Stage::Query))
 }
 

@@ -96,7 +96,7 @@ impl Search {
         let selected = tables.backend_of(service, slot.backend()).ok_or(Reason::FlowUnknown)?;
         let purpose = match ip.protocol {
             Protocol::Tcp if !is_syn => Purpose::Connection,
-            Protocol::Udp if !selected.keeps_clients() => Purpose::Session,
+            Protocol::Udp if !selected.is_sticky() => Purpose::Session,
             _ => Purpose::Client,
         };
         let account = Account { purpose, service, cost: selected.links.cost, key: place.key };
@@ -123,7 +123,9 @@ impl Search {
         };
         let backend = if hint == 0 { self.slot.backend() } else { hint };
         let start = self.backend(backend, tables).ok_or(Reason::FlowUnknown)?.node;
-        Ok(Message { backend, start, kind: MessageKind::Query, flags, ..*miss })
+        let may_have_it = self.account.purpose == Purpose::Connection || miss.flags != 0;
+        let task = if may_have_it { miss.task } else { 0 };
+        Ok(Message { backend, task, start, kind: MessageKind::Query, flags, ..*miss })
     }
 
     /// The most likely backend among the suspected ones, or among the others; or 0.
@@ -172,9 +174,14 @@ impl Search {
         self.end(&Message { flags, ..*absent }, tables)
     }
 
-    /// No task that was queried has the flow.
+    /// No task that was queried has the flow, unless as a provisional session.
     #[inline(always)]
     fn end<T: Tables>(&self, last: &Message, tables: &T) -> Result<Message, Reason> {
+        if self.account.purpose != Purpose::Connection && self.backend(last.task, tables).is_some()
+        {
+            let found = self.found(&Message { kind: MessageKind::Found, ..*last }, tables);
+            return Ok(Message { flags: last.flags & Message::INCOMPLETE, ..found });
+        }
         let is_short = last.flags & Message::LAST != 0;
         let mut end = Message { backend: self.slot.backend(), kind: MessageKind::Found, ..*last };
         self.account.not_found(is_short, tables);

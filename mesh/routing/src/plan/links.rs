@@ -15,9 +15,14 @@ const TASKS_PER_QUERY: usize = 64;
 type ByNode = BTreeMap<u16, Vec<u32>>;
 
 impl State {
+    /// Whether the releases of all nodes can search.
+    pub(super) fn searches(&self) -> bool {
+        self.nodes.values().all(|node| node.searches)
+    }
+
     /// Links the backends, unless a node's release cannot search.
     pub(super) fn plan_links(&self, plan: &mut Plan) {
-        if !self.nodes.values().all(|node| node.searches) {
+        if !self.searches() {
             return;
         }
         let mut services: BTreeMap<u16, ByNode> = BTreeMap::new();

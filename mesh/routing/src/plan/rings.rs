@@ -102,20 +102,33 @@ impl State {
 
     /// Lets the backends that get new flows keep their clients, if their service asks for that.
     pub(super) fn plan_affinity(&self, plan: &mut Plan, members: &BTreeMap<u32, Vec<Member>>) {
+        let searches = self.searches();
         for (number, service) in &self.services {
             let affinity = match service.affinity() {
                 Affinity::None => continue,
                 Affinity::UdpFlow => Backend::KEEPS_FLOWS,
                 Affinity::ClientIp => {
                     let timeout = service.balancing.clone().unwrap_or_default().affinity_timeout();
-                    u16::try_from(timeout.as_secs().div_ceil(60)).unwrap_or(u16::MAX - 1)
+                    let minutes = u16::try_from(timeout.as_secs().div_ceil(60)).unwrap_or(u16::MAX);
+                    minutes.min(Backend::PASSES_CLIENTS - 1)
                 }
             };
             let members = members.get(number).into_iter().flatten();
+            if searches && service.affinity() == Affinity::ClientIp {
+                for member in members.clone() {
+                    let backend = plan.backends.entry(member.number);
+                    backend.and_modify(|it| it.affinity = Backend::PASSES_CLIENTS);
+                }
+            }
+            // Canaries that stand in for all other tasks would keep far more than their share. But
+            // a suspicion makes searches incomplete, and then they keep no new clients anyway.
+            let has_stable = members.clone().any(|member| {
+                let stable = self.backends.get(&member.number).filter(|backend| !backend.canary);
+                let state = stable.map(|it| if searches { it.state() } else { member.state });
+                state == Some(BackendState::Active)
+            });
             let active = members.filter(|member| member.state == BackendState::Active);
             let active = active.filter_map(|member| self.backends.get(&member.number));
-            // Canaries that stand in for all other tasks would keep far more than their share.
-            let has_stable = active.clone().any(|backend| !backend.canary);
             let can =
                 |it: &&RouteBackend| self.nodes.get(&it.node).is_some_and(|it| it.keeps_clients);
             for backend in active.filter(|_| has_stable).filter(can) {

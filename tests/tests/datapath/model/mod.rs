@@ -60,6 +60,14 @@ fn no_sequence_of_events_moves_a_connection_a_session_or_a_sticky_client() {
     assert!(checked as u64 > 100 * count, "only {checked} packets");
 }
 
+/// The canary's node suspects the nodes of all stable tasks, and the ingress node does not.
+#[test]
+fn a_canary_that_is_cut_off_neither_takes_nor_loses_sticky_clients() {
+    for seed in [1_795, 6_411, 6_714, 7_409, 8_555] {
+        run(seed, true).unwrap();
+    }
+}
+
 #[test]
 fn the_model_loses_connections_without_the_search() {
     let is_lost = |seed| run(seed, false).is_err_and(|error| error.contains("Connection"));

@@ -74,4 +74,8 @@ fn only_tasks_that_get_new_flows_keep_their_clients() {
     assert!(State::restore(&state.save(), &held, "n1").is_some());
     state.backends.get_mut(&7).unwrap().canary = true;
     assert_eq!(minutes(&state.plan("n1")), [0, 0], "a canary that stands in");
+    state.nodes.values_mut().for_each(|node| node.searches = true);
+    assert_eq!(minutes(&state.plan("n1")), [180, Backend::PASSES_CLIENTS], "with searches");
+    state.backends.get_mut(&8).unwrap().set_state(BackendState::Draining);
+    assert_eq!(minutes(&state.plan("n1")), [Backend::PASSES_CLIENTS; 2], "without a stable task");
 }

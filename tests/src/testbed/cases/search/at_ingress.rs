@@ -45,7 +45,7 @@ impl Client {
     }
 
     fn queries(self, case: Case, query: Message, to: Ipv4Addr) -> Case {
-        self.leaves(case, macs(query), to)
+        self.leaves(case, self.macs_of(query), to)
     }
 
     /// Begins at node 3.
@@ -60,7 +60,7 @@ impl Client {
 
     /// Node 3 was the last to ask, in a search that began here.
     fn after_all(self, name: &'static str, flags: u8) -> Case {
-        self.relayed(name, macs(Message { flags, ..message(Absent, PREVIOUS_BACKEND, 1) }))
+        self.relayed(name, self.macs_of(Message { flags, ..message(Absent, PREVIOUS_BACKEND, 1) }))
     }
 }
 
@@ -198,7 +198,9 @@ fn steps() -> Vec<Case> {
 
 /// Node 3 drops queries, and is next after node 2.
 fn silent_nodes() -> Vec<Case> {
-    let case = |name| OPENING.relayed(name, macs(message(Absent, REMOTE_BACKEND, 1))).when(sticky);
+    let case = |name| {
+        OPENING.relayed(name, OPENING.macs_of(message(Absent, REMOTE_BACKEND, 1))).when(sticky)
+    };
     let silent = |ages| Cache { unanswered: Some((3, ages)), ..NONE };
     let sent = |name, before, after| {
         let case = OPENING.queries(case(name), message(Query, PREVIOUS_BACKEND, 1), THIRD);
@@ -260,7 +262,22 @@ fn new_flows() -> Vec<Case> {
     let new = DATAGRAM.after_all("a new UDP flow pays, and loses an old pin", 0);
     let open = DATAGRAM.after_all("after one query it pays for one", SHORT);
     let client = |name, flags| OPENING.after_all(name, flags).when(sticky);
+    let provisional = |name, flags| {
+        let last =
+            Message { task: PREVIOUS_BACKEND, flags, ..message(Absent, PREVIOUS_BACKEND, 1) };
+        let case = DATAGRAM.relayed(name, macs(last));
+        let case = DATAGRAM.leaves(case, for_task(PREVIOUS_MAC, flags != 0), THIRD);
+        let after = Cache { pin: Some((PREVIOUS_BACKEND, 0)), is_marked: true, ..owing(2, 0) };
+        DATAGRAM.caches(case, NONE, after)
+    };
+    let missed = macs(Message { flags: Message::INCOMPLETE, ..miss(LOCAL_BACKEND) });
+    let missed = DATAGRAM.relayed("the selected task's provisional session comes first", missed);
+    let missed = missed.when(hinted()).counts(Reason::SearchStarted);
+    let missed = DATAGRAM.leaves(missed, macs(message(Query, PREVIOUS_BACKEND, 3)), THIRD);
     vec![
+        DATAGRAM.caches(missed, NONE, asked(3, NONE)),
+        provisional("a provisional session that no other task has is confirmed", 0),
+        provisional("but not by an incomplete search", Message::INCOMPLETE),
         DATAGRAM.caches(goes(DATAGRAM, new, 0, false), pinned, paid),
         DATAGRAM.caches(goes(DATAGRAM, open, 0, true), NONE, owing(2, 500)),
         goes(OPENING, client("a new client goes to the ring's task", 0), 0, false),

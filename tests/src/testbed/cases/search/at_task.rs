@@ -1,7 +1,7 @@
 //! At a task's node, of a client that came through node 2: misses, queries and the search's end.
 
 use shoal_datapath::abi::MessageKind::{Absent, Found, Query};
-use shoal_datapath::abi::{Backend, CLOSED, Endpoint, FINISHED, VNI_INGRESS};
+use shoal_datapath::abi::{Backend, CLOSED, Endpoint, FINISHED, PROVISIONAL, VNI_INGRESS};
 
 use super::*;
 
@@ -11,7 +11,7 @@ const DATAGRAM: Client = Client(Kind::Datagram, THERE);
 const DNS: Client = Client(Kind::Dns, THERE);
 
 pub fn cases() -> Vec<Case> {
-    [segments(), datagrams(), clients(), queries()].concat()
+    [segments(), datagrams(), provisional_sessions(), clients(), queries()].concat()
 }
 
 impl Client {
@@ -27,17 +27,17 @@ impl Client {
     }
 
     fn queried(self, name: &'static str, named: u32) -> Case {
-        self.relayed(name, macs(message(Query, named, 1)))
+        self.relayed(name, self.macs_of(message(Query, named, 1)))
     }
 
     fn responds(self, case: Case, kind: MessageKind, backend: u32) -> Case {
         let named = PreviousOwners::from_mac(case.packet[6..].first_chunk().expect("a MAC"));
         let response = if kind == Found {
-            found_at(backend, named.backends[0], 1)
+            macs(found_at(backend, named.backends[0], 1))
         } else {
-            message(kind, backend, 1)
+            self.macs_of(message(kind, backend, 1))
         };
-        self.leaves(case, macs(response), THERE)
+        self.leaves(case, response, THERE)
     }
 }
 
@@ -128,6 +128,41 @@ fn datagrams() -> Vec<Case> {
     ]
 }
 
+fn provisional_sessions() -> Vec<Case> {
+    let session = |task, mark, seconds| in_state(DATAGRAM.flow_at(task), mark, ago(seconds));
+    let last = |name, is_incomplete| DATAGRAM.relayed(name, for_task(TASK_MAC, is_incomplete));
+    let ends = |name, is_incomplete, before, mark| {
+        let case = last(name, is_incomplete).when(having(before));
+        let case = DATAGRAM.reaches(case, TASK).counts(Reason::FlowSecond);
+        case.remembers(session(TASK, mark, 0))
+    };
+    let (key, flow) = DATAGRAM.flow_at(TASK);
+    let opened = (key, Flow { client_end: flow.client_end | PROVISIONAL, ..flow });
+    let opens = last("an incomplete search opens a provisional session", true);
+    let selected = |name, seconds| {
+        DATAGRAM.selected(name, true).when(having(session(TASK, PROVISIONAL, seconds)))
+    };
+    let asked =
+        |name| DATAGRAM.queried(name, LOCAL_BACKEND).when(having(session(TASK, PROVISIONAL, 8)));
+    let firm = asked("and finds another task's first").when(having(session(SECOND, 0, 16)));
+    let missed = macs(Message { flags: Message::INCOMPLETE, ..miss(LOCAL_BACKEND) });
+    let named = macs(message(Absent, LOCAL_BACKEND, 1));
+    vec![
+        DATAGRAM.reaches(opens, TASK).remembers(opened).counts(Reason::FlowNew),
+        ends("a second one does not confirm it", true, session(TASK, PROVISIONAL, 8), PROVISIONAL),
+        ends("nor does it make a session provisional", true, session(TASK, 0, 8), 0),
+        ends("a complete search confirms one", false, session(TASK, PROVISIONAL, 8), 0),
+        DATAGRAM.reaches(selected("its datagrams need no search", 0), TASK),
+        DATAGRAM.caches(
+            DATAGRAM.leaves(selected("except one in eight seconds", 8), missed, THERE),
+            Cache::default(),
+            noted(0),
+        ),
+        DATAGRAM.leaves(asked("a query names its task and goes on"), named, THERE),
+        DATAGRAM.responds(firm, Found, SECOND_BACKEND),
+    ]
+}
+
 fn had(task: Ipv4Addr) -> impl FnOnce(&mut World) {
     move |world| world.kept.extend([(task, 5)])
 }
@@ -141,9 +176,12 @@ fn clients() -> Vec<Case> {
     let case = |name| OPENING.selected(name, false).when(sticky);
     let last = |name, marked| OPENING.relayed(name, for_task(TASK_MAC, marked)).when(sticky);
     let asked = |name| OPENING.queried(name, LOCAL_BACKEND).when(sticky).when(had(SECOND));
-    let drains = |world: &mut World| {
-        world.backends.entry(SECOND_BACKEND).and_modify(|it| it.affinity = 0);
+    let drains = |number| {
+        move |world: &mut World| {
+            world.backends.entry(number).and_modify(|it| it.affinity = Backend::PASSES_CLIENTS);
+        }
     };
+    let (leaves, second_leaves) = (drains(LOCAL_BACKEND), drains(SECOND_BACKEND));
     vec![
         OPENING.misses(case("an unknown client is searched for")),
         keeps(OPENING.opens_at(case("a known client stays").when(had(TASK)), TASK), TASK),
@@ -156,8 +194,15 @@ fn clients() -> Vec<Case> {
             TASK,
         ),
         OPENING.opens_at(last("a task that stands in does not", true), TASK),
+        OPENING.misses(case("a draining task that an older ring selects searches").when(leaves)),
+        OPENING.misses(case("also for a client that it had").when(had(TASK)).when(leaves)),
+        OPENING.opens_at(last("and keeps none that nobody has", false).when(leaves), TASK),
         keeps(OPENING.responds(asked("a query finds a client"), Found, SECOND_BACKEND), SECOND),
-        OPENING.responds(asked("not at a draining task").when(drains), Absent, LOCAL_BACKEND),
+        OPENING.responds(
+            asked("not at a draining task").when(second_leaves),
+            Absent,
+            LOCAL_BACKEND,
+        ),
     ]
 }
 

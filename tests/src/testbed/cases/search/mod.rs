@@ -84,6 +84,11 @@ impl Client {
         (FlowKey { task: bytes(task), ..key }, flow)
     }
 
+    /// The MACs of a query or of `Absent`. Only a segment's name the task that has missed it.
+    fn macs_of(self, message: Message) -> [Mac; 2] {
+        macs(if self.0 == Kind::Segment { message } else { Message { task: 0, ..message } })
+    }
+
     /// From another node, in a search.
     fn relayed(self, name: &'static str, macs: [Mac; 2]) -> Case {
         Case::new(Hook::MeshTc, name, &self.packet(macs)).through(self.vni(), THERE).when(link)
