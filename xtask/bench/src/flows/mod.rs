@@ -114,6 +114,12 @@ fn measure(rig: &Rig, role: Role, load: Load, args: &Args) -> Result<Vec<Vec<f64
         let role = if role == Role::Return { Role::Ingress } else { role };
         let twice = || (0..flows).flat_map(|flow| [flow * step; 2]);
         for way in ways().filter(|way| way.tracks(role)) {
+            // Shoal would search for a flow that begins without a SYN, and never open it. After a
+            // SYN without a response, conntrack would take ACKs for invalid.
+            if way != Way::Nftables {
+                let each = (0..flows).map(|flow| flow * step);
+                rig.send(way, role, SYN, each).with_context(|| way.name())?;
+            }
             rig.send(way, role, ACK, twice()).with_context(|| way.name())?;
         }
     }
