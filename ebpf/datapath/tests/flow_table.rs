@@ -276,3 +276,20 @@ fn a_reader_never_sees_half_of_a_flow_that_takes_a_port_over() {
         }
     });
 }
+
+#[test]
+fn the_timestamp_of_an_idle_udp_flow_never_wraps_however_often_it_is_looked_up() {
+    for period in [1, 7, 44, 45, 119, 120, HOUR] {
+        let (table, key) = (Table::new(1), key(UDP, 1));
+        table.put(key, 0, 0);
+        for tick in (1..300).map(|turn| turn * period) {
+            let (access, mut flow) = (table.at(&key, tick), Flow::default());
+            if access.probe(&table.shape, &mut flow) != Lookup::Found {
+                assert_eq!(access.touch(&table.shape, &mut flow), Lookup::Found);
+            }
+            let steps = (u64::from(tick) << 32) / 8_000_000_000;
+            let age = (steps + 64 - u64::from(flow.task_end >> 2)) % 64;
+            assert_eq!(age.min(20), steps.min(20), "every {period} ticks, at {tick}");
+        }
+    }
+}

@@ -188,6 +188,20 @@ impl FlowState {
         now.wrapping_sub(self.task) < with_number(OPEN, SESSION_STEPS)
     }
 
+    /// The state of a UDP flow that is looked up. The timestamp of an idle one is kept at
+    /// [`OLDEST_STEPS`], or it would wrap and pass for a session's again.
+    ///
+    /// * `now` - in seconds; it may be up to a step ahead.
+    /// * `unseen` - seconds since the flow's last lookup.
+    #[inline(always)]
+    #[must_use]
+    pub const fn aged(self, now: u32, unseen: u32) -> Self {
+        let oldest = with_number(OPEN, OLDEST_STEPS);
+        let is_old = stamp(now).wrapping_sub(self.task) > oldest
+            || unseen >> STAMP_SHIFT >= OLDEST_STEPS as u32;
+        if is_old { Self { task: stamp(now).wrapping_sub(oldest), ..self } } else { self }
+    }
+
     /// Whether the task's socket is likely to be in `TIME_WAIT`, where it refuses a SYN whose
     /// sequence number and timestamp are of another connection's client.
     #[inline(always)]
@@ -339,6 +353,9 @@ const IDLE_STEPS: u8 = 4;
 
 /// Steps after which a UDP session has ended: 120 to 128 seconds.
 const SESSION_STEPS: u8 = 16;
+
+/// Steps beyond which a UDP flow's age does not matter. Twice as many must not wrap.
+const OLDEST_STEPS: u8 = 24;
 
 /// Steps that cover Linux's `TIME_WAIT` of 60 seconds.
 const TIME_WAIT_STEPS: u8 = 9;

@@ -11,6 +11,7 @@ use shoal_api::{
     RouteBackend, RouteNode, RouteService,
 };
 use shoal_datapath::abi::{self, ANY_WAY, ANYCAST, ARRIVED, Endpoint, Mac, SERVES};
+use shoal_datapath::wire::protocol::UDP;
 use shoal_datapath::wire::protocol::{Protocol, frontend_index};
 use shoal_routing::plan::SEARCHED_FOR;
 use shoal_routing::{LocalView, Plan, Reach, State};
@@ -290,7 +291,14 @@ impl Cluster {
             host.state.age(Duration::from_secs(self.seconds.into()));
             let plan = host.state.plan(&id);
             host.lower(plan);
-            host.world.now = NOW + self.seconds;
+            let unseen = NOW + self.seconds - host.world.now;
+            host.world.now += unseen;
+            // As the kernel's table does at a lookup.
+            for (_, flow) in
+                host.world.flows.iter_mut().filter(|it| it.0.protocol == u32::from(UDP))
+            {
+                *flow = flow.with_state(flow.state().aged(host.world.now, unseen));
+            }
             let since = host.held_since.unwrap_or(self.seconds);
             host.held_since = (*number == self.holder).then_some(since);
             let is_new = u64::from(self.seconds - since) < SEARCHED_FOR.as_secs();

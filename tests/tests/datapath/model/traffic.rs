@@ -17,9 +17,6 @@ use super::cluster::{Cluster, FLOATING, PORT, address_of, mac_of};
 const NEW_FLOWS: usize = 3;
 /// Two for each of six nodes and one more, a miss and the delivery.
 const HOPS_MAX: usize = 17;
-/// Seconds after which the timestamp of a task's idle entry wraps, so that it counts as a session
-/// again. `docs/limits.md` has that fault.
-const STAMP_WRAPS: u32 = 504;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Kind {
@@ -39,9 +36,6 @@ struct Flow {
     task: u32,
     /// The task that a session had before it failed over, and to which it may return.
     home: Option<u32>,
-    /// The second of its last packet before its first failover.
-    seen: u32,
-    has_failed_over: bool,
 }
 
 #[derive(Default)]
@@ -59,10 +53,6 @@ struct Network<'c> {
 impl Network<'_> {
     fn ingress(&self, flow: &Flow) -> u16 {
         flow.node.unwrap_or(self.cluster.holder)
-    }
-
-    fn now(&self) -> u32 {
-        self.cluster.hosts[&1].world.now
     }
 
     /// The task that gets a packet; `None` if it is dropped or lost.
@@ -98,15 +88,9 @@ impl Network<'_> {
         if flow.kind == Kind::Sticky && task.is_draining {
             return Ok(false);
         }
-        if flow.has_failed_over && self.now() - flow.seen >= STAMP_WRAPS {
-            return Ok(false);
-        }
         let is_suspected = self.cluster.hosts[&self.ingress(flow)].suspects.contains(&task.node);
         match self.send(flow, false) {
-            Some(got) if got == flow.task => {
-                flow.seen = if flow.has_failed_over { flow.seen } else { self.now() };
-                Ok(true)
-            }
+            Some(got) if got == flow.task => Ok(true),
             // While its task seems to be down, a connection waits, and the others go elsewhere.
             None if is_suspected && flow.kind == Kind::Connection => Ok(true),
             Some(got) if flow.home == Some(got) && !is_suspected => {
@@ -114,7 +98,7 @@ impl Network<'_> {
                 Ok(true)
             }
             Some(got) if is_suspected && flow.kind == Kind::Session && flow.home.is_none() => {
-                (flow.task, flow.home, flow.has_failed_over) = (got, Some(flow.task), true);
+                (flow.task, flow.home) = (got, Some(flow.task));
                 Ok(true)
             }
             _ if is_suspected && flow.kind != Kind::Connection => Ok(flow.kind == Kind::Sticky),
@@ -145,16 +129,7 @@ impl Traffic {
                 self.opened += 1;
                 let (client, node) =
                     (Ipv4Addr::from(0xc612_0000 + self.opened), entry(cluster, dice));
-                let flow = Flow {
-                    kind,
-                    client,
-                    port: 40_000,
-                    node,
-                    task: 0,
-                    home: None,
-                    seen: network.now(),
-                    has_failed_over: false,
-                };
+                let flow = Flow { kind, client, port: 40_000, node, task: 0, home: None };
                 let opened = network.send(&flow, true).map(|task| Flow { task, ..flow });
                 self.flows.extend(opened);
             }

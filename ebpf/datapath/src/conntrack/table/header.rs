@@ -19,6 +19,12 @@ impl Tick {
         Self((nanoseconds >> 32) as u32)
     }
 
+    /// The same time in seconds.
+    #[inline(always)]
+    pub(super) const fn seconds(self) -> u32 {
+        ((((self.0 as u64) << 32) / 1_000_000_000) & 0xffff_ffff) as u32
+    }
+
     /// The tick until which a flow that is seen now must be found in the overflow maps.
     #[inline(always)]
     #[must_use]
@@ -83,6 +89,12 @@ impl Header {
         let lifetime = (Self::LIFETIMES >> (16 * self.class()) & 0xffff) as u32;
         let kept = self.0 & ((1 << Self::EXPIRY_SHIFT) - 1);
         Self(now.0.wrapping_add(lifetime) << Self::EXPIRY_SHIFT | kept)
+    }
+
+    /// The time since it was renewed.
+    #[inline(always)]
+    pub(super) const fn age(self, now: Tick) -> Tick {
+        Tick(self.renewed(now).0.wrapping_sub(self.0) >> Self::EXPIRY_SHIFT)
     }
 
     /// The number of its [`Class`].

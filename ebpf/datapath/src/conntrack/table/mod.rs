@@ -34,6 +34,7 @@ use self::ways::{Ways, is_less};
 use crate::{
     abi::{Flow, FlowKey, FlowShape, WAYS},
     conntrack::flow::{is_same, is_udp},
+    conntrack::state::FlowState,
     hash::round,
     word::Word,
 };
@@ -171,16 +172,24 @@ impl<S: Set> Access<'_, S> {
             way = other;
         }
         let Some(header) = self.read(way, into) else { return Lookup::Unsure };
+        if self.aged(header, into).is_some() {
+            return Lookup::Unsure;
+        }
         self.renew(way, header)
     }
 
     /// The same in the whole set: after [`Lookup::Unsure`], only the overflow maps are left.
     #[inline(always)]
     pub fn touch(&self, shape: &FlowShape, into: &mut Flow) -> Lookup {
-        match self.find(into) {
-            Some((way, header)) => self.renew(way, header),
-            None => self.elsewhere(shape),
+        let Some((way, header)) = self.find(into) else { return self.elsewhere(shape) };
+        if let Some(state) = self.aged(header, into) {
+            let Change { old, new } = Change::between(into, &into.with_state(state));
+            // If it fails, a datagram has renewed the timestamp.
+            if self.set.entry(way).0[STATE].replace(old, new) {
+                into.task_end = state.to_bytes()[1];
+            }
         }
+        self.renew(way, header)
     }
 
     /// Copies the flow without a write, and gives its way and header.
@@ -325,6 +334,16 @@ impl<S: Set> Access<'_, S> {
         let loaded = load(self.set.entry(way).0, into);
         let again = self.set.header(S::after(way, differences | loaded));
         (again == header && differences == 0 && header.tag() == self.place.tag()).then_some(header)
+    }
+
+    /// The state that a UDP flow must [get](FlowState::aged) before its header is renewed.
+    #[inline(always)]
+    fn aged(&self, header: Header, flow: &Flow) -> Option<FlowState> {
+        if header.renewed(self.now) == header || !is_udp(S::reread(self.key)) {
+            return None;
+        }
+        let (now, unseen) = (Tick(self.now.0 + 1).seconds(), header.age(self.now).seconds());
+        Some(flow.state().aged(now, unseen)).filter(|aged| *aged != flow.state())
     }
 
     #[inline(always)]
