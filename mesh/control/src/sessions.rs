@@ -4,12 +4,18 @@
 //! index, and the few nodes that lag behind it: those that hold less than they were sent, and ready
 //! nodes that were not sent anything yet.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::time::Duration;
 
 use shoal_api::SessionRequest;
+use shoal_api::time::Timestamp;
 
 use crate::certificate_policy::CertificatePolicy;
 use crate::id::{Hasher, Id};
+
+/// How long drains wait for a node that has become `UNKNOWN`: enough for its daemon to restart. Its
+/// kernel forwards by its last rings meanwhile.
+pub(crate) const RESTART_GRACE: Duration = Duration::from_secs(15);
 
 /// The open sessions, and the nodes that are ready.
 #[derive(Debug, Default)]
@@ -23,6 +29,8 @@ pub(crate) struct Sessions {
     fresh: BTreeSet<Id>,
     /// Ready nodes that hold less than they should, by the index that they hold.
     laggards: BTreeSet<(u64, Id)>,
+    /// Nodes that have been `UNKNOWN` and have not caught up, with the end of their grace.
+    restarting: BTreeMap<Id, Timestamp>,
     ready: usize,
     /// Index of the store at the last look for what to send.
     through: u64,
@@ -132,6 +140,25 @@ impl Sessions {
         }
     }
 
+    /// The node is `UNKNOWN`. If it was ready, its [`RESTART_GRACE`] begins.
+    pub(crate) fn set_unknown(&mut self, node: Id, now: Timestamp) {
+        if self.tracked.get(&node).is_some_and(|tracked| tracked.ready) {
+            self.set_ready(node, false);
+            self.restarting.entry(node).or_insert(now + RESTART_GRACE);
+        }
+    }
+
+    /// The node is down or removed, so nothing waits for it.
+    pub(crate) fn set_gone(&mut self, node: Id) {
+        self.set_ready(node, false);
+        self.restarting.remove(&node);
+    }
+
+    /// The end of the last [`RESTART_GRACE`], if that lies ahead.
+    pub(crate) fn grace_until(&self, now: Timestamp) -> Option<Timestamp> {
+        self.restarting.values().copied().max().filter(|until| *until > now)
+    }
+
     /// Takes all nodes for not ready, until [`set_ready`](Self::set_ready) says otherwise.
     pub(crate) fn none_ready(&mut self) {
         let ready: Vec<Id> = self
@@ -225,6 +252,9 @@ impl Sessions {
             }
             self.laggards.extend(lag.map(|held| (held, node)));
             tracked.lag = lag;
+        }
+        if tracked.ready && lag.is_none() {
+            self.restarting.remove(&node);
         }
         if tracked.session.is_none() && !tracked.ready {
             self.tracked.remove(&node);

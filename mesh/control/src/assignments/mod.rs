@@ -7,7 +7,8 @@
 //!
 //! A task that is to stop must not get new connections any more. Therefore its node is told to stop
 //! it only when the kernels of all ready nodes hold routes without the task, or after
-//! [`DRAIN_TIMEOUT`]. A task without an address gets no connections and need not wait.
+//! [`DRAIN_TIMEOUT`], and the [`RESTART_GRACE`] of a silent daemon. A task without an address gets
+//! no connections and need not wait.
 
 mod drains;
 mod files;
@@ -30,7 +31,7 @@ use crate::draft::Touched;
 use crate::id::{Hasher, Id};
 use crate::log::LogLine;
 use crate::ports::health_port;
-use crate::sessions::Sessions;
+use crate::sessions::{RESTART_GRACE, Sessions};
 use crate::store::Store;
 
 use drains::Drains;
@@ -152,6 +153,9 @@ impl AssignmentSets {
         sessions: &Sessions,
         now: Timestamp,
     ) -> Option<LogLine> {
+        if sessions.grace_until(now).is_some() {
+            return None;
+        }
         let late = || self.drains.timed_out(sessions.held_by_all(store.index()), now);
         let index = late().map(|(_, index)| index).max()?;
         let tasks = late().filter_map(|(id, _)| store.task(&id)).map(|task| task.name());
@@ -173,7 +177,8 @@ impl AssignmentSets {
         now: Timestamp,
     ) -> Vec<(String, Assignments)> {
         let index = store.index();
-        let held_by_all = sessions.held_by_all(index);
+        let grace_until = sessions.grace_until(now);
+        let held_by_all = if grace_until.is_some() { 0 } else { sessions.held_by_all(index) };
         // Somebody else wrote to the store.
         self.news.everything |= index != self.index;
         self.index = index;
@@ -190,7 +195,7 @@ impl AssignmentSets {
         for node in self.routes.outages.settle(now) {
             news.tasks.extend(store.tasks_of_node(&node).filter(has_address).map(id_of));
         }
-        let pass = StorePass { store, held_by_all, now };
+        let pass = StorePass { store, held_by_all, grace_until, now };
         let mut by_node: BTreeMap<Id, NodeChanges> = BTreeMap::new();
         for id in &news.tasks {
             self.update_task(&pass, id, sessions, &mut by_node);
@@ -331,6 +336,7 @@ impl AssignmentSets {
 struct StorePass<'a> {
     store: &'a Store,
     held_by_all: u64,
+    grace_until: Option<Timestamp>,
     now: Timestamp,
 }
 
@@ -344,7 +350,8 @@ impl StorePass<'_> {
         };
         let is_in_rings = task.state() == TaskState::Running && !task.attachments.is_empty();
         let asked = task.meta.as_ref().map_or(self.now, |meta| Timestamp(meta.updated_at_ns));
-        let until = asked + DRAIN_TIMEOUT;
+        let timeout = asked + DRAIN_TIMEOUT;
+        let until = self.grace_until.unwrap_or(timeout).clamp(timeout, timeout + RESTART_GRACE);
         let waits = is_in_rings
             && told.desired > TaskState::Complete
             && task.version() > self.held_by_all

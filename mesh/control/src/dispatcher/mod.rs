@@ -357,6 +357,7 @@ impl Dispatcher {
         self.sessions.set_ready(*id, node.is_some_and(|node| node.state() == NodeState::Ready));
         let refusal = match node {
             None => {
+                self.sessions.set_gone(*id);
                 self.liveness.remove(id);
                 self.refused.remove(id);
                 self.instances.forget(id);

@@ -139,13 +139,13 @@ impl Dispatcher {
             Verdict::Wait => None,
             Verdict::Unknown(why) => {
                 set_state(draft, &id, NodeState::Unknown, refusal.unwrap_or(why));
-                self.sessions.set_ready(id, false);
+                self.sessions.set_unknown(id, self.now);
                 None
             }
             Verdict::Down => {
                 self.liveness.set(id, Liveness::Down(Some(self.now + ORPHANED_AFTER)));
                 set_state(draft, &id, NodeState::Down, refusal.unwrap_or(UNREACHABLE));
-                self.sessions.set_ready(id, false);
+                self.sessions.set_gone(id);
                 let session_id = self.end(&id)?;
                 let silent_ms = u64::try_from(self.now.since(seen).as_millis()).unwrap_or(u64::MAX);
                 Some((session_id.clone(), Refusal::Expired { session_id, silent_ms }))

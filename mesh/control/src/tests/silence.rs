@@ -7,7 +7,7 @@ use shoal_api::duration::NEVER_NS;
 use shoal_api::id::IdSource;
 use shoal_api::{
     Mount, MountType, NodeAvailability, NodeDescription, NodeState, Reachability, ServiceMode,
-    ServiceSpec, SessionRequest, TaskState,
+    ServiceSpec, SessionRequest, TaskState, assignment_change::Item,
 };
 
 use super::{Bed, beat, session, spec};
@@ -109,6 +109,36 @@ fn a_silent_daemon_on_a_host_that_responds_keeps_its_tasks_and_routes_for_five_m
     bed.live_through(1_000, &["n3"], &[]);
     assert_eq!((bed.tasks_on("web", "n3"), bed.live("web").len()), (0, 3));
     assert!(bed.live("web").iter().all(|task| task.desired_state() == TaskState::Running));
+}
+
+#[test]
+fn a_task_that_is_to_stop_waits_for_a_silent_daemon_during_its_first_fifteen_seconds() {
+    let is_told = |bed: &Bed| {
+        let mut changes = bed.sent.iter().flat_map(|(_, message)| &message.changes);
+        changes.any(|it| matches!(it.item, Some(Item::Task(_))))
+    };
+    let stopping_after = |millis| {
+        let mut bed = Bed::upgraded(3);
+        bed.deploy(pinned("web", "n1"));
+        bed.live_through(millis, &["n3"], &[]);
+        bed.sent.clear();
+        bed.update("web", |spec| spec.replicas = 0).unwrap();
+        bed
+    };
+    for before in [1_000, 4_000] {
+        for (silent, dead, millis) in
+            [(&[][..], &[][..], 500), (&[], &["n3"], 3_500), (&["n3"], &[], 5_250)]
+        {
+            let mut bed = stopping_after(before);
+            bed.live_through(13_000 - before, &["n3"], &[]);
+            assert!(!is_told(&bed), "n3 still sends it connections");
+            bed.live_through(millis, silent, dead);
+            assert!(is_told(&bed), "{silent:?} {dead:?}");
+        }
+    }
+    let mut bed = stopping_after(19_000);
+    bed.live_through(250, &["n3"], &[]);
+    assert!(is_told(&bed), "a long outage delays nothing more");
 }
 
 #[test]
