@@ -14,8 +14,9 @@ use xtask::table::Table;
 
 use super::exchange::{self, Exchange};
 use super::lab::with_lab;
+use super::peers::EXCHANGE;
 use super::report::median;
-use super::ways::{EXCHANGE, HOLDER, Server};
+use super::server::{HOLDER, Server};
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -38,7 +39,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
         let _servers = servers(&lab)?;
         let ways = [TASK_ADDR, lab.addr("n1")].map(|ip| SocketAddr::from((ip, EXCHANGE)));
         let mut table = Table::new(&["", "routed, us", "shoal, us", "share of its speed"]);
-        for exchange in Exchange::ALL {
+        for exchange in Exchange::BASIC {
             eprintln!("bench: {}", exchange.name());
             let time = |way| exchange::time(&lab.netns(CLIENT), way, exchange);
             let rounds = (0..args.rounds).map(|_| Ok([time(ways[0])?, time(ways[1])?]));

@@ -11,20 +11,24 @@
 //! 1 to 2 % longer, whatever way led to it.
 
 use std::io::{Read as _, Write as _};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv6Addr, SocketAddr, TcpListener, TcpStream};
+use std::os::fd::{AsFd, AsRawFd as _};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use nix::errno::Errno;
 use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
+use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, SockaddrStorage, sockopt};
 use nix::unistd::Pid;
 use serde_json::json;
 use shoal_tests::lab::netns;
 use xtask::table::Table;
 
 use super::measure::percentile;
+use super::nics::Model;
 use super::report::quantile;
-use super::ways::{Offload, Way};
+use super::ways::Way;
 
 /// Bytes of a question and of a short answer.
 const SHORT: usize = 8;
@@ -40,6 +44,10 @@ pub enum Exchange {
     Kept,
     /// The same with a connection for each, from its first packet to its last.
     New,
+    /// A response of 16 KB on a connection that stays.
+    Page,
+    /// A response of 100 KB on a connection of its own.
+    NewFile,
     /// A megabyte to the task.
     Up,
     /// A megabyte from the task.
@@ -48,12 +56,17 @@ pub enum Exchange {
 
 impl Exchange {
     /// All of them, in the order of the table.
-    pub const ALL: [Self; 4] = [Self::Kept, Self::New, Self::Up, Self::Down];
+    pub const ALL: [Self; 6] =
+        [Self::Kept, Self::New, Self::Page, Self::NewFile, Self::Up, Self::Down];
+    /// The smallest and the largest.
+    pub const BASIC: [Self; 4] = [Self::Kept, Self::New, Self::Up, Self::Down];
 
     pub fn name(self) -> &'static str {
         match self {
             Self::Kept => "kept connection",
             Self::New => "new connection",
+            Self::Page => "16 KB response",
+            Self::NewFile => "100 KB, new connection",
             Self::Up => "1 MB up",
             Self::Down => "1 MB down",
         }
@@ -63,6 +76,8 @@ impl Exchange {
     fn bytes(self) -> [usize; 2] {
         match self {
             Self::Kept | Self::New => [SHORT, SHORT],
+            Self::Page => [SHORT, 16_000],
+            Self::NewFile => [SHORT, 100_000],
             Self::Up => [LONG, SHORT],
             Self::Down => [SHORT, LONG],
         }
@@ -73,6 +88,8 @@ impl Exchange {
         match self {
             Self::Kept => 900,
             Self::New => 250,
+            Self::Page => 100,
+            Self::NewFile => 30,
             Self::Up | Self::Down => 9,
         }
     }
@@ -85,8 +102,9 @@ impl Exchange {
 /// The port is taken.
 pub fn serve(port: u16) -> Result<()> {
     stay_on_one_core()?;
-    let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port))
+    let listener = TcpListener::bind((Ipv6Addr::UNSPECIFIED, port))
         .with_context(|| format!("cannot listen on port {port}"))?;
+    tune(&listener)?;
     let mut buffer = vec![0; LONG];
     loop {
         let (mut stream, _) = listener.accept()?;
@@ -125,7 +143,7 @@ pub fn time(from: &Path, target: SocketAddr, exchange: Exchange) -> Result<f64> 
                 None => connect(target)?,
             };
             ask(&mut stream, &question, &mut reply)?;
-            if exchange == Exchange::New {
+            if matches!(exchange, Exchange::New | Exchange::NewFile) {
                 end(stream)?;
             } else {
                 kept = Some(stream);
@@ -139,10 +157,25 @@ pub fn time(from: &Path, target: SocketAddr, exchange: Exchange) -> Result<f64> 
 }
 
 fn connect(target: SocketAddr) -> Result<TcpStream> {
-    let timeout = Duration::from_secs(10);
-    let stream = TcpStream::connect_timeout(&target, timeout).context("cannot connect")?;
-    stream.set_read_timeout(Some(timeout))?;
+    let family = if target.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
+    let stream =
+        TcpStream::from(socket::socket(family, SockType::Stream, SockFlag::SOCK_CLOEXEC, None)?);
+    tune(&stream)?;
+    let timeout = Some(Duration::from_secs(10));
+    stream.set_read_timeout(timeout)?;
+    // This one also limits `connect`.
+    stream.set_write_timeout(timeout)?;
+    socket::connect(stream.as_raw_fd(), &SockaddrStorage::from(target))
+        .map_err(|errno| if errno == Errno::EINPROGRESS { Errno::ETIMEDOUT } else { errno })
+        .with_context(|| format!("cannot connect to {target}"))?;
     Ok(stream)
+}
+
+/// Avoids BBR's pacing and Nagle's algorithm, whose waits would count as CPU time.
+fn tune(socket: &impl AsFd) -> Result<()> {
+    // The default stays where the kernel lacks CUBIC, or reserves it for root.
+    let _ = socket::setsockopt(socket, sockopt::TcpCongestion, &"cubic".into());
+    Ok(socket::setsockopt(socket, sockopt::TcpNoDelay, &true)?)
 }
 
 fn ask(stream: &mut TcpStream, question: &[u8], reply: &mut [u8]) -> Result<()> {
@@ -170,7 +203,7 @@ pub fn stay_on_one_core() -> Result<()> {
 /// Microseconds of one kind of exchange in one round.
 #[derive(Clone, Debug)]
 pub struct Round {
-    pub offload: Offload,
+    pub model: Model,
     pub exchange: Exchange,
     /// With a server on the client's own switch: what client, task and one switch cost.
     pub near: f64,
@@ -184,7 +217,7 @@ impl Round {
     }
 
     /// How fast a way is, as a share of plain routing.
-    fn share(&self, way: Way) -> Option<f64> {
+    pub fn share(&self, way: Way) -> Option<f64> {
         Some(self.of(Way::Direct)? / self.of(way)?)
     }
 
@@ -194,15 +227,15 @@ impl Round {
     }
 }
 
-/// One table for each setting of the ends.
+/// One table for each NIC model.
 pub fn table(rounds: &[Round]) -> String {
     let mut text = String::new();
-    for offload in [Offload::On, Offload::WireLike] {
+    for model in Model::ALL {
         let taken = |exchange| {
-            let is_it = move |r: &&Round| (r.offload, r.exchange) == (offload, exchange);
+            let is_it = move |r: &&Round| (r.model, r.exchange) == (model, exchange);
             rounds.iter().filter(is_it).collect::<Vec<_>>()
         };
-        let Some(first) = rounds.iter().find(|round| round.offload == offload) else { continue };
+        let Some(first) = rounds.iter().find(|round| round.model == model) else { continue };
         let ways: Vec<Way> = first.ways.iter().map(|(way, _)| *way).collect();
         let head: Vec<&str> =
             std::iter::once("").chain(ways.iter().map(|way| way.name())).collect();
@@ -223,7 +256,7 @@ pub fn table(rounds: &[Round]) -> String {
         text += &format!(
             "\nExchanges on one core, {}: microseconds by plain routing, then shares of its speed (median \
              of the rounds, and their middle half)\n\n{}",
-            offload.name(),
+            model.title(),
             table.render()
         );
     }
@@ -246,7 +279,7 @@ pub fn json(rounds: &[Round]) -> serde_json::Value {
     let row = |round: &Round| {
         let ways = round.ways.iter().map(|(way, time)| (way.name().to_owned(), json!(time)));
         json!({
-            "offload": round.offload == Offload::On,
+            "nics": round.model.name(),
             "exchange": round.exchange.name(),
             "near": round.near,
             "ways": ways.collect::<serde_json::Map<_, _>>(),
@@ -257,6 +290,7 @@ pub fn json(rounds: &[Round]) -> serde_json::Value {
 
 #[cfg(test)]
 mod tests {
+    use std::net::Ipv4Addr;
     use std::thread;
 
     use super::*;
@@ -284,7 +318,7 @@ mod tests {
     #[test]
     fn a_share_is_the_median_of_the_rounds_and_what_the_ends_cost_is_no_cost_of_the_hosts() {
         let round = |direct, shoal| Round {
-            offload: Offload::On,
+            model: Model::Lab,
             exchange: Exchange::Kept,
             near: 10.0,
             ways: vec![(Way::Direct, direct), (Way::Shoal, shoal)],

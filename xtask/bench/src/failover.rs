@@ -19,7 +19,7 @@ use xtask::{build, setup};
 
 use super::lab::with_lab;
 use super::report::median;
-use super::ways::Server;
+use super::server::Server;
 
 const EDGES: [&str; 2] = ["n2", "n3"];
 const DEADLINE: Duration = Duration::from_secs(20);

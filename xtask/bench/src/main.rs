@@ -9,10 +9,13 @@
 //! under Docker's own command. `bench raft` measures the managers' writes, and a backup and
 //! restore; `bench scale` what size costs the leader. `bench failover` cuts off the host that has a
 //! floating IP, and `bench encryption` compares Shoal with plain routing inside WireGuard.
+//! `bench swarm` counts the instructions of exchanges, beside Docker Swarm's own mesh.
 //!
 //! Absolute figures of a lab mean little: all hosts share the machine's cores. Ratios of one run
 //! mean something.
 
+mod bypass;
+mod chart;
 mod commands;
 mod encryption;
 mod exchange;
@@ -23,13 +26,17 @@ mod locality;
 mod measure;
 mod mesh;
 mod names;
+mod nics;
 mod overlay;
+mod peers;
 mod programs;
 mod raft;
 mod redirect;
 mod report;
 mod scale;
+mod server;
 mod start;
+mod swarm;
 mod ways;
 
 use std::process::ExitCode;
@@ -77,6 +84,11 @@ enum What {
     Scale(scale::Args),
     /// From a service's creation until all its tasks run, beside a stock Docker Swarm.
     Start(start::Args),
+    /// Instruction counts in QEMU: Docker Swarm's mesh, routing, nftables, Shoal, and WireGuard.
+    Swarm(swarm::Args),
+    /// What `swarm` runs in its guest.
+    #[command(hide = true)]
+    SwarmGuest { rounds: u32 },
     /// The server of `mesh`'s exchanges, as tasks run it.
     #[command(hide = true)]
     Serve { port: u16 },
@@ -87,7 +99,10 @@ fn main() -> ExitCode {
 }
 
 fn run(args: Args) -> Result<ExitCode> {
-    if !matches!(args.what, What::Raft(_) | What::Scale(_) | What::Serve { .. }) {
+    if !matches!(
+        args.what,
+        What::Raft(_) | What::Scale(_) | What::Serve { .. } | What::SwarmGuest { .. }
+    ) {
         need_root("a benchmark")?;
         setup::for_bench()?;
     }
@@ -99,6 +114,8 @@ fn run(args: Args) -> Result<ExitCode> {
         What::Overlay(args) => overlay::run(&args),
         What::Names(args) => names::run(&args),
         What::Start(args) => start::run(&args),
+        What::Swarm(args) => swarm::run(&args),
+        What::SwarmGuest { rounds } => swarm::guest::run(rounds).map(|()| ExitCode::SUCCESS),
         What::Commands(args) => commands::run(&args),
         What::Encryption(args) => encryption::run(&args),
         What::Failover(args) => failover::run(&args),

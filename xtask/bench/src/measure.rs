@@ -10,7 +10,7 @@ use clap::ValueEnum;
 use serde_json::Value;
 use shoal_tests::lab::{CLIENT, Lab, http, netns, wait_for, wrk};
 
-use super::ways::Target;
+use super::peers::Target;
 
 /// What is measured on each way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

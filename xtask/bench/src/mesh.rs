@@ -12,14 +12,18 @@ use super::exchange::{self, Exchange, Round};
 use super::lab::with_lab;
 use super::locality::{self, Gain};
 use super::measure::{self, Metric};
-use super::programs;
+use super::nics::Model;
 use super::report::{Format, Report};
-use super::ways::{self, Offload, Way, Ways};
+use super::ways::{self, Way, Ways};
+use super::{chart, programs};
 
 #[derive(clap::Args)]
 pub struct Args {
+    /// Only the exchanges on one core, by default in the lab and cloud models.
+    #[arg(long, conflicts_with_all = ["rounds", "load_ways", "metrics"])]
+    quick: bool,
     /// Rounds of exchanges on one core; each measures every way once.
-    #[arg(long, default_value_t = 60)]
+    #[arg(long, default_value_t = 20)]
     exchanges: u32,
     /// Rounds of rates and times under load.
     #[arg(long, default_value_t = 12)]
@@ -33,7 +37,13 @@ pub struct Args {
     /// Only these ways.
     #[arg(long, value_enum, value_delimiter = ',')]
     ways: Vec<Way>,
-    /// Only these figures.
+    /// Of those, only these under load.
+    #[arg(long, value_enum, value_delimiter = ',')]
+    load_ways: Vec<Way>,
+    /// Only these NIC models.
+    #[arg(long, value_enum, value_delimiter = ',')]
+    nics: Vec<Model>,
+    /// Only these figures under load.
     #[arg(long, value_enum, value_delimiter = ',')]
     metrics: Vec<Metric>,
     /// Bytes that the hosts' links carry; the client's carries 1500. From 1550 on, a tunnel makes
@@ -43,6 +53,9 @@ pub struct Args {
     /// Measure this `shoal` instead of building one.
     #[arg(long)]
     binary: Option<PathBuf>,
+    /// Write a bar chart of the exchanges to this SVG file.
+    #[arg(long, value_name = "FILE")]
+    chart: Option<PathBuf>,
     /// Leave out the programs' nanoseconds per packet.
     #[arg(long)]
     no_programs: bool,
@@ -79,7 +92,13 @@ pub fn run(args: &Args) -> Result<ExitCode> {
             ),
         }
         drop(lab);
-        if !args.no_programs {
+        if let Some(file) = &args.chart {
+            let svg = chart::svg(&exchanges)
+                .context("a chart needs the ways direct and shoal, in the lab or cloud model")?;
+            std::fs::write(file, svg)
+                .with_context(|| format!("cannot write {}", file.display()))?;
+        }
+        if !args.no_programs && !args.quick {
             programs::run(args.format)?;
         }
         Ok(ExitCode::SUCCESS)
@@ -87,61 +106,75 @@ pub fn run(args: &Args) -> Result<ExitCode> {
 }
 
 fn measure_all(lab: &mut Lab, args: &Args) -> Result<(Vec<Round>, Report, Vec<Gain>)> {
-    let wanted = if args.ways.is_empty() { Way::ALL.to_vec() } else { args.ways.clone() };
-    let metrics = if args.metrics.is_empty() { Metric::ALL.to_vec() } else { args.metrics.clone() };
+    let wanted = chosen(&args.ways, &Way::ALL);
+    let metrics = chosen(&args.metrics, &Metric::ALL);
+    let models =
+        chosen(&args.nics, if args.quick { &[Model::Lab, Model::Cloud] } else { &Model::ALL });
+    let rounds = if args.quick { 0 } else { args.rounds };
+    let mut loaded = chosen(&args.load_ways, &wanted);
+    loaded.retain(|way| rounds > 0 && wanted.contains(way));
     for host in lab.nodes() {
         lab.set_mtu(&host, args.mtu)?;
     }
     lab.make_switch_lean(&["n7", "n8"])?;
-    let mut ways = Ways::build(lab, &wanted)?;
+    let mut ways = Ways::build(lab, &wanted, &loaded)?;
     let lab = ways.lab;
     let load = measure::Load { seconds: args.seconds, connections: args.connections };
     let mut report = Report::default();
     let mut exchanges = Vec::new();
-    for offload in [Offload::On, Offload::WireLike] {
-        ways.set_offload(offload)?;
-        // One short request each, so that no way pays for neighbours and caches in round one.
-        for way in &wanted {
-            ways.enter(*way)?;
-            measure::latency(&lab.netns(CLIENT), ways.target(*way)?.web, 50)
-                .with_context(|| way.failed())?;
-            ways.leave(*way)?;
-        }
+    for model in models {
+        ways.set_model(model)?;
+        let before = ways.bypassed()?;
+        let mut order: Vec<Way> = wanted.iter().copied().filter(|way| way.runs_in(model)).collect();
         for round in 1..=args.exchanges {
-            eprintln!("bench: {offload:?}, exchanges, round {round} of {}", args.exchanges);
-            exchanges.extend(exchange_round(&mut ways, &wanted, offload)?);
+            eprintln!("bench: {}, exchanges, round {round} of {}", model.name(), args.exchanges);
+            exchanges.extend(exchange_round(&mut ways, &order, model)?);
+            // So that no way always runs in the wake of the same other one.
+            order.reverse();
         }
-        for round in 1..=args.rounds {
-            eprintln!("bench: {offload:?}, round {round} of {}", args.rounds);
-            for way in &wanted {
+        for round in 1..=rounds {
+            eprintln!("bench: {}, load, round {round} of {rounds}", model.name());
+            for way in loaded.iter().filter(|way| way.runs_in(model)) {
                 ways.enter(*way)?;
                 let target = ways.target(*way)?;
+                // So that no way pays for neighbours and caches.
+                measure::latency(&lab.netns(CLIENT), target.web, 50)
+                    .with_context(|| way.failed())?;
                 for (metric, value) in
                     measure::measure(lab, target, &load, &metrics).with_context(|| way.failed())?
                 {
-                    report.add(offload, *way, metric, value);
+                    report.add(model, *way, metric, value);
                 }
                 ways.leave(*way)?;
             }
         }
+        for ((way, now), (_, before)) in ways.bypassed()?.into_iter().zip(before) {
+            eprintln!("bench: {}, {}: bypass_sent {}", model.name(), way.name(), now - before);
+        }
+        ways.nics.print_counters(lab)?;
     }
     // Last, so that its services cost the others nothing, and on the first cluster of two.
-    let gains = match wanted.contains(&Way::Shoal) {
-        true => locality::measure(lab, &load, args.rounds, &metrics)?,
-        false => Vec::new(),
-    };
+    let mut gains = Vec::new();
+    if loaded.contains(&Way::Shoal) {
+        ways.set_model(Model::Lab)?;
+        gains = locality::measure(lab, &load, rounds, &metrics)?;
+    }
     lab.check_checksums()?;
     Ok((exchanges, report, gains))
 }
 
+fn chosen<T: Clone>(given: &[T], default: &[T]) -> Vec<T> {
+    if given.is_empty() { default } else { given }.to_vec()
+}
+
 /// Every kind of exchange by every wanted way.
-fn exchange_round(ways: &mut Ways<'_>, wanted: &[Way], offload: Offload) -> Result<Vec<Round>> {
+fn exchange_round(ways: &mut Ways<'_>, wanted: &[Way], model: Model) -> Result<Vec<Round>> {
     let client = ways.lab.netns(CLIENT);
     let near = ways.near();
     let mut rounds = Vec::new();
     for exchange in Exchange::ALL {
         let near = exchange::time(&client, near, exchange)?;
-        rounds.push(Round { offload, exchange, near, ways: Vec::new() });
+        rounds.push(Round { model, exchange, near, ways: Vec::new() });
     }
     for way in wanted {
         ways.enter(*way)?;

@@ -18,8 +18,9 @@ use xtask::table::Table;
 use super::exchange::{self, Exchange};
 use super::lab::with_lab;
 use super::measure;
+use super::peers::EXCHANGE;
 use super::report::median;
-use super::ways::{EXCHANGE, HOLDER, Server};
+use super::server::{HOLDER, Server};
 
 const PORT: u16 = 5201;
 /// Where the responders listen.
@@ -97,7 +98,7 @@ impl Way {
         let [tcp, udp, connections, p50, p99, exchanges @ ..] = &mut self.figures;
         let kind = args.kind();
         if kind == Kind::Exchanges {
-            for (exchange, figures) in Exchange::ALL.into_iter().zip(exchanges) {
+            for (exchange, figures) in Exchange::BASIC.into_iter().zip(exchanges) {
                 let server = SocketAddr::new(small, EXCHANGE);
                 figures.push(1e6 / exchange::time(&self.from, server, exchange)?);
             }

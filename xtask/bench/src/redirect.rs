@@ -1,6 +1,6 @@
 //! The bare redirect: a TC program that only sets MACs and redirects. No program can be faster.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 use aya::Ebpf;
@@ -35,24 +35,44 @@ impl Hop<'_> {
     }
 }
 
-/// Forwards the plain task's packets on its two hosts, for as long as the result lives.
-pub fn around_plain_task(lab: &Lab, [ingress, backend]: [&str; 2]) -> Result<[Ebpf; 2]> {
-    let on = |host: &str, toward_client: &str, (interface, toward_task): (&str, &str)| {
-        let mut programs = Ebpf::load_file(kernel::object("bench"))?;
-        let netns = &lab.netns(host);
-        for (address, interface, next) in
-            [(CLIENT_ADDR, "eth0", toward_client), (TASK_ADDR, interface, toward_task)]
-        {
-            let hop =
-                Hop { netns, interface, is_peer: next == TASK, to: mac(&lab.netns(next), "eth0")? };
-            hop.store(&mut programs, address.octets()[1])?;
-            if next != backend {
-                attach_tc(&mut programs, netns, interface, "redirect_tcp_tc")?;
+/// The redirect on the two hosts of the plain task. It is read once, because that is slow.
+pub struct Redirect(Vec<(Ebpf, PathBuf, &'static [&'static str])>);
+
+impl Redirect {
+    const PROGRAM: &str = "redirect_tcp_tc";
+
+    pub fn new(lab: &Lab, [ingress, backend]: [&str; 2]) -> Result<Self> {
+        let on = |host: &str, toward_client: &str, (interface, toward_task): (&str, &str)| {
+            let mut programs = Ebpf::load_file(kernel::object("bench"))?;
+            let netns = &lab.netns(host);
+            for (address, interface, next) in
+                [(CLIENT_ADDR, "eth0", toward_client), (TASK_ADDR, interface, toward_task)]
+            {
+                let to = mac(&lab.netns(next), "eth0")?;
+                let hop = Hop { netns, interface, is_peer: next == TASK, to };
+                hop.store(&mut programs, address.octets()[1])?;
             }
-        }
-        anyhow::Ok(programs)
-    };
-    Ok([on(ingress, CLIENT, ("eth0", backend))?, on(backend, ingress, ("plain0", TASK))?])
+            anyhow::Ok(programs)
+        };
+        Ok(Self(vec![
+            (on(ingress, CLIENT, ("eth0", backend))?, lab.netns(ingress), &["eth0"]),
+            (on(backend, ingress, ("plain0", TASK))?, lab.netns(backend), &["eth0", "plain0"]),
+        ]))
+    }
+
+    /// Forwards the task's packets from now on.
+    pub fn attach(&mut self) -> Result<()> {
+        self.0.iter_mut().try_for_each(|(programs, netns, interfaces)| {
+            interfaces.iter().try_for_each(|it| attach_tc(programs, netns, it, Self::PROGRAM))
+        })
+    }
+
+    /// Leaves them to routing again.
+    pub fn detach(&mut self) -> Result<()> {
+        self.0.iter_mut().try_for_each(|(programs, netns, _)| {
+            netns::inside(netns, || Ok(kernel::tc(programs, Self::PROGRAM)?.unload()?))?
+        })
+    }
 }
 
 /// Attaches a program to an interface's ingress.

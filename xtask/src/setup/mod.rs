@@ -8,6 +8,7 @@ mod apt;
 mod emulator;
 mod kernels;
 pub(crate) mod pinned;
+mod swarm;
 mod traefik;
 
 use std::process::Command;
@@ -17,6 +18,7 @@ use anyhow::{Context as _, Result, ensure};
 use shoal_tests::lab::underlay::Underlay;
 use shoal_tests::{debian, qemu};
 
+pub use self::swarm::for_swarm;
 pub use self::traefik::traefik;
 use crate::shell::{free, is_root, run, which};
 
