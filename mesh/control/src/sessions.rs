@@ -13,8 +13,8 @@ use shoal_api::time::Timestamp;
 use crate::certificate_policy::CertificatePolicy;
 use crate::id::{Hasher, Id};
 
-/// How long drains wait for a node that has become `UNKNOWN`: enough for its daemon to restart. Its
-/// kernel forwards by its last rings meanwhile.
+/// How long drains wait for a node that has missed its heartbeats: enough for its daemon to
+/// restart. Its kernel forwards by its last rings meanwhile.
 pub(crate) const RESTART_GRACE: Duration = Duration::from_secs(15);
 
 /// The open sessions, and the nodes that are ready.
@@ -29,7 +29,7 @@ pub(crate) struct Sessions {
     fresh: BTreeSet<Id>,
     /// Ready nodes that hold less than they should, by the index that they hold.
     laggards: BTreeSet<(u64, Id)>,
-    /// Nodes that have been `UNKNOWN` and have not caught up, with the end of their grace.
+    /// Nodes that have been silent and have not caught up, with the end of their grace.
     restarting: BTreeMap<Id, Timestamp>,
     ready: usize,
     /// Index of the store at the last look for what to send.
@@ -126,6 +126,9 @@ impl Sessions {
                 }
             });
         }
+        if self.tracked.get(node).is_some_and(|tracked| tracked.ready && tracked.lag.is_none()) {
+            self.restarting.remove(node);
+        }
     }
 
     /// Notes whether the node is `READY` in the draft.
@@ -140,10 +143,9 @@ impl Sessions {
         }
     }
 
-    /// The node is `UNKNOWN`. If it was ready, its [`RESTART_GRACE`] begins.
-    pub(crate) fn set_unknown(&mut self, node: Id, now: Timestamp) {
+    /// The node has missed its heartbeats. If it is ready, its [`RESTART_GRACE`] begins.
+    pub(crate) fn set_silent(&mut self, node: Id, now: Timestamp) {
         if self.tracked.get(&node).is_some_and(|tracked| tracked.ready) {
-            self.set_ready(node, false);
             self.restarting.entry(node).or_insert(now + RESTART_GRACE);
         }
     }
@@ -252,9 +254,6 @@ impl Sessions {
             }
             self.laggards.extend(lag.map(|held| (held, node)));
             tracked.lag = lag;
-        }
-        if tracked.ready && lag.is_none() {
-            self.restarting.remove(&node);
         }
         if tracked.session.is_none() && !tracked.ready {
             self.tracked.remove(&node);

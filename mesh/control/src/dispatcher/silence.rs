@@ -132,6 +132,7 @@ impl Dispatcher {
     ) -> Option<(String, Refusal)> {
         self.liveness.set(id, Liveness::Silent { seen, next: next_look(draft) });
         let node = draft.node(&id)?;
+        self.sessions.set_silent(id, self.now);
         let is_own = self.is_own(node);
         let refusal = self.refused.get(&id).map(String::as_str);
         match self.classifier.verdict(&Case { node, seen, period: period(draft), is_own }, self.now)
@@ -139,7 +140,7 @@ impl Dispatcher {
             Verdict::Wait => None,
             Verdict::Unknown(why) => {
                 set_state(draft, &id, NodeState::Unknown, refusal.unwrap_or(why));
-                self.sessions.set_unknown(id, self.now);
+                self.sessions.set_ready(id, false);
                 None
             }
             Verdict::Down => {

@@ -117,26 +117,29 @@ fn a_task_that_is_to_stop_waits_for_a_silent_daemon_during_its_first_fifteen_sec
         let mut changes = bed.sent.iter().flat_map(|(_, message)| &message.changes);
         changes.any(|it| matches!(it.item, Some(Item::Task(_))))
     };
-    let stopping_after = |millis| {
+    let stopping_after = |millis, is_announced| {
         let mut bed = Bed::upgraded(3);
         bed.deploy(pinned("web", "n1"));
+        if is_announced {
+            bed.step(vec![Input::Restarts { session_id: session("n3"), caller: "n3".into() }]);
+        }
         bed.live_through(millis, &["n3"], &[]);
         bed.sent.clear();
         bed.update("web", |spec| spec.replicas = 0).unwrap();
         bed
     };
-    for before in [1_000, 4_000] {
+    for (before, is_announced) in [(1_000, false), (4_000, false), (1_000, true), (4_000, true)] {
         for (silent, dead, millis) in
             [(&[][..], &[][..], 500), (&[], &["n3"], 3_500), (&["n3"], &[], 5_250)]
         {
-            let mut bed = stopping_after(before);
+            let mut bed = stopping_after(before, is_announced);
             bed.live_through(13_000 - before, &["n3"], &[]);
             assert!(!is_told(&bed), "n3 still sends it connections");
             bed.live_through(millis, silent, dead);
             assert!(is_told(&bed), "{silent:?} {dead:?}");
         }
     }
-    let mut bed = stopping_after(19_000);
+    let mut bed = stopping_after(19_000, false);
     bed.live_through(250, &["n3"], &[]);
     assert!(is_told(&bed), "a long outage delays nothing more");
 }
