@@ -10,7 +10,7 @@ use shoal_datapath::abi::Stage;
 use shoal_datapath::{Reason, Verdict};
 use shoal_tests::qemu::{self, Guest};
 use shoal_tests::testbed::flow_maps::Placement;
-use shoal_tests::testbed::{Case, Hook, cases, check, kernel, sizes};
+use shoal_tests::testbed::{Case, Hook, cases, check, host, kernel, sizes};
 
 /// Precedes the figures that a guest prints for its host.
 const SIZES: &str = "sizes: ";
@@ -128,6 +128,12 @@ fn traced_programs_do_the_same_and_tell_it() {
         assert!(!first.is_on_top(), "{}: {first:?}", case.name);
         let held = case.packet.len().min(told.before.len());
         assert_eq!(told.before[..held], case.packet[..held], "{}", case.name);
+        if outcome.reasons.contains_key(&Reason::BypassSent) {
+            let told = host::context(told.after.to_vec(), told.left.vni, 2);
+            let is_its = outcome.bypass.tags.values().any(|entry| entry.ends_with(&told.0));
+            assert!(is_its, "{}: not the headers that its tag stands for", case.name);
+            return outcome;
+        }
         let held = outcome.packet.len().min(told.after.len());
         assert_eq!(told.after[..held], outcome.packet[..held], "{}", case.name);
         outcome

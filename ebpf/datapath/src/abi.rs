@@ -6,6 +6,7 @@
 //!
 //! `tidy` keeps a hash of this module beside [`ABI_VERSION`]: whoever edits one looks at the other.
 
+mod bypass;
 mod connections;
 mod destinations;
 mod encryption;
@@ -22,13 +23,14 @@ mod stages;
 mod wire;
 
 pub use self::{
-    connections::*, destinations::*, encryption::*, flow_sets::*, flows::*, frontends::*,
-    limits::*, names::*, own_node::*, rings::*, search::*, sizes::*, stages::*, wire::*,
+    bypass::*, connections::*, destinations::*, encryption::*, flow_sets::*, flows::*,
+    frontends::*, limits::*, names::*, own_node::*, rings::*, search::*, sizes::*, stages::*,
+    wire::*,
 };
 
 /// Grows with every change to this module; kept in [`Config::abi`] so that a daemon recognises the
 /// maps of another release.
-pub const ABI_VERSION: u32 = 46;
+pub const ABI_VERSION: u32 = 47;
 
 const _: () = {
     assert!(size_of::<Frontend>() == 12);
@@ -58,7 +60,7 @@ const _: () = {
     assert!(size_of::<SnatFlow>() == 32);
     assert!(size_of::<Rejection>() == 8);
     assert!(crate::Reason::ALL.len() <= COUNTERS_MAX as usize);
-    assert!(size_of::<Config>() == 68);
+    assert!(size_of::<Config>() == 72);
     assert!(size_of::<Request>() == 28);
     assert!(size_of::<Counter>() == 16);
     assert!(size_of::<Connections>() == 160);

@@ -13,6 +13,7 @@
 //! | [`lb`] | filters and backend selection |
 //! | [`conntrack`] | flows to local tasks |
 //! | [`nat`] | DNAT and SNAT |
+//! | [`bypass`] | plain TCP between nodes, for bulk flows |
 //! | [`tunnel`] | VXLAN between nodes |
 //! | [`respond`] | packets that the node writes itself |
 //! | [`hooks`] | attached programs: start reading at `hooks/fast_path.rs` |
@@ -28,6 +29,7 @@
 #![no_std]
 
 pub mod abi;
+pub mod bypass;
 pub mod conntrack;
 pub mod handover;
 pub mod hash;

@@ -320,6 +320,26 @@ reasons! {
     /// The ingress node dropped it: no reachable task has its connection, and a node that does not
     /// respond may have it.
     SearchIncomplete = 113, "search_incomplete", Dropped;
+
+    /// On top: it bypassed the tunnel, as a tagged TCP segment.
+    BypassSent = 114, "bypass_sent", Extra;
+    /// TC at the uplink restored the headers of a tagged segment; the mesh counters have its
+    /// verdict.
+    BypassReceived = 115, "bypass_received", Sent;
+    /// TC behind the tunnel read its offer of a tag; the mesh counters have its verdict.
+    BypassOffered = 116, "bypass_offered", Sent;
+    /// TC at the uplink bounced it to the sending node: its tag is unknown.
+    BypassBounced = 117, "bypass_bounced", Sent;
+    /// TC at the uplink sent a bounced segment again, in VXLAN.
+    BypassResent = 118, "bypass_resent", Sent;
+    /// On top: a retransmission after a timeout, so its flow fell back to VXLAN.
+    BypassStalled = 119, "bypass_stalled", Extra;
+    /// TC at the uplink dropped it: a segment with an unknown tag that cannot be bounced.
+    BypassUnknown = 120, "bypass_unknown", Dropped;
+    /// TC at the uplink dropped it: a tagged segment that fails the source check.
+    BypassUnverified = 121, "bypass_unverified", Dropped;
+    /// TC at the uplink bounced or consumed a probe of the tunnel bypass.
+    BypassProbe = 122, "bypass_probe", Consumed;
 }
 
 impl Reason {

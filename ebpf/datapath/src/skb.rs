@@ -53,17 +53,26 @@ pub trait Skb: Packet {
     /// * `ethertype` - the inner packet's, which the caller writes.
     fn pop_outer<O: Family>(&mut self, tunnel: &Tunnel, ethertype: u16) -> bool;
 
-    /// Whether it came by [`pop_outer`](Self::pop_outer).
+    /// Whether it came by [`pop_outer`](Self::pop_outer), or [was tagged](Self::is_untagged).
     fn is_decapsulated(&self) -> bool;
+
+    /// Tells a trace that the frame is about to be tagged for this tunnel.
+    fn note_tagged(&mut self, tunnel: &Tunnel);
+
+    /// Tells `mesh_tc` which tunnel a [tagged packet](crate::bypass) has bypassed.
+    fn note_untagged(&mut self, tunnel: &Tunnel);
+
+    /// Whether that was noted.
+    fn is_untagged(&self) -> bool;
 
     /// Sets the flow hash, from which the VXLAN device derives its source port.
     fn set_hash(&mut self, hash: u32);
 
-    /// Leaves the VNI and the node's address inside WireGuard for the stage that encrypts.
-    fn note_encryption(&mut self, vni: u32, remote: u32);
+    /// Leaves the VNI and a word about the destination for the stage that encrypts or tags.
+    fn note_departure(&mut self, vni: u32, remote: u32);
 
     /// What was left so.
-    fn noted_encryption(&self) -> (u32, u32);
+    fn noted_departure(&self) -> (u32, u32);
 
     /// As [`push_outer`](Self::push_outer), for a packet that has no VXLAN device to fall back on.
     /// The kernel sends no ICMP error about it afterwards, which would quote it in the clear.

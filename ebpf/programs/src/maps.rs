@@ -4,6 +4,7 @@
 //! reused for another key while a program looks at it; the packets of that moment are lost with the
 //! entry that went, and nothing else.
 
+mod bypass;
 mod clients;
 mod connections;
 mod flow_storage;

@@ -5,8 +5,10 @@
 use aya_ebpf::{btf_maps::PerCpuArray, macros::btf_map};
 use aya_log_ebpf::debug;
 use shoal_datapath::{
-    Action, Reason,
+    Action, Packet, Reason,
     trace::{Event, Leg},
+    wire::ip::{Family as _, V4, V6},
+    wire::layout::tcp,
 };
 
 #[btf_map]
@@ -36,6 +38,19 @@ pub fn tunnel(vni: u32, remote: u32) {
     if let Some(run) = TRACE_RUN.get_ptr_mut(0) {
         // SAFETY: as above.
         unsafe { (*run).left = Leg { vni, remote } };
+    }
+}
+
+/// The headers that a tag is about to replace. They stand for the packet that leaves.
+#[inline(always)]
+pub fn frame<P: Packet>(packet: &P) {
+    let Some(run) = TRACE_RUN.get_ptr_mut(0) else { return };
+    // SAFETY: as above.
+    let after = unsafe { &mut (*run).after };
+    if let Some(head) = packet.head::<{ V6::TRANSPORT + tcp::LEN }>() {
+        after[..head.len()].copy_from_slice(head);
+    } else if let Some(head) = packet.head::<{ V4::TRANSPORT + tcp::LEN }>() {
+        after[..head.len()].copy_from_slice(head);
     }
 }
 

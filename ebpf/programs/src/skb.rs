@@ -254,7 +254,7 @@ impl shoal_datapath::Skb for Skb {
     #[inline(always)]
     fn tunnel(&self) -> Option<Tunnel> {
         // On the way to the VXLAN device, the stack clears the control block.
-        if TEST.load() == 1 || self.noted(note::KIND) | 1 == note::INSIDE {
+        if TEST.load() == 1 || self.noted(note::KIND) | 3 == note::UNTAGGED {
             let (vni, remote) = (self.noted(note::VNI), self.noted(note::REMOTE));
             let tunnel = Tunnel { vni, remote: mapped(remote.to_be_bytes()) };
             return if vni == 0 { None } else { Some(tunnel) };
@@ -308,7 +308,25 @@ impl shoal_datapath::Skb for Skb {
         if TEST.load() == 1 {
             return self.noted(note::FRAME) & note::WAS_DECAPSULATED != 0;
         }
-        self.noted(note::KIND) == note::INSIDE
+        self.noted(note::KIND) | 2 == note::UNTAGGED
+    }
+
+    #[inline(always)]
+    fn note_tagged(&mut self, tunnel: &Tunnel) {
+        notes::tunnel(tunnel.vni, u32::from_be_bytes(unmapped(&tunnel.remote)));
+        notes::frame(self);
+    }
+
+    #[inline(always)]
+    fn note_untagged(&mut self, tunnel: &Tunnel) {
+        self.note(note::KIND, note::UNTAGGED);
+        self.note(note::VNI, tunnel.vni);
+        self.note(note::REMOTE, u32::from_be_bytes(unmapped(&tunnel.remote)));
+    }
+
+    #[inline(always)]
+    fn is_untagged(&self) -> bool {
+        self.noted(note::KIND) == note::UNTAGGED
     }
 
     #[inline(always)]
@@ -324,13 +342,13 @@ impl shoal_datapath::Skb for Skb {
     }
 
     #[inline(always)]
-    fn note_encryption(&mut self, vni: u32, remote: u32) {
+    fn note_departure(&mut self, vni: u32, remote: u32) {
         self.note(note::VNI, vni);
         self.note(note::REMOTE, remote);
     }
 
     #[inline(always)]
-    fn noted_encryption(&self) -> (u32, u32) {
+    fn noted_departure(&self) -> (u32, u32) {
         (self.noted(note::VNI), self.noted(note::REMOTE))
     }
 

@@ -17,7 +17,7 @@ use aya_ebpf::{
     programs::XdpContext,
 };
 use shoal_datapath::{
-    Action, Packet, Skb as _, Tunnel,
+    Action, Packet, Reason, Skb as _, Tunnel,
     trace::{AFTER, BEFORE, Event, Filter, Hook, Leg, draw},
     wire::ip::unmapped,
 };
@@ -164,7 +164,11 @@ fn tell<P: Watched>(packet: &P) {
         // What came out of a tunnel is shorter now.
         let came = (*run).length;
         (&raw mut (*run).length).write_volatile(packet.length());
-        keep::<AFTER, _>(packet, run, (&raw mut (*run).after).cast());
+        // A tagged packet has noted its frame.
+        let tagged = Reason::BypassSent.index();
+        if (*run).reasons[tagged as usize / 64] & 1 << (tagged % 64) == 0 {
+            keep::<AFTER, _>(packet, run, (&raw mut (*run).after).cast());
+        }
         (*run).length = came;
         if filter.takes(&*run)
             && TRACE_EVENTS.output(&*run, 0).is_err()

@@ -705,6 +705,10 @@ pub struct ClusterSpec {
     /// UDP port of WireGuard; a key rotation also uses the next one. Unset means 2377.
     #[prost(uint32, optional, tag = "10")]
     pub wireguard_port: ::core::option::Option<u32>,
+    /// Bulk TCP flows bypass the tunnel where probes pass. Unset means on in `InitRequest`, unchanged in
+    /// an update, and off in the store.
+    #[prost(bool, optional, tag = "11")]
+    pub tunnel_bypass: ::core::option::Option<bool>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NetworkSpec {
@@ -1523,6 +1527,32 @@ pub struct KernelReport {
     /// Unset in a cluster that has never encrypted anything.
     #[prost(message, optional, tag = "9")]
     pub encryption: ::core::option::Option<EncryptionReport>,
+    /// Unset if the node's release has no tunnel bypass.
+    #[prost(message, optional, tag = "10")]
+    pub bypass: ::core::option::Option<BypassReport>,
+}
+/// A summary whose size does not depend on the number of nodes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BypassReport {
+    /// One for each state that a peer has.
+    #[prost(message, repeated, tag = "1")]
+    pub groups: ::prost::alloc::vec::Vec<BypassGroup>,
+    /// Shares of the packets from other nodes; unset before the first. They are rounded so that the
+    /// report seldom changes.
+    #[prost(uint32, optional, tag = "2")]
+    pub slow_path_percent: ::core::option::Option<u32>,
+    #[prost(uint32, optional, tag = "3")]
+    pub tagged_percent: ::core::option::Option<u32>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BypassGroup {
+    #[prost(enumeration = "BypassState", tag = "1")]
+    pub state: i32,
+    #[prost(uint32, tag = "2")]
+    pub count: u32,
+    /// Numbers of the first few peers.
+    #[prost(uint32, repeated, tag = "3")]
+    pub nodes: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FloatingReport {
@@ -2159,6 +2189,48 @@ impl EncryptionPhase {
             "ENCRYPTION_PHASE_PREPARE" => Some(Self::Prepare),
             "ENCRYPTION_PHASE_SEND" => Some(Self::Send),
             "ENCRYPTION_PHASE_ENFORCE" => Some(Self::Enforce),
+            _ => None,
+        }
+    }
+}
+/// Whether a node's bulk TCP flows to a peer bypass the tunnel, or why not.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum BypassState {
+    Off = 0,
+    Encrypted = 1,
+    PortInUse = 2,
+    Probing = 3,
+    Open = 4,
+    Blocked = 5,
+    Suspended = 6,
+}
+impl BypassState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Off => "BYPASS_STATE_OFF",
+            Self::Encrypted => "BYPASS_STATE_ENCRYPTED",
+            Self::PortInUse => "BYPASS_STATE_PORT_IN_USE",
+            Self::Probing => "BYPASS_STATE_PROBING",
+            Self::Open => "BYPASS_STATE_OPEN",
+            Self::Blocked => "BYPASS_STATE_BLOCKED",
+            Self::Suspended => "BYPASS_STATE_SUSPENDED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "BYPASS_STATE_OFF" => Some(Self::Off),
+            "BYPASS_STATE_ENCRYPTED" => Some(Self::Encrypted),
+            "BYPASS_STATE_PORT_IN_USE" => Some(Self::PortInUse),
+            "BYPASS_STATE_PROBING" => Some(Self::Probing),
+            "BYPASS_STATE_OPEN" => Some(Self::Open),
+            "BYPASS_STATE_BLOCKED" => Some(Self::Blocked),
+            "BYPASS_STATE_SUSPENDED" => Some(Self::Suspended),
             _ => None,
         }
     }
@@ -6586,6 +6658,9 @@ pub struct RouteNode {
     /// The node's kernel takes part in the search for a flow's task, or the node is down.
     #[prost(bool, tag = "11")]
     pub searches: bool,
+    /// As in `ClusterSpec`.
+    #[prost(bool, tag = "12")]
+    pub tunnel_bypass: bool,
 }
 /// As in `Node` and its description.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -9431,6 +9506,34 @@ pub struct InfoResponse {
     /// Unset while nothing is encrypted.
     #[prost(message, optional, tag = "20")]
     pub wireguard: ::core::option::Option<WireguardInfo>,
+    /// Unset without a data plane.
+    #[prost(message, optional, tag = "21")]
+    pub bypass: ::core::option::Option<BypassInfo>,
+}
+/// A node's tunnel bypass.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BypassInfo {
+    /// `on`, `off`, `encrypted` or `port-in-use`.
+    #[prost(string, tag = "1")]
+    pub mode: ::prost::alloc::string::String,
+    /// The data path port.
+    #[prost(uint32, tag = "2")]
+    pub port: u32,
+    /// All other nodes.
+    #[prost(message, repeated, tag = "3")]
+    pub peers: ::prost::alloc::vec::Vec<BypassPeer>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BypassPeer {
+    #[prost(string, tag = "1")]
+    pub node_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// Data path address, without a port.
+    #[prost(string, tag = "3")]
+    pub addr: ::prost::alloc::string::String,
+    #[prost(enumeration = "BypassState", tag = "4")]
+    pub state: i32,
 }
 /// A node's WireGuard device that sends.
 #[derive(Clone, PartialEq, ::prost::Message)]

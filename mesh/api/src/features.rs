@@ -65,6 +65,9 @@ impl Feature {
     pub const ENCRYPTION: Self = Self { name: "encryption", level: 4 };
     /// Stored locations of volumes. Only managers need to know them.
     pub const VOLUME_LOCATIONS: Self = Self { name: "moving or abandoning a volume", level: 5 };
+    /// Turning the tunnel bypass on. It is not in [`Self::of_cluster`], so it has no
+    /// [`ManagerLevel`]: a manager that loses the setting only returns the cluster to VXLAN.
+    pub const TUNNEL_BYPASS: Self = Self { name: "--tunnel-bypass auto", level: 5 };
 
     /// The newest feature that a service's spec begins to use, or uses differently.
     #[must_use]
@@ -84,9 +87,11 @@ impl Feature {
 
     /// Whether the node's release keeps the cluster from starting to use the feature. No worker can
     /// block a ban: it may be down or lie about its level, and the other nodes still enforce it.
+    /// Nor can one block the tunnel bypass, which is used only with nodes that answer its probes.
     #[must_use]
     pub fn is_blocked_by(self, node: &Node) -> bool {
-        node.feature_level() < self.level && (self != Self::DENY_FROM || node.is_manager())
+        let needs_workers = ![Self::DENY_FROM, Self::TUNNEL_BYPASS].contains(&self);
+        node.feature_level() < self.level && (needs_workers || node.is_manager())
     }
 
     /// The feature that a spec uses with another value than before.

@@ -8,6 +8,7 @@ pub mod access;
 pub mod address;
 pub mod autoscale;
 pub mod balancing;
+pub mod bypass;
 mod cluster;
 pub mod constraint;
 pub mod defaults;

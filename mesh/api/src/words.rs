@@ -1,9 +1,9 @@
 //! Docker's names for the values of enums: one table for flags, Compose files and JSON.
 
 use crate::{
-    Affinity, Announce, AppArmorMode, BindPropagation, Encrypt, EncryptionPhase, EndpointMode,
-    FailureAction, FloatingState, MountType, NodeAvailability, NodeRole, NodeState, PeerState,
-    Protocol, PublishMode, RestartCondition, ScaleSignal, ScheduleOverlap, SeccompMode,
+    Affinity, Announce, AppArmorMode, BindPropagation, BypassState, Encrypt, EncryptionPhase,
+    EndpointMode, FailureAction, FloatingState, MountType, NodeAvailability, NodeRole, NodeState,
+    PeerState, Protocol, PublishMode, RestartCondition, ScaleSignal, ScheduleOverlap, SeccompMode,
     ServiceMode, SortKey, UpdateOrder, UpdateState,
 };
 
@@ -49,6 +49,10 @@ words! {
         Rprivate = "rprivate", Private = "private",
         Rshared = "rshared", Shared = "shared",
         Rslave = "rslave", Slave = "slave",
+    }
+    BypassState "state" {
+        Off = "off", Encrypted = "encrypted", PortInUse = "port-in-use", Probing = "probing",
+        Open = "open", Blocked = "blocked", Suspended = "suspended",
     }
     Encrypt "encryption mode" { None = "none", All = "all" }
     EncryptionPhase "phase" { Off = "off", Prepare = "prepare", Send = "send", Enforce = "enforce" }

@@ -33,6 +33,8 @@ pub(crate) fn update(
     if spec.name.is_empty() {
         spec.name = validate::CLUSTER_NAME.into();
     }
+    // Docker's clients and those of older releases do not send it back.
+    spec.tunnel_bypass = spec.tunnel_bypass.or_else(|| cluster.spec.as_ref()?.tunnel_bypass);
     validate::cluster_spec(&spec)?;
     ports::check_health_port(draft, spec.health_port)?;
     encryption::update(draft, cluster, &mut spec, request.rotate_node_keys)?;

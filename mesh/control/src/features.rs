@@ -47,6 +47,9 @@ pub fn check_features(
         Write::UpdateCluster(write) => {
             let old = store.cluster().and_then(|cluster| cluster.spec.as_ref());
             let new = write.request.as_ref().and_then(|request| request.spec.as_ref());
+            if old.zip(new).is_some_and(|(old, new)| new.tunnel_bypass() && !old.tunnel_bypass()) {
+                check(store, [Feature::TUNNEL_BYPASS], &counts)?;
+            }
             old.zip(new).and_then(|(old, new)| Feature::of_cluster(old, new))
         }
         Write::UpdateNode(request) => {

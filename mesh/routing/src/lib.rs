@@ -5,6 +5,7 @@
 //! backends. [`Lower`] stands for the kernel; `userspace/dataplane` implements it. Nothing here
 //! does I/O.
 
+pub mod bypass;
 pub mod classic_bpf;
 pub mod datagram;
 pub mod diff;

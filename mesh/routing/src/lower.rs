@@ -13,6 +13,7 @@ pub use shoal_datapath::abi::{NAME_SERVER, NAME_SERVER_PORT};
 pub use shoal_datapath::respond::probe;
 pub use shoal_datapath::trace::{Event, Filter};
 
+use crate::bypass::BypassStatus;
 use crate::encryption::Wireguard;
 use crate::meter::Meter;
 use crate::plan::Plan;
@@ -79,6 +80,9 @@ pub type Teller = Arc<dyn Fn(Told<'_>) + Send + Sync>;
 /// Gives the round of the latest response to a [`probe`] of the node with this number; 0 for none.
 /// One system call, from any thread.
 pub type ProbeResponses = Arc<dyn Fn(u16) -> u64 + Send + Sync>;
+
+/// Gives the current status of the tunnel bypass, from any thread.
+pub type BypassReader = Arc<dyn Fn() -> BypassStatus + Send + Sync>;
 
 /// One node's kernel.
 ///
@@ -150,6 +154,11 @@ pub trait Lower: Send + 'static {
 
     /// Its WireGuard devices. `None` if it cannot have any.
     fn wireguard(&self) -> Option<Arc<dyn Wireguard>> {
+        None
+    }
+
+    /// Reads the state of its tunnel bypass. `None` if it has none.
+    fn bypass(&self) -> Option<BypassReader> {
         None
     }
 

@@ -105,6 +105,8 @@ pub struct Plan {
     pub floating: Floating,
     /// WireGuard. No step writes that either.
     pub encryption: Arc<Encryption>,
+    /// Whether bulk flows may [bypass the tunnel](crate::bypass). Nor does a step write that.
+    pub tunnel_bypass: bool,
 }
 
 /// Changes are missing, so the node must open a new session and get the complete set.
@@ -354,6 +356,7 @@ impl State {
         }
         let mut plan = Plan { index: self.index, node, nodes, backends, ..Plan::default() };
         plan.denied = self.denied.clone();
+        plan.tunnel_bypass = self.nodes.get(&node.into()).is_some_and(|own| own.tunnel_bypass);
         self.plan_encryption(&mut plan);
         self.problems.extend(self.keeps_encryption.then_some(Problem::Encryption));
         self.plan_affinity(&mut plan, &members);

@@ -12,6 +12,7 @@
 //! and the tag, asking for a route and the redirection itself are left to the tests with real
 //! hosts, and so are GSO and partial checksums.
 
+pub mod bypass;
 pub mod cases;
 pub mod clients;
 pub mod connections;
@@ -50,6 +51,8 @@ pub struct Context {
     pub verified: u16,
     /// The uplink has decapsulated it, and not the VXLAN device.
     pub decapsulated: bool,
+    /// It has bypassed that tunnel.
+    pub untagged: bool,
     /// That tunnel was inside WireGuard.
     pub decrypted: bool,
     /// The frame was addressed to another host's MAC.
@@ -128,6 +131,8 @@ pub struct Outcome {
     pub kept: clients::Kept,
     /// Pins, notes and budgets.
     pub searches: search::Searches,
+    /// Tags, hints and paths.
+    pub bypass: bypass::Tables,
 }
 
 impl Case {
@@ -159,6 +164,7 @@ impl Case {
             charged: BTreeMap::new(),
             kept: BTreeMap::new(),
             searches: search::Searches::default(),
+            bypass: bypass::Tables::default(),
         };
         Self { name, hook, packet, context: Context::default(), world, expected, sought: None }
     }
@@ -173,6 +179,7 @@ impl Case {
         self.expected.other_macs = self.world.other_macs.clone();
         self.expected.snat = self.world.snat.clone();
         self.expected.snat_ports = self.world.snat_ports.clone();
+        self.expected.bypass = self.world.bypass.clone();
         self.expected.marks = self.world.marks.clone();
         self
     }
@@ -448,6 +455,9 @@ impl fmt::Display for Difference<'_> {
         }
         if want.searches != got.searches {
             writeln!(f, "  {:?}, not {:?}", got.searches, want.searches)?;
+        }
+        if want.bypass != got.bypass {
+            writeln!(f, "  {:x?}, not {:x?}", got.bypass, want.bypass)?;
         }
         if want.packet != got.packet {
             writeln!(f, "  {} bytes, {} expected", got.packet.len(), want.packet.len())?;

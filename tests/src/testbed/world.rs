@@ -180,6 +180,8 @@ pub struct World {
     pub kept: super::clients::Kept,
     /// Pins, notes and budgets.
     pub searches: super::search::Searches,
+    /// Tags, hints and paths.
+    pub bypass: super::bypass::Tables,
     /// The second of the node's clock. In the kernel it is always [`NOW`].
     pub now: u32,
     /// Backends by number.
@@ -292,6 +294,7 @@ impl World {
                 wireguard: WIREGUARD,
                 encryption_digest: 0,
                 device_ports: [32_768, 28_231],
+                bypass_port: 0,
             },
             frontends: BTreeMap::from([
                 ((Protocol::Tcp, 8080), frontend(REMOTE_SERVICE, 80)),
@@ -318,6 +321,7 @@ impl World {
             local_rings: BTreeMap::new(),
             kept: BTreeMap::new(),
             searches: <_>::default(),
+            bypass: <_>::default(),
             now: NOW,
             rings: BTreeMap::from([
                 (REMOTE_SERVICE, vec![slot(REMOTE_BACKEND); RING_SIZE]),
@@ -385,6 +389,7 @@ impl World {
             local_rings: BTreeMap::new(),
             kept: BTreeMap::new(),
             searches: <_>::default(),
+            bypass: <_>::default(),
             now: NOW,
             rings: BTreeMap::new(),
             backends: BTreeMap::new(),

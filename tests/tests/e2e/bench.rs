@@ -36,6 +36,7 @@ fn it_measures_three_paths_and_cleans_up_however_it_ends() {
     let rows: Vec<serde_json::Value> = rows.map(Result::unwrap).collect();
     let paths: Vec<_> = rows.iter().map(|row| &row["Path"]).collect();
     assert_eq!(paths, ["direct to n2", "mesh at n2", "mesh via n3"]);
+    assert!(rows[2]["Form"] != "-" && rows[1]["Form"] == "-" && rows[2]["XDP"] != "-", "{rows:?}");
     for key in [
         "RequestsPerSecond",
         "ConnectionsPerSecond",

@@ -104,3 +104,36 @@ fn a_command_says_that_it_waits_for_a_daemon_that_does_not_answer_yet() {
     let output = waits.wait_with_output().unwrap();
     assert!(output.status.success() && !output.stdout.is_empty(), "{output:?}");
 }
+
+#[test]
+fn info_doctor_and_metrics_follow_the_tunnel_bypass_and_name_the_rule_for_a_blocked_path() {
+    needs_root!();
+    let cluster = Cluster::up_with("yq", 1, 1);
+    let lab = &cluster.lab;
+    let reports = |mode: &str, form: &str, state: &str| {
+        cluster.wait(&format!("the state {state}"), 40, || {
+            let info = lab.shoal_json("n2", &["info", "--format", "json"])?.remove(0);
+            let (bypass, peer) = (&info["TunnelBypass"], &info["TunnelBypass"]["Peers"][0]);
+            let shown = [&bypass["Mode"], &peer["Form"], &peer["State"]];
+            anyhow::ensure!(shown == [mode, form, state], "{bypass}");
+            let series = format!("shoal_tunnel_peers{{form=\"{form}\",state=\"{state}\"}} 1");
+            anyhow::ensure!(lab.shoal("n2", &["metrics"])?.contains(&series), "no {series}");
+            let doctor = lab.shoal_output("n1", &["network", "doctor"])?;
+            let has_form =
+                String::from_utf8_lossy(&doctor.stdout).contains(&format!("{form} to n1"));
+            let has_rule = String::from_utf8_lossy(&doctor.stderr).contains("allow 4789/tcp");
+            let is_right = has_form && has_rule == (state == "blocked");
+            anyhow::ensure!(doctor.status.success() && is_right, "{doctor:?}");
+            Ok(())
+        });
+    };
+    reports("on", "tagged", "open");
+    cluster.shoal(&["update", "--tunnel-bypass", "off"]);
+    reports("off", "vxlan", "off");
+    let firewall =
+        "add table ip host; add chain ip host out { type filter hook output priority 0; }
+                    add rule ip host out tcp dport 4789 drop";
+    cluster.must(lab.run("n2", &["nft", firewall]));
+    cluster.shoal(&["update", "--tunnel-bypass", "auto"]);
+    reports("on", "vxlan", "blocked");
+}

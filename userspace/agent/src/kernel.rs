@@ -8,6 +8,7 @@
 //! on forwarding. What drifts from the plan (another program's doing, an interface made anew) is
 //! repaired in turn.
 
+mod bypass;
 mod owner;
 mod routes;
 mod saved;
@@ -19,7 +20,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_api::{Assignments, KernelReport, WireguardInfo};
+use shoal_api::{Assignments, BypassInfo, BypassReport, KernelReport, WireguardInfo};
 use shoal_loops::supervise;
 use shoal_routing::encryption::{TaskPaths, Wireguard};
 use shoal_routing::lower::Filter;
@@ -118,6 +119,7 @@ enum Command {
     Detach(String, Vec<u8>, Answer<()>),
     Probed(bool, Answer<()>),
     LocalBudgets(BTreeMap<String, u32>),
+    Bypass(Answer<Option<BypassInfo>>),
     Counters(Answer<Counters>),
     Choices(Answer<Vec<(String, String)>>),
     Directory(Answer<Directory>),
@@ -163,6 +165,18 @@ impl Kernel {
     #[must_use]
     pub fn wireguard(&self) -> Option<WireguardInfo> {
         self.wireguard.as_ref()?.info()
+    }
+
+    /// The tunnel bypass and each peer's state, without the port. `None` if the data plane has no
+    /// bypass, or the agent was shut down.
+    pub async fn bypass(&self) -> Option<BypassInfo> {
+        self.ask(Command::Bypass).await.ok()?
+    }
+
+    /// Its summary, as last reported to the managers.
+    #[must_use]
+    pub fn bypass_report(&self) -> Option<BypassReport> {
+        self.report.borrow().bypass.clone()
     }
 
     /// How this node answers health checks.

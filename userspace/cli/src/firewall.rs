@@ -14,6 +14,15 @@ pub fn advice(port: impl std::fmt::Display, protocol: &str) -> String {
     )
 }
 
+/// The rule that lets bulk flows bypass the tunnel.
+pub fn bypass_advice(port: u32) -> String {
+    format!(
+        "To speed up bulk transfers, allow {port}/tcp between the nodes, in both directions and \
+         without a handshake (a stateless rule): in security groups, firewalls between the hosts, \
+         and each host's egress firewall. A host's input firewall needs no rule."
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

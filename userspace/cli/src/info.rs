@@ -1,6 +1,7 @@
 //! `shoal info`: what this host's daemon is, what the cluster is, what the data plane chose and
 //! counted. The cluster's half is there on managers only; without it the rest is still told.
 
+mod bypass;
 mod json;
 mod text;
 pub mod wireguard;
@@ -35,6 +36,9 @@ impl View {
         let mut info = client.local().await?.info(InfoRequest {}).await?.into_inner();
         if let Some(wireguard) = &mut info.wireguard {
             wireguard.peers.sort_by(|one, other| one.name.cmp(&other.name));
+        }
+        if let Some(bypass) = &mut info.bypass {
+            bypass.peers.sort_by(|one, other| one.name.cmp(&other.name));
         }
         let mut view = Self { error: info.error.clone(), info, cluster: None };
         if view.is_manager() {

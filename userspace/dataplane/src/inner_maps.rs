@@ -13,7 +13,8 @@ use std::path::{Path, PathBuf};
 use aya::Pod;
 use aya::maps::{Array, HashMap, IterableMap as _, Map, MapData, MapError, PerCpuArray};
 use shoal_datapath::abi::{
-    BACKENDS_PAGE, Backend, Counter, GROWING_MIN, PINS_ENTRIES, SERVICES_PAGE, maps,
+    BACKENDS_PAGE, Backend, Counter, GROWING_MIN, PINS_ENTRIES, SERVICES_PAGE, TAG_ENTRIES,
+    TagEntry, maps,
 };
 
 use crate::error::Error;
@@ -142,6 +143,15 @@ impl SearchPins {
     pub(crate) fn entry(&self, index: u32) -> Option<u64> {
         self.0.inner.get(&0)?.get(&index, 0).ok()
     }
+}
+
+/// Creates the table in `TAGS`, unless it exists.
+pub(crate) fn provide_tags(dir: &Path) -> Result<(), Error> {
+    let mut tags = Outer::<Array<MapData, TagEntry>>::take_over(dir, maps::TAGS)?;
+    if !tags.inner.is_empty() {
+        return Ok(());
+    }
+    tags.put(0, Array::<_, TagEntry>::create(TAG_ENTRIES, 0).map_err(failed(maps::TAGS))?.map())
 }
 
 /// `SERVICES`.

@@ -8,6 +8,7 @@
 //! Which backends and ports there are is decided above, what happens to a packet below.
 
 mod addresses;
+mod bypass;
 mod clsact;
 mod drivers;
 mod endpoint_cache;

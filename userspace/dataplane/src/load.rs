@@ -22,6 +22,7 @@ use tokio::task::JoinSet;
 use tracing::{debug, info};
 
 use crate::addresses::Addresses;
+use crate::bypass::Bypass;
 use crate::error::{Error, LoadError};
 use crate::floating::FloatingIps;
 use crate::interfaces::{HostNetwork, choose, vxlan_device, vxlan_failed};
@@ -60,6 +61,7 @@ pub struct Dataplane {
     pub(crate) neighbours: Neighbours,
     pub(crate) floating: FloatingIps,
     pub(crate) wireguard: Devices,
+    pub(crate) bypass: Bypass,
     pub(crate) net: Net,
     pub(crate) links: Arc<Mutex<Links>>,
     pub(crate) uplinks: Arc<Uplinks>,
@@ -156,6 +158,7 @@ impl Dataplane {
             Devices::start(tables.settings.clone(), Arc::clone(&links), Arc::clone(&uplinks));
         let mut dataplane = Self {
             wireguard: wireguard.map_err(Error::io("open the sockets for WireGuard"))?,
+            bypass: Bypass::start(&options, tables.settings.clone(), pins.maps())?,
             options,
             tables,
             meter: Arc::new(MapMeter::open(&pins.maps())?),
@@ -344,6 +347,7 @@ fn config(options: &Options, uplink: &Interface, vxlan: &Interface, held: &Confi
         address4: address4(options.data_path_addr),
         overruled: held.overruled,
         spare_ports: held.spare_ports,
+        bypass_port: held.bypass_port,
         device_ports: held.device_ports,
         flags: by_xdp | decap_gso | held.flags & OF_UPLINKS,
         encryption: held.encryption,

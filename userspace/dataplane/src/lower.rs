@@ -10,7 +10,7 @@ use shoal_datapath::abi::{Backend, Frontend, Slot};
 use shoal_datapath::wire::protocol::Protocol;
 use shoal_routing::diff::{Step, diff};
 use shoal_routing::encryption::Wireguard;
-use shoal_routing::lower::{Filter, FloatingReport, ProbeResponses};
+use shoal_routing::lower::{BypassReader, Filter, FloatingReport, ProbeResponses};
 use shoal_routing::meter::Meter;
 use shoal_routing::{Lower, Plan, TaskLink, TaskPort, Teller};
 use tracing::warn;
@@ -34,6 +34,8 @@ impl Lower for Dataplane {
             Some(held) => held,
             None => self.read()?,
         };
+        let bypass = self.bypass.wanted_by(plan);
+        self.bypass.vacate_port(&bypass).await;
         let mut plan = self.without_own_port(plan);
         self.wanted = Some(plan.clone());
         self.ports.admit(&mut plan, &held, &self.tables.serving()?, Instant::now());
@@ -58,6 +60,7 @@ impl Lower for Dataplane {
             self.wireguard.take_over(&self.net, &self.options, &encryption).await?;
             self.attach_all().await.map_err(plain)?;
         }
+        self.bypass.follow(bypass);
         self.wireguard.follow(node, encryption)?;
         Ok(steps.len())
     }
@@ -138,6 +141,10 @@ impl Lower for Dataplane {
 
     fn wireguard(&self) -> Option<Arc<dyn Wireguard>> {
         Some(self.wireguard.handle())
+    }
+
+    fn bypass(&self) -> Option<BypassReader> {
+        Some(self.bypass.reader())
     }
 
     fn wants_probe(&self) -> bool {

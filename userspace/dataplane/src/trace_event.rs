@@ -132,7 +132,13 @@ fn outer_headers(bytes: &[u8]) -> (usize, [u32; 2]) {
 
 /// Whether a program took the tunnel's headers off.
 fn has_left_tunnel(event: &Event) -> bool {
-    event.verdict() == Verdict::INSIDE || event.reasons().any(|it| it == Reason::XdpReturned)
+    // An offer is read when they are off already.
+    event.verdict() == Verdict::INSIDE && !has_reason(event, Reason::BypassOffered)
+        || has_reason(event, Reason::XdpReturned)
+}
+
+fn has_reason(event: &Event, reason: Reason) -> bool {
+    event.reasons().any(|it| it == reason)
 }
 
 /// Whether a program wrote such headers: XDP always does to what it sends to a node, TC where it
@@ -298,5 +304,14 @@ mod tests {
         let traced = TracedPacket::of(&event(&segment([10, 88, 0, 1], 8080), &outer, 6));
         assert_eq!(traced.to, Some([10, 88, 0, 2].into()));
         assert_eq!((traced.left, traced.macs[0]), (None, [2, 0x42, 10, 0, 0, 8]));
+    }
+
+    #[test]
+    fn an_offer_names_the_other_node() {
+        let (request, node) = (segment([10, 88, 0, 1], 8080), [10, 88, 0, 2]);
+        let mut offer = event(&request, &request, 7);
+        offer.reasons[1] = 1 << (Reason::BypassOffered.index() - 64);
+        (offer.came.vni, offer.came.remote) = (1, u32::from_be_bytes(node));
+        assert_eq!(TracedPacket::of(&offer).from, Some(node.into()));
     }
 }

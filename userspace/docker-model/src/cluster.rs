@@ -99,6 +99,7 @@ impl ClusterSpec {
             health_port: _,
             encrypt: _,
             wireguard_port: _,
+            tunnel_bypass: _,
         } = spec.clone();
         let (raft, ca) = (raft.unwrap_or_default(), ca.unwrap_or_default());
         let external = |it: ExternalCa| External {
@@ -176,6 +177,7 @@ impl ClusterSpec {
             health_port: 0,
             encrypt: None,
             wireguard_port: None,
+            tunnel_bypass: None,
         })
     }
 }

@@ -101,6 +101,13 @@ families! {
             "1 if the node would pass a load balancer's health check, else 0.";
         CONNECTED: Gauge "node_connected" [] "1 while the node has a session with the leader, else 0.";
         SUSPECTED: Gauge "peers_suspected" [] "Nodes that do not respond to this node's probes.";
+        TUNNEL_PEERS: Gauge "tunnel_peers" [form, state]
+            "Other nodes by the form of bulk TCP flows to them (tagged, vxlan or wireguard), and by \
+             the state of the tunnel bypass.";
+        TUNNEL_RECEIVED: Counter "tunnel_received_packets" []
+            "Packets of clients and tasks that came from other nodes, in any form.";
+        TUNNEL_FAST_PATH: Counter "tunnel_fast_path_packets" [form]
+            "Those that did not go through the VXLAN device. The rest took the slow path.";
         ENCRYPTION: Gauge "encryption_phase" [phase]
             "1 for how far all traffic between nodes is encrypted: off, prepare, send or enforce.";
         WIREGUARD_PEER: Gauge "wireguard_peer_state" [peer, state]

@@ -112,8 +112,14 @@ pub mod maps {
     pub const UNANSWERED: &str = "UNANSWERED";
     /// What the stages of a search tell each other, per CPU.
     pub const MESSAGE: &str = "MESSAGE";
+    /// The tags of the [tunnel bypass](crate::bypass).
+    pub const TAGS: &str = "TAGS";
+    /// Which flows may have one.
+    pub const TAG_HINTS: &str = "TAG_HINTS";
+    /// See [`PathField`](crate::abi::PathField).
+    pub const BYPASS_PATHS: &str = "BYPASS_PATHS";
     /// All of them.
-    pub const ALL: [&str; 52] = [
+    pub const ALL: [&str; 55] = [
         FRONTENDS,
         ADDRESSES,
         UPLINKS,
@@ -166,6 +172,9 @@ pub mod maps {
         SEARCH_BUDGETS,
         UNANSWERED,
         MESSAGE,
+        TAGS,
+        TAG_HINTS,
+        BYPASS_PATHS,
     ];
 }
 

@@ -43,6 +43,8 @@ pub struct Config {
     pub encryption_digest: u32,
     /// The first and the number of the VXLAN device's source ports: the host's ephemeral range.
     pub device_ports: [u16; 2],
+    /// The TCP port of [tagged packets](crate::bypass), host order; 0 while the bypass is off.
+    pub bypass_port: u32,
 }
 
 impl Config {

@@ -37,8 +37,14 @@ macro_rules! with_stages {
             Answer: answer, answer_v4, answer_v6;
             /// A packet whose sender gets an error, with a [`Rejection`].
             Reject: reject, reject_v4, reject_v6;
-            /// A frame for WireGuard, with [its VNI and node](crate::Skb::note_encryption).
+            /// A frame for WireGuard, with [its VNI and node](crate::Skb::note_departure).
             Encrypt: encrypt, encrypt_v4, encrypt_v6;
+            /// A TCP segment for another node that may bypass the tunnel, with the same note.
+            Tag: tag, tag_v4, tag_v6;
+            /// A frame out of the tunnel that offers a tag; it returns to `mesh_tc`.
+            Offer: offer, offer_v4, offer_v6;
+            /// A TCP segment for the port of tagged packets.
+            Untag: untag, untag_v4, untag_v6;
         }
     };
 }

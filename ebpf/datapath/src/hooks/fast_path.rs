@@ -188,6 +188,14 @@ pub(crate) fn return_response<F: Family, P: Skb, T: Tables>(
     let is_response = track::response(packet, ip, 0, &mut flow, tables);
     let ip = &ip.reloaded(packet).ok_or(Reason::TaskMalformed)?;
     let config = tables.config().ok_or(Reason::NotReady)?;
+    // Another node would take it for a tagged packet of this one.
+    let port = if is_response { u16::from_be(flow.client_port) } else { ip.destination_port };
+    if u32::from(port) == config.bypass_port
+        && ip.protocol == Protocol::Tcp
+        && tables.node_at(&F::wide(ip.destination)).is_some()
+    {
+        return Err(Reason::TaskForbidden);
+    }
     if !is_response {
         if endpoint.flags & EGRESS == 0 {
             return Err(Reason::TaskNoFlow);

@@ -18,6 +18,7 @@ use crate::{
     tunnel::decap::decapsulate,
     wire::ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, Ip, V4, V6},
     wire::packet::ethertype,
+    wire::protocol::Protocol,
 };
 
 /// Decides on a packet from the uplink.
@@ -73,6 +74,7 @@ pub(crate) fn by_port<F: Family, P: Skb, T: Tables>(
         // No wire leads to the loopback's address, which serves the host's own clients.
         Ok(_) if F::is_host_local(ip.destination) => (Verdict::PASS, Reason::TcForeign),
         Ok(choice) => or_drop(forward_request(packet, ip, (&choice, Caller::Uplink), tables, add)),
+        Err(Miss::Foreign) if may_be_tagged(ip, tables) => leave_to(Stage::Untag),
         Err(Miss::Foreign) if probe::may_be(packet, ip, tables) => leave_to(Stage::Answer),
         Err(Miss::Foreign) => answered(snat::answer_to_task(packet, ip, tables)),
         Err(Miss::NotAllowed) => (Verdict::DROP, Reason::TcNotAllowed),
@@ -88,6 +90,15 @@ pub(crate) fn by_port<F: Family, P: Skb, T: Tables>(
         Err(Miss::NoBackend | Miss::Unreachable) => (Verdict::PASS, Reason::TcNoBackend),
         Err(Miss::Health) => leave_to(Stage::Answer),
     }
+}
+
+/// Whether a packet is for the port of the [tunnel bypass](crate::bypass).
+#[inline(always)]
+fn may_be_tagged<F: Family, T: Tables>(ip: &Ip<F>, tables: &T) -> bool {
+    ip.protocol == Protocol::Tcp
+        && tables
+            .config()
+            .is_some_and(|config| config.bypass_port == u32::from(ip.destination_port))
 }
 
 /// What is for no frontend: a task's, or the host's.

@@ -8,8 +8,8 @@
 use crate::{
     Reason, Skb, Tables, Verdict,
     abi::{
-        Caller, Config, Counter, Endpoint, HAS_BOUND, NamedBy, Request, Stage, VNI_DAISY_CHAIN,
-        VNI_INGRESS, VNI_OVERLAY_MAX, VNI_OVERLAY_MIN, VNI_RETURN,
+        Caller, Config, Counter, Endpoint, HAS_BOUND, NamedBy, Request, Stage, TAG_OFFER,
+        VNI_DAISY_CHAIN, VNI_INGRESS, VNI_OVERLAY_MAX, VNI_OVERLAY_MIN, VNI_RETURN,
     },
     conntrack::daisy_chain::endpoint_on,
     handover::{Decision, conclude, leave_to, or_drop, weight},
@@ -17,6 +17,7 @@ use crate::{
     hooks::own_address,
     tunnel::source_check,
     wire::ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, Ip, V4, V6},
+    wire::layout::eth,
     wire::packet::{ethertype, macs, macs_in_words},
     wire::previous_owners::PreviousOwners,
     wire::protocol::frontend_index,
@@ -36,6 +37,9 @@ pub fn mesh_tc<P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
 
 #[inline(always)]
 fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T, add: Counter) -> Decision {
+    if packet.head::<{ eth::LEN }>().is_some_and(|head| head[eth::SOURCE] & TAG_OFFER != 0) {
+        return Ok(leave_to(Stage::Offer));
+    }
     let config = tables.config().ok_or(Reason::NotReady)?;
     let (vni, node) = arrival(packet, config, tables)?;
     if vni == VNI_RETURN {

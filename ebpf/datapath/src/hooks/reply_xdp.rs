@@ -2,17 +2,18 @@
 //!
 //! Only segments from the middle of a TCP connection do. The stack has the others, by TC: an answer
 //! to a SYN, so that it goes on checking the client's next hop, which XDP takes from it; resets,
-//! which must not overtake what is there; datagrams, of which none begins a connection.
+//! which must not overtake what is there; datagrams, of which none begins a connection; and offers
+//! of a [tag](crate::bypass), which TC stores.
 
 use crate::{
     Tables,
-    abi::{ACCEPTS_ONLY_ENCRYPTED, OVERHEAD, RETURN_BY_XDP, VNI_RETURN},
+    abi::{ACCEPTS_ONLY_ENCRYPTED, OVERHEAD, RETURN_BY_XDP, TAG_OFFER, VNI_RETURN},
     tunnel::decap::{inner_frame, may_bypass_device, vni_of, vxlan_headers},
     tunnel::outer::overhead,
     tunnel::source_check,
     wire::bytes::{mac_words, take},
     wire::ip::{ETHERTYPE_IPV4, Family, V4, V6, mapped},
-    wire::layout::{ipv4, ipv6, tcp, udp, vxlan},
+    wire::layout::{eth, ipv4, ipv6, tcp, udp, vxlan},
     wire::packet::{Frame, RouteQuery, put_frame},
     wire::protocol::{SYN, TCP},
 };
@@ -26,6 +27,7 @@ pub(crate) fn return_reply<O: Family, P: Frame, T: Tables>(
 ) -> Option<()> {
     // First, so that requests pay for no lookup here.
     let headers = vxlan_headers::<O, _>(packet).filter(|it| vni_of(it) == VNI_RETURN)?;
+    (headers[vxlan::FRAME + eth::SOURCE] & TAG_OFFER == 0).then_some(())?;
     let (_, ethertype) = inner_frame(headers);
     let length = u32::from(u16::from_be_bytes(take(headers, udp::LENGTH)));
     let length = length.checked_sub(OVERHEAD - V4::HEADER)?;

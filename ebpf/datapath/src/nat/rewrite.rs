@@ -77,7 +77,7 @@ pub(crate) fn rewrite<F: Family, P: Skb>(
 /// header, and is not inverted. A program cannot ask for that, but it sees in which direction the
 /// kernel applies the address. It then applies the ports itself, where they count.
 #[inline(always)]
-fn update_checksum<F: Family, P: Skb>(
+pub(crate) fn update_checksum<F: Family, P: Skb>(
     packet: &mut P,
     protocol: Protocol,
     of_address: u32,

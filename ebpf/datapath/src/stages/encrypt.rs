@@ -27,7 +27,7 @@ fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T) -> (Verdict,
     let Some(config) = tables.config().filter(|config| config.wireguard != 0) else {
         return (Verdict::DROP, Reason::WireguardMissing);
     };
-    let (vni, remote) = packet.noted_encryption();
+    let (vni, remote) = packet.noted_departure();
     let (ethertype, length) = (F::ETHERTYPE, packet.length().wrapping_sub(eth::BYTES));
     // Only the host's own clients have such an MTU, on its loopback.
     if vni == VNI_INGRESS && length > ENCRYPTED_MAX && packet.segment_size() == 0 {

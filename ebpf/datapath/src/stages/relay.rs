@@ -93,7 +93,8 @@ fn relay<P: Skb, T: Tables>(
     let (node, config) = tables.live_node(node).zip(tables.config()).ok_or(Reason::FlowUnknown)?;
     // A GRO packet that a program has decapsulated must not be sent: see `decapsulate`. The client
     // retransmits a single segment.
-    if packet.is_decapsulated() && packet.segment_size() != 0 || !put_macs(packet, macs) {
+    let has_lost_headers = packet.is_decapsulated() && !packet.is_untagged();
+    if has_lost_headers && packet.segment_size() != 0 || !put_macs(packet, macs) {
         return Err(request.refused());
     }
     let vni =

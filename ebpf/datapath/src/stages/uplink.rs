@@ -2,13 +2,16 @@
 
 use crate::{
     Reason, Skb, Tables, Verdict,
+    abi::TAG_FORWARD,
+    bypass::sender,
     handover::{conclude, weight},
     hooks::ingress_tc::{answered, by_port, guard_floating},
     lb::host_network::evades_screening,
     lb::select::is_for_frontend,
     nat::headers::{UPLINK, read_irregular},
     nat::icmp_echo,
-    wire::ip::{Family, ParseError},
+    wire::ip::{Coverage, Family, ParseError},
+    wire::protocol::Protocol,
 };
 
 /// Decides on a packet that the hook has handed over.
@@ -16,6 +19,14 @@ use crate::{
 pub fn run<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
     let add = weight(packet);
     let (ip, error) = read_irregular::<F, _, _>(packet, UPLINK, tables);
+    // An ICMP error, whose `ip` has the quoted headers in reverse.
+    if error.is_none()
+        && (ip.coverage, ip.protocol) == (Coverage::Quoted, Protocol::Tcp)
+        && tables.config().is_some_and(|config| config.bypass_port == u32::from(ip.source_port))
+        && let Some(node) = tables.node_at(&F::wide(ip.source))
+    {
+        sender::undeliverable((node.number, ip.destination_port & !TAG_FORWARD), tables);
+    }
     let decided = match error {
         None => by_port(packet, &ip, tables, add),
         Some(ParseError::Foreign) => answered(icmp_echo::answer_to_task::<F, _, _>(packet, tables)),

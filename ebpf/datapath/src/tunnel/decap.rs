@@ -6,7 +6,7 @@
 
 use crate::{
     Skb,
-    abi::{DECAP_GSO, INGRESS_MARKS, NO_PREVIOUS_OWNERS, VNI_RETURN},
+    abi::{DECAP_GSO, INGRESS_MARKS, NO_PREVIOUS_OWNERS, TAG_OFFER, VNI_RETURN},
     tunnel::outer::overhead,
     tunnel::slow_path::SlowPath,
     tunnel::{TunnelTables, source_check},
@@ -51,7 +51,7 @@ pub(crate) fn decapsulate<O: Family, P: Skb, T: TunnelTables>(packet: &mut P, ta
     let may_leave = if is_gro {
         // Early releases of Linux 7.3 decapsulate a GSO packet, and crash if a device then sends
         // it. Only a kernel's version tells that it has the fix, so the packet must end here.
-        let marks = u32::from_ne_bytes([INGRESS_MARKS, 0, 0, 0]);
+        let marks = u32::from_ne_bytes([INGRESS_MARKS | TAG_OFFER, 0, 0, 0]);
         let source = (macs[1].0 & !marks, macs[1].1);
         let ends_here = vni != VNI_RETURN && source == mac_words(&NO_PREVIOUS_OWNERS);
         !O::IS_IPV6 && ends_here && tables.config().is_some_and(|it| it.flags & DECAP_GSO != 0)

@@ -11,6 +11,7 @@ use crate::{
         Config, IP_IDS_MAX, Node, OVERHEAD, OVERHEAD_IPV6, SENDS_ENCRYPTED, Stage, TUNNEL_IN_VPN,
         is_encrypted, wireguard_address,
     },
+    bypass::hint::may_bypass,
     skb::longest,
     tunnel::TunnelTables,
     tunnel::outer::{Outer, device_hash, has_checksum, overhead, put_inner_macs},
@@ -35,6 +36,22 @@ pub(crate) fn encapsulate<F: Family, P: Skb, T: TunnelTables>(
     if let Some(verdict) = divert(packet, vni, node, config) {
         return Some(verdict);
     }
+    if may_bypass(packet, (ip, hash), (node, config), tables) {
+        packet.note_departure(vni, u32::from(node.number) << 16 | hash & 0xffff);
+        return Some(Verdict::stage(Stage::Tag));
+    }
+    in_vxlan(packet, ip, (vni, hash), (node, config), tables)
+}
+
+/// The same for a frame that is neither encrypted nor tagged.
+#[inline(always)]
+pub(crate) fn in_vxlan<F: Family, P: Skb, T: TunnelTables>(
+    packet: &mut P,
+    ip: &Ip<F>,
+    (vni, hash): (u32, u32),
+    (node, config): (&Node, &Config),
+    tables: &T,
+) -> Option<Verdict> {
     let outer = Outer::of(ip, vni);
     if is_mapped(&node.address) {
         // The kernel forgets it when it makes room.
@@ -95,7 +112,7 @@ pub(crate) fn divert<P: Skb>(
     if config.encryption & SENDS_ENCRYPTED == 0 && !is_encrypted(vni) {
         return None;
     }
-    packet.note_encryption(vni, wireguard_address(node.number));
+    packet.note_departure(vni, wireguard_address(node.number));
     Some(Verdict::stage(Stage::Encrypt))
 }
 

@@ -2,12 +2,13 @@
 
 use crate::{
     abi::{Address, NextHop, Node},
-    node::{Clock, NodeTables},
+    bypass::BypassTables,
+    node::NodeTables,
     word::Word,
 };
 
 /// Senders, and the state of the tunnel.
-pub trait TunnelTables: NodeTables + Clock {
+pub trait TunnelTables: NodeTables + BypassTables {
     /// The node that has this data-path address.
     fn node_at(&self, address: &Address) -> Option<&Node>;
 

@@ -20,6 +20,8 @@ pub(super) mod note {
     pub const INSIDE: u32 = 0x5ea1_1de5;
     /// The same for `decrypted_tc`.
     pub const DECRYPTED: u32 = INSIDE & !1;
+    /// The same for a packet that was tagged.
+    pub const UNTAGGED: u32 = INSIDE | 2;
     pub const SEGMENTS: usize = 3;
     pub const INTERFACE: usize = 3;
     pub const FRAME: usize = 4;

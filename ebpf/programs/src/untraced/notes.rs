@@ -13,3 +13,6 @@ pub fn verdict(_action: Action, _to: u32) {}
 
 #[inline(always)]
 pub fn refused(_helper: u32, _error: i32) {}
+
+#[inline(always)]
+pub fn frame<P>(_packet: &P) {}

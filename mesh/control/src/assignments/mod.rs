@@ -256,9 +256,12 @@ impl AssignmentSets {
         }
         self.routes.encryption(store);
         let health_port = health_port(store);
+        let bypass = store.cluster().and_then(|it| it.spec.as_ref()?.tunnel_bypass) == Some(true);
+        let has_other_bypass = std::mem::replace(&mut self.routes.tunnel_bypass, bypass) != bypass;
         let has_other_labels = self.routes.follow_preferences(store, &news.services);
         if std::mem::replace(&mut self.routes.health_port, health_port) != health_port
             || has_other_labels
+            || has_other_bypass
         {
             news.nodes.extend(store.nodes().map(|node| Id::of(&node.id)));
         }

@@ -46,6 +46,7 @@ pub(super) struct Routes {
     reached: BTreeMap<Id, u64>,
     /// As in the cluster's spec.
     pub(super) health_port: u32,
+    pub(super) tunnel_bypass: bool,
     /// The node labels that services prefer by, by service.
     preferences: BTreeMap<Id, String>,
     pub(super) slow_starts: SlowStarts,
@@ -134,6 +135,7 @@ impl Routes {
                 hostname: node.hostname().to_owned(),
                 answers_probes: node.answers_probes(),
                 health_port: self.health_port,
+                tunnel_bypass: self.tunnel_bypass,
                 drained: node.availability() == NodeAvailability::Drain,
                 labels: self.labels_of(node),
                 keeps_clients: node.keeps_clients(),

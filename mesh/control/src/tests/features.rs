@@ -28,8 +28,16 @@ fn skew(bed: &Bed) -> Vec<String> {
 }
 
 fn set_health_port(bed: &mut Bed, health_port: u32) -> Result<(), String> {
+    update_cluster(bed, |spec| spec.health_port = health_port)
+}
+
+fn update_cluster(
+    bed: &mut Bed,
+    edit: impl FnOnce(&mut shoal_api::ClusterSpec),
+) -> Result<(), String> {
     let cluster = bed.cluster();
-    let spec = shoal_api::ClusterSpec { health_port, ..cluster.spec.clone().unwrap() };
+    let mut spec = cluster.spec.clone().unwrap();
+    edit(&mut spec);
     let request =
         UpdateClusterRequest { version: cluster.version(), spec: Some(spec), ..Default::default() };
     let write = UpdateClusterWrite { request: Some(request), ..Default::default() };
@@ -185,4 +193,25 @@ fn a_task_on_the_host_network_is_never_without_its_filters() {
     bed.update("edge", |spec| spec.endpoint.as_mut().unwrap().ports.clear()).unwrap();
     let mut changes = bed.sent.iter().flat_map(|(_, sent)| &sent.changes);
     assert!(!changes.any(|it| it.remove && matches!(it.item, Some(Item::Service(_)))));
+}
+
+#[test]
+fn the_tunnel_bypass_reaches_all_nodes_survives_older_clients_and_keeps_no_node_out() {
+    let mut bed = Bed::upgraded(2);
+    bed.open_at_level("n2", 4);
+    let level = bed.store.required_level();
+    let set = |bed: &mut Bed, value| update_cluster(bed, |spec| spec.tunnel_bypass = value);
+    bed.sent.clear();
+    set(&mut bed, Some(true)).unwrap();
+    let changes = bed.sent.iter().flat_map(|(_, assignments)| &assignments.changes);
+    let told = changes.filter(|it| matches!(&it.item, Some(Item::Node(it)) if it.tunnel_bypass));
+    assert_eq!(told.count(), 4);
+    set(&mut bed, None).unwrap();
+    assert!(bed.cluster().spec.as_ref().unwrap().tunnel_bypass());
+    assert_eq!(bed.store.required_level(), level);
+
+    join(&mut bed, "n3", NodeRole::Manager, 4).unwrap();
+    set(&mut bed, Some(true)).unwrap();
+    set(&mut bed, Some(false)).unwrap();
+    assert!(set(&mut bed, Some(true)).unwrap_err().starts_with("--tunnel-bypass auto needs"));
 }

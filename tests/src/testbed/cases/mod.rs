@@ -3,6 +3,7 @@
 mod affinity;
 mod allowed;
 mod bound;
+mod bypass;
 mod connections;
 mod encryption;
 mod errors;
@@ -84,8 +85,16 @@ pub fn all() -> Vec<Case> {
         case
     });
     let derived = encrypted.into_iter().chain(with_bitmap).collect();
-    [cases, derived, names::cases(), l3::cases(), ipv6_underlay::cases(), other_macs::cases()]
-        .concat()
+    [
+        cases,
+        derived,
+        names::cases(),
+        l3::cases(),
+        ipv6_underlay::cases(),
+        other_macs::cases(),
+        bypass::cases(),
+    ]
+    .concat()
 }
 
 /// A process of this host has a TCP port that a service publishes, at the addresses of these bits.

@@ -1,6 +1,8 @@
 //! XDP at the uplink: replies from other nodes' tasks.
 
-use shoal_datapath::abi::{Mac, NO_PREVIOUS_OWNERS, RETURN_BY_XDP, VNI_INGRESS, VNI_RETURN};
+use shoal_datapath::abi::{
+    Mac, NO_PREVIOUS_OWNERS, RETURN_BY_XDP, TAG_OFFER, VNI_INGRESS, VNI_RETURN,
+};
 use shoal_datapath::wire::protocol::{RST, SYN};
 use shoal_datapath::{Reason, Verdict};
 
@@ -46,6 +48,10 @@ pub fn cases() -> Vec<Case> {
         returned("a reply leaves its tunnel and goes to the client", &reply()),
         returned("an empty segment does too", &of(shoal_datapath::wire::protocol::ACK)),
         no_way,
+        left_inside(
+            "the offer of a tag is left to TC",
+            &reply().between([0; 6], [2 | TAG_OFFER, 0, 0, 0, 0, 0]),
+        ),
         left_inside("in the stack, where packets may be merged, a reply is left to TC", &reply())
             .when(|world| world.config.flags = 0),
         left_inside("the answer to a SYN is left to TC, which asks for the next hop", &of(SYN)),

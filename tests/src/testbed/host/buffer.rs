@@ -142,6 +142,16 @@ impl Skb for Buffer {
         self.context.decapsulated
     }
 
+    fn note_tagged(&mut self, _tunnel: &Tunnel) {}
+
+    fn note_untagged(&mut self, tunnel: &Tunnel) {
+        self.leaves = Some(*tunnel);
+    }
+
+    fn is_untagged(&self) -> bool {
+        self.context.untagged
+    }
+
     fn set_hash(&mut self, _hash: u32) {}
 
     fn neighbour<F: Family>(&self, _from: u32, _interface: u32) -> Option<[u32; 3]> {
@@ -170,11 +180,11 @@ impl Skb for Buffer {
         true
     }
 
-    fn note_encryption(&mut self, vni: u32, remote: u32) {
-        self.leaves = Some(Tunnel { vni, remote: mapped(remote.to_be_bytes()) });
+    fn note_departure(&mut self, vni: u32, remote: u32) {
+        self.leaves = (vni != 0).then(|| Tunnel { vni, remote: mapped(remote.to_be_bytes()) });
     }
 
-    fn noted_encryption(&self) -> (u32, u32) {
+    fn noted_departure(&self) -> (u32, u32) {
         let noted = self.leaves.expect("the hook has noted it");
         (noted.vni, u32::from_be_bytes(unmapped(&noted.remote)))
     }

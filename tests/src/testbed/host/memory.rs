@@ -8,8 +8,9 @@ use std::sync::atomic::AtomicU64;
 use shoal_datapath::abi::{
     Address, Backend, Client, Config, Counter, Endpoint, Flow, FlowKey, FragmentKey, Frontend,
     Links, Mark, Message, NextHop, Node, Peer, PeerKey, Rejection, Request, Slot, SnatEntry,
-    SnatFlow, SnatKey, Uplink,
+    SnatFlow, SnatKey, TAG_HINTS_MAX, TAG_WORDS, Uplink,
 };
+use shoal_datapath::bypass::BypassTables;
 use shoal_datapath::conntrack::{
     ConntrackTables,
     events::observe,
@@ -34,7 +35,7 @@ use shoal_datapath::{
 };
 
 use crate::testbed::world::{OTHER_MACS, World};
-use crate::testbed::{clients, connections, rates, search};
+use crate::testbed::{bypass, clients, connections, rates, search};
 
 /// What an array holds where nothing was written.
 const NO_FRONTEND: Frontend = Frontend { service: 0, target_port: 0, backend: 0, flags: 0 };
@@ -71,6 +72,7 @@ pub(super) struct Memory<'w> {
     pub(super) rejection: Cell<Option<Rejection>>,
     message: Cell<Option<&'static Message>>,
     pub(super) searches: search::Memory,
+    pub(super) bypass: bypass::Memory,
     pub(super) probes: RefCell<BTreeMap<u16, u64>>,
     pub(super) connections: connections::Memory,
     pub(super) rates: rates::Memory,
@@ -104,6 +106,7 @@ impl<'w> Memory<'w> {
             rejection: Cell::new(None),
             message: Cell::new(None),
             searches: search::Memory::new(world.searches.clone(), world.now),
+            bypass: bypass::Memory::new(world.bypass.clone()),
             probes: RefCell::default(),
             connections: connections::Memory::new(world.watched),
             rates: rates::Memory::new(world),
@@ -444,6 +447,36 @@ impl TunnelTables for Memory<'_> {
 
     fn note_slow_path(&self, index: u32, until: u32) {
         self.slow_paths.borrow_mut().insert(index, until);
+    }
+}
+
+impl BypassTables for Memory<'_> {
+    type TagWord = AtomicU64;
+
+    fn tag_entry(&self, index: u32, _after: u64) -> Option<&[AtomicU64; TAG_WORDS]> {
+        Some(self.bypass.entry(index))
+    }
+
+    fn tag_hint(&self, hash: u32) -> u8 {
+        self.spend(1, 0);
+        self.bypass.hints.borrow().get(&(hash % TAG_HINTS_MAX)).copied().unwrap_or(0)
+    }
+
+    fn set_tag_hint(&self, hash: u32, hint: u8) {
+        self.bypass.hints.borrow_mut().insert(hash % TAG_HINTS_MAX, hint);
+    }
+
+    fn path(&self, index: u32) -> u32 {
+        self.spend(1, 0);
+        self.bypass.paths.borrow().get(&index).copied().unwrap_or(0)
+    }
+
+    fn set_path(&self, index: u32, value: u32) {
+        self.bypass.paths.borrow_mut().insert(index, value);
+    }
+
+    fn uptime_ms(&self) -> u64 {
+        u64::from(self.world.now) * 1_000 + self.bypass.elapsed.get()
     }
 }
 

@@ -8,8 +8,9 @@ use std::net::Ipv4Addr;
 use std::sync::atomic::AtomicU64;
 
 use shoal_datapath::abi::Stage;
+use shoal_datapath::bypass::context::Context;
 use shoal_datapath::wire::ip::{ETHERTYPE_IPV6, Family, V4, V6, unmapped};
-use shoal_datapath::{Action, Verdict, stages, wire::packet::ethertype};
+use shoal_datapath::{Action, Skb as _, Verdict, stages, wire::packet::ethertype};
 
 use self::buffer::Buffer;
 pub use self::buffer::{FIRST_PART, SEGMENT};
@@ -34,7 +35,8 @@ pub fn run(case: &Case) -> Outcome {
         case.name
     );
     let redirected = matches!(verdict.action, Action::Redirect | Action::Inside);
-    let tunnel = packet.leaves.filter(|_| redirected);
+    let inside = packet.tunnel().filter(|_| verdict == Verdict::INSIDE);
+    let tunnel = packet.leaves.or(inside).filter(|_| redirected);
     Outcome {
         verdict,
         packet: packet.bytes,
@@ -63,6 +65,7 @@ pub fn run(case: &Case) -> Outcome {
         charged: tables.rates.charged(&case.world),
         kept: tables.clients.kept(&case.world),
         searches: tables.searches.tables.into_inner(),
+        bypass: tables.bypass.finish(),
     }
 }
 
@@ -76,6 +79,20 @@ pub fn cost(case: &Case) -> [u32; 2] {
     let tables = Memory::new(&case.world);
     run_hook(case.hook, &mut Buffer::of(case), &tables);
     tables.cost.get()
+}
+
+/// What the tag of a TCP frame stands for, in the tunnel to or from a node.
+///
+/// # Panics
+/// It is no such frame.
+pub fn context(frame: Vec<u8>, vni: u32, node: u16) -> Context {
+    let packet = Buffer::new(frame, Hook::MeshTc, super::Context::default());
+    let of = if ethertype(&packet) == ETHERTYPE_IPV6 {
+        Context::of::<V6, _>
+    } else {
+        Context::of::<V4, _>
+    };
+    of(&packet, vni, node).expect("it has ports")
 }
 
 /// Runs a hook and the stages that follow.

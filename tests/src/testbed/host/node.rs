@@ -40,7 +40,17 @@ impl<'w> Node<'w> {
     ///
     /// * `tunnel` - VNI and source of the tunnel that the packet came in.
     pub fn run(&self, hook: Hook, packet: Vec<u8>, tunnel: Option<(u32, Ipv4Addr)>) -> Sent {
-        let mut packet = Buffer::new(packet, hook, Context { tunnel, ..Context::default() });
+        self.run_in(hook, packet, Context { tunnel, ..Context::default() })
+    }
+
+    /// Sets the clock of tags, in milliseconds since the world's second.
+    pub fn set_elapsed(&self, milliseconds: u64) {
+        self.0.bypass.elapsed.set(milliseconds);
+    }
+
+    /// [`Self::run`] in any surroundings.
+    pub fn run_in(&self, hook: Hook, packet: Vec<u8>, context: Context) -> Sent {
+        let mut packet = Buffer::new(packet, hook, context);
         let verdict = run_programs(hook, &mut packet, &self.0);
         let tunnel = packet.leaves.filter(|_| verdict.action == Action::Redirect);
         let tunnel = tunnel.map(|it| (it.vni, Ipv4Addr::from(unmapped(&it.remote))));

@@ -22,6 +22,7 @@ impl Loaded {
         }
         self.fill_inner_hash(maps::PEERS, world.peers.clone().into_iter())?;
         self.fill_inner_hash(maps::PUBLISHED, world.published.clone().into_iter())?;
+        self.fill_bypass(world)?;
         let mut pins = self.pins()?;
         let deferred = world.searches.deferred.iter().map(|(index, it)| (PINS_MAX + index, *it));
         for (index, entry) in deferred.chain(world.searches.pins.clone()) {
@@ -70,7 +71,7 @@ impl Loaded {
         replace_entries(self.inner(name, 0, create)?.try_into()?, entries)
     }
 
-    fn inner(
+    pub(super) fn inner(
         &mut self,
         name: &'static str,
         index: u32,
@@ -86,6 +87,6 @@ impl Loaded {
 }
 
 /// The same map without its type.
-fn reopened(map: &MapData) -> Result<MapData> {
+pub(super) fn reopened(map: &MapData) -> Result<MapData> {
     Ok(MapData::from_id(map.info()?.id())?)
 }

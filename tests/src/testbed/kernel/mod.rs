@@ -1,5 +1,6 @@
 //! Runs a case in the kernel: the programs as they were built, real maps, `BPF_PROG_TEST_RUN`.
 
+mod bypass;
 mod fill;
 mod inner;
 mod outcome;

@@ -69,6 +69,7 @@ impl Loaded {
             charged: rates::read(&self.ebpf, &case.world)?,
             kept: clients::read(&self.ebpf, &case.world)?,
             searches: self.take_searches(case)?,
+            bypass: self.take_bypass(case)?,
             observed: case
                 .world
                 .watched
@@ -152,7 +153,7 @@ impl Loaded {
     }
 }
 
-fn take<V: aya::Pod + Default + PartialEq>(
+pub(super) fn take<V: aya::Pod + Default + PartialEq>(
     mut map: Array<&mut MapData, V>,
     indexes: impl Iterator<Item = u32>,
 ) -> Result<BTreeMap<u32, V>> {

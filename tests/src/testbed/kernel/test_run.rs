@@ -57,6 +57,8 @@ struct Context([u8; 192]);
 
 /// Offset of the control block.
 const CONTROL: usize = 48;
+/// The programs' note of a packet that was tagged.
+const UNTAGGED: u32 = 0x5ea1_1de7;
 /// Offset of the number of segments.
 const SEGMENTS: usize = 164;
 /// Offset of the size of a segment.
@@ -70,6 +72,7 @@ impl Context {
             new.set(CONTROL, vni);
             new.set(CONTROL + 4, from.to_bits());
         }
+        new.set(CONTROL + 8, if context.untagged { UNTAGGED } else { 0 });
         new.set(CONTROL + 12, context.route);
         let tag = context.vlan.map_or(0, |vlan| u32::from(vlan) << 20 | 2);
         new.set(
@@ -113,7 +116,7 @@ pub(super) fn run_tc(program: &SchedClassifier, case: &Case) -> Result<Run> {
     let interface = after.control(3);
     let verdict = match (result.return_value, after.control(2)) {
         (TC_UNSPEC, 0) => Verdict::PASS,
-        (2, 0) => Verdict::DROP,
+        (2, 0 | UNTAGGED) => Verdict::DROP,
         (7, 1) => Verdict::redirect(interface),
         (7, 2) => Verdict::peer(interface),
         (7, 3) => Verdict::neighbour(interface),

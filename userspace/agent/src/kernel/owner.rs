@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_api::{EncryptionPhase, KernelReport, RouteNode};
+use shoal_api::{BypassReport, EncryptionPhase, KernelReport, RouteNode};
 use shoal_loops::End;
 use shoal_routing::encryption::TaskPaths;
 use shoal_routing::{Lower, Names, State};
@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::routes::Routes;
 use super::saved::Saved;
-use super::{Answer, Command, Health, KernelError, Nodes, RingOwners, Setup};
+use super::{Answer, Command, Health, KernelError, Nodes, RingOwners, Setup, bypass};
 use crate::backoff::Backoff;
 use crate::traces::Traces;
 
@@ -67,6 +67,8 @@ pub(super) struct Owner<L> {
     outputs: Outputs,
     /// Steps that repairs took.
     repairs: u64,
+    /// As of the last periodic check, so that plans do not pay for it.
+    bypass: Option<BypassReport>,
     /// What the kernel said when it was asked last, if it refused.
     refusal: Option<String>,
     /// Whether the plans go on from what the kernel held before.
@@ -92,6 +94,7 @@ impl<L: Lower> Owner<L> {
             is_assigned: false,
             outputs,
             repairs: 0,
+            bypass: None,
             refusal: None,
             backoff: Backoff::new(RETRY_FIRST, RETRY_MOST),
             recalled: false,
@@ -132,6 +135,7 @@ impl<L: Lower> Owner<L> {
                     if has_aged && self.retry_at.is_none() {
                         self.apply().await;
                     }
+                    self.bypass = bypass::report(&self.lower, &self.state, &self.setup.node_id);
                     self.tell();
                     look_at = Instant::now() + CHECK_INTERVAL;
                 }
@@ -190,6 +194,9 @@ impl<L: Lower> Owner<L> {
                 if is_news && self.routes.is_some() && self.retry_at.is_none() {
                     self.apply().await;
                 }
+            }
+            Command::Bypass(done) => {
+                let _ = done.send(Ok(bypass::info(&self.lower, &self.state, &self.setup.node_id)));
             }
             Command::Counters(done) => {
                 let _ = done.send(self.lower.counters().map_err(lower_error));
@@ -375,6 +382,7 @@ impl<L: Lower> Owner<L> {
                 .take(TROUBLES_MAX)
                 .collect(),
             floating: self.lower.floating(),
+            bypass: self.bypass.clone(),
             ..KernelReport::default()
         };
         publish(&self.outputs.report, report);

@@ -3,6 +3,7 @@
 //! This host is the client. Load goes only to nodes' addresses, and only after this run's own
 //! server has responded there.
 
+mod conditions;
 mod load;
 mod report;
 mod servers;
@@ -15,6 +16,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use shoal_api::{Node, NodeAvailability, NodeState};
 use tokio::signal::unix::{SignalKind, signal};
 
+use self::conditions::Datapath;
 use self::load::{Load, Sample};
 use self::servers::Servers;
 use crate::client::Client;
@@ -66,6 +68,7 @@ struct Path {
     node: String,
     address: SocketAddr,
     rounds: Vec<Sample>,
+    datapath: Datapath,
 }
 
 impl Path {
@@ -100,6 +103,8 @@ pub async fn run(client: &Client, args: &Args) -> Result<()> {
     let nodes = client.nodes().await?;
     let own = client.local().await?.info(shoal_api::InfoRequest::default()).await?.into_inner();
     let (server, ingress) = choose(&nodes, &own.node_id, args)?;
+    let others = ingress.into_iter().chain([server]).filter(|node| node.id != own.node_id);
+    conditions::warn_if_busy(client, &others.collect::<Vec<_>>()).await;
     let [mut interrupt, mut terminate, mut hangup] = [
         signal(SignalKind::interrupt())?,
         signal(SignalKind::terminate())?,
@@ -107,7 +112,7 @@ pub async fn run(client: &Client, args: &Args) -> Result<()> {
     ];
     let servers = Servers::new(client);
     let measured = tokio::select! {
-        measured = measure(&servers, server, ingress, args) => Some(measured),
+        measured = measure(client, &servers, server, ingress, args) => Some(measured),
         _ = interrupt.recv() => None,
         _ = terminate.recv() => None,
         _ = hangup.recv() => None,
@@ -159,6 +164,7 @@ fn choose<'n>(nodes: &'n [Node], own: &str, args: &Args) -> Result<(&'n Node, Op
 }
 
 async fn measure(
+    client: &Client,
     servers: &Servers<'_>,
     server: &Node,
     ingress: Option<&Node>,
@@ -183,6 +189,7 @@ async fn measure(
                     node: node.hostname().into(),
                     address,
                     rounds: Vec::new(),
+                    datapath: Datapath::default(),
                 });
             }
             Err(error) if kind == Kind::Direct => eprintln!(
@@ -214,6 +221,12 @@ async fn measure(
         if paths.iter().flat_map(|path| &path.rounds).any(|sample| sample.requests <= 0.0) {
             break;
         }
+    }
+    // The figures are worth printing without this.
+    let kernels = client.kernels().await.unwrap_or_default();
+    for path in &mut paths {
+        path.datapath =
+            Datapath::of(&kernels, server, ingress.filter(|_| path.kind == Kind::Forwarded));
     }
     Ok(paths)
 }

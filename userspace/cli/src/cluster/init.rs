@@ -77,6 +77,11 @@ fn request(args: Args) -> Result<InitRequest, Usage> {
             "--force-new-cluster keeps the cluster's encryption: change it afterwards with \"shoal update\"".to_owned(),
         ));
     }
+    if args.force_new_cluster && args.spec.tunnel_bypass.is_some() {
+        let text = "--force-new-cluster keeps the cluster's --tunnel-bypass: change it afterwards \
+                    with \"shoal update\"";
+        return Err(Usage(text.to_owned()));
+    }
     let external = !args.spec.ca.external_ca.is_empty();
     let root = root(args.ca_cert, args.ca_key, external)?;
     let mut spec = ClusterSpec { name: "default".to_owned(), ..ClusterSpec::default() };

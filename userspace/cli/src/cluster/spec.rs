@@ -27,6 +27,10 @@ pub struct SpecFlags {
     /// UDP port of WireGuard on every node; a key rotation also uses the next port [default: 2377].
     #[arg(long, value_name = "PORT")]
     pub wireguard_port: Option<u16>,
+    /// Send bulk TCP flows between nodes as plain TCP to the data path port where probes pass
+    /// (auto), or always through the tunnel (off) [default of a new cluster: auto].
+    #[arg(long, value_name = "auto|off", value_parser = tunnel_bypass)]
+    pub tunnel_bypass: Option<bool>,
     /// Agent heartbeat interval. After three missed heartbeats a node is down, or unknown if its
     /// host still responds to other nodes [default: 1s].
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
@@ -77,6 +81,8 @@ impl SpecFlags {
         spec.encrypt = self.encrypt.map(i32::from).or(spec.encrypt);
         spec.wireguard_port = self.wireguard_port.map(u32::from).or(spec.wireguard_port);
         set(self.encrypt.is_some() || self.wireguard_port.is_some());
+        spec.tunnel_bypass = self.tunnel_bypass.or(spec.tunnel_bypass);
+        set(self.tunnel_bypass.is_some());
         if let Some(period) = self.dispatcher_heartbeat {
             spec.dispatcher_heartbeat_ns = Some(nanos(period));
             set(true);
@@ -104,6 +110,14 @@ impl SpecFlags {
 
 fn encrypt(word: &str) -> Result<Encrypt, String> {
     Encrypt::from_word(word).ok_or_else(|| "use all or none".to_owned())
+}
+
+fn tunnel_bypass(word: &str) -> Result<bool, String> {
+    match word.to_ascii_lowercase().as_str() {
+        "auto" => Ok(true),
+        "off" => Ok(false),
+        _ => Err("use auto or off".to_owned()),
+    }
 }
 
 impl CaFlags {
@@ -248,5 +262,12 @@ mod tests {
         let read = external_ca("protocol=CFSSL,url=https://a:8888/sign").unwrap();
         assert_eq!(read.url, "https://a:8888/sign");
         assert_eq!(read.cacert_pem, "");
+    }
+
+    #[test]
+    fn the_tunnel_bypass_is_auto_or_off() {
+        let set = |word| merged(&["--tunnel-bypass", word], ClusterSpec::default())?.tunnel_bypass;
+        assert_eq!(["auto", "off"].map(set), [Some(true), Some(false)]);
+        assert!(Line::try_parse_from(["x", "--tunnel-bypass", "on"]).is_err());
     }
 }

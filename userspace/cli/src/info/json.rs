@@ -81,6 +81,7 @@ pub(super) fn document(view: &View) -> Value {
         "Swarm": swarm(view),
         "HeldIndex": info.held_index,
         "Dataplane": dataplane,
+        "TunnelBypass": super::bypass::document(info),
         "Counters": counters,
         "Warnings": view.warnings(),
     })

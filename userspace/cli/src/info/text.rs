@@ -66,6 +66,7 @@ fn write(out: &mut String, view: &View) -> std::fmt::Result {
     if let Some(wireguard) = &info.wireguard {
         super::wireguard::write(out, wireguard)?;
     }
+    super::bypass::write(out, info)?;
     if !info.dataplane.is_empty() {
         writeln!(out, "Data plane:")?;
         for choice in &info.dataplane {

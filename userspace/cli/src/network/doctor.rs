@@ -4,6 +4,7 @@
 //! with its plan twice a minute. So one question to any manager tells of the whole cluster, also of
 //! nodes that cannot be asked any more.
 
+mod bypass;
 mod encryption;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,7 +60,7 @@ type Finding = (State, String);
 /// # Errors
 /// Something is wrong, or what the daemon answered.
 pub async fn run(client: &Client, output: &Output) -> anyhow::Result<()> {
-    let (nodes, findings) = settled(client).await?;
+    let (nodes, findings, advice) = settled(client).await?;
     let mut listing = Listing::new(COLUMNS);
     for (node, findings) in nodes.iter().zip(&findings) {
         for (state, finding) in findings {
@@ -76,6 +77,9 @@ pub async fn run(client: &Client, output: &Output) -> anyhow::Result<()> {
     });
     for (port, protocol) in closed.collect::<BTreeSet<_>>() {
         eprintln!("{}", firewall::advice(port, protocol));
+    }
+    if let Some(advice) = advice {
+        eprintln!("{advice}");
     }
     let unannounced = crate::address::troubles(client).await?;
     for trouble in &unannounced {
@@ -94,7 +98,7 @@ pub async fn run(client: &Client, output: &Output) -> anyhow::Result<()> {
 /// # Errors
 /// What the daemon answered.
 pub async fn documents(client: &Client) -> anyhow::Result<Vec<Value>> {
-    let (nodes, findings) = settled(client).await?;
+    let (nodes, findings, _) = settled(client).await?;
     let all = nodes.iter().zip(findings).flat_map(|(node, findings)| {
         findings.into_iter().map(|(state, finding)| {
             json!({ "Node": node.hostname(), "NodeID": node.id, "State": state.word(), "Finding": finding })
@@ -103,8 +107,11 @@ pub async fn documents(client: &Client) -> anyhow::Result<Vec<Value>> {
     Ok(all.collect())
 }
 
-/// The nodes and the findings of each, once those that may pass have had their time.
-async fn settled(client: &Client) -> anyhow::Result<(Vec<Node>, Vec<Vec<Finding>>)> {
+/// The nodes and the findings of each, once those that may pass have had their time; and advice
+/// on the tunnel bypass.
+async fn settled(
+    client: &Client,
+) -> anyhow::Result<(Vec<Node>, Vec<Vec<Finding>>, Option<String>)> {
     let deadline = Instant::now() + SETTLE_TIMEOUT;
     let mut goals = BTreeMap::new();
     loop {
@@ -120,7 +127,8 @@ async fn settled(client: &Client) -> anyhow::Result<(Vec<Node>, Vec<Vec<Finding>
         examine_filters(client, &nodes, &tasks, &mut findings).await?;
         examine_subnets(&nodes, &client.networks().await?, &mut findings);
         if !may_pass(&findings) || Instant::now() >= deadline {
-            return Ok((nodes, findings));
+            let advice = bypass::annotate(&nodes, &progress, &mut findings);
+            return Ok((nodes, findings, advice));
         }
         sleep(PAUSE).await;
     }
@@ -387,7 +395,7 @@ mod tests {
 
     use super::*;
 
-    fn node(id: &str, state: NodeState) -> Node {
+    pub(super) fn node(id: &str, state: NodeState) -> Node {
         let status = NodeStatus { state: state.into(), ..NodeStatus::default() };
         let description =
             Some(NodeDescription { hostname: format!("host-{id}"), ..NodeDescription::default() });
@@ -398,7 +406,7 @@ mod tests {
         node("n1", NodeState::Down)
     }
 
-    fn progress(id: &str, mtu: u32) -> NodeProgress {
+    pub(super) fn progress(id: &str, mtu: u32) -> NodeProgress {
         let dataplane = vec!["tc=tcx".to_owned(), format!("mtu={mtu}")];
         let kernel = KernelReport { dataplane, answers_probes: true, ..KernelReport::default() };
         let kernel = Some(kernel);

@@ -20,6 +20,7 @@ impl Kernels {
     /// A node said how its kernel is. Passed over where it says more than anybody needs to.
     pub fn heard(&mut self, node_id: &str, mut report: KernelReport) {
         if report.encoded_len() <= REPORT_BYTES {
+            report.bypass.take_if(|bypass| !bypass.is_within_limits());
             let KernelReport {
                 dataplane,
                 troubles,

@@ -6,8 +6,8 @@ use std::time::{Duration, UNIX_EPOCH};
 use shoal_agent::{AccessError, AttachedContainers, FlowFilter, PrepareError, TaskAccess};
 use shoal_api::local_server::Local as Service;
 use shoal_api::{
-    BackupPiece, BackupRequest, ConnectContainerRequest, ConnectContainerResponse, Counter,
-    ExplainRequest, ExplainResponse, FindTaskRequest, FindTaskResponse, FlowsRequest,
+    BackupPiece, BackupRequest, BypassInfo, ConnectContainerRequest, ConnectContainerResponse,
+    Counter, ExplainRequest, ExplainResponse, FindTaskRequest, FindTaskResponse, FlowsRequest,
     FlowsResponse, InfoRequest, InfoResponse, InitRequest, InitResponse, JoinClusterRequest,
     JoinClusterResponse, LeaveRequest, LeaveResponse, ListOwnTasksRequest, ListOwnTasksResponse,
     LocalState, MetricsRequest, MetricsResponse, PrepareContainerRequest, PrepareContainerResponse,
@@ -337,6 +337,8 @@ impl Service for Local {
             // Before the ways: whoever sees an index sees the nodes that it brought.
             info.held_index = kernel.held_index();
             info.wireguard = kernel.wireguard();
+            let port = record.data_path_port.into();
+            info.bypass = kernel.bypass().await.map(|bypass| BypassInfo { port, ..bypass });
             let health = kernel.health();
             info.health_port = health.port.unwrap_or_default().into();
             info.unhealthy = health.unhealthy.map(|why| why.to_string()).unwrap_or_default();

@@ -8,9 +8,13 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use shoal_agent::meter::{ConnectionEvent, HANDSHAKE_BOUNDS};
 use shoal_agent::{Figures, ServiceFigures, Total};
+use shoal_api::bypass::Received;
 use shoal_api::control_client::ControlClient;
 use shoal_api::control_server::ControlServer;
-use shoal_api::{ScrapeTarget, SummaryRequest, SummaryResponse, UpdateState, WireguardInfo};
+use shoal_api::{
+    BypassReport, BypassState, ScrapeTarget, SummaryRequest, SummaryResponse, UpdateState,
+    WireguardInfo, Words as _,
+};
 use shoal_metrics::{self as family, Scrape};
 use tokio::sync::Mutex;
 use tonic::Status;
@@ -79,6 +83,7 @@ fn add_node(scrape: &mut Scrape, view: &MembershipView) {
     if let Some(kernel) = &view.kernel {
         scrape.add(family::HEALTHY, &[], kernel.health().unhealthy.is_none());
         add_wireguard(scrape, &kernel.wireguard().unwrap_or_default());
+        add_bypass(scrape, &kernel.bypass_report().unwrap_or_default());
     }
     if let Some(peers) = &view.peers {
         scrape.add(family::SUSPECTED, &[], peers.unreachable().len() as u64);
@@ -103,6 +108,13 @@ fn add_wireguard(scrape: &mut Scrape, wireguard: &WireguardInfo) {
     }
 }
 
+fn add_bypass(scrape: &mut Scrape, report: &BypassReport) {
+    for (word, state) in BypassState::WORDS {
+        let group = report.groups.iter().find(|group| group.state() == *state);
+        scrape.add(family::TUNNEL_PEERS, &[state.form(), word], group.map_or(0, |it| it.count));
+    }
+}
+
 fn add_figures(scrape: &mut Scrape, figures: &Figures) {
     figures.services.iter().for_each(|service| add_service(scrape, service));
     for (service, counter) in &figures.ingress {
@@ -117,6 +129,13 @@ fn add_figures(scrape: &mut Scrape, figures: &Figures) {
         if reason.name() == "tc_reset" {
             scrape.add(family::PACKETS, &[reason.name()], counter.packets);
         }
+    }
+    // The slow path has no series: a difference of counters can fall, which reads as a reset.
+    let Received { total, vxlan, tagged, wireguard } =
+        Received::of(figures.reasons.iter().map(|(reason, it)| (reason.name(), it.packets)));
+    scrape.add(family::TUNNEL_RECEIVED, &[], total);
+    for (form, packets) in [("tagged", tagged), ("vxlan", vxlan), ("wireguard", wireguard)] {
+        scrape.add(family::TUNNEL_FAST_PATH, &[form], packets);
     }
     let Some(occupancy) = figures.occupancy else { return };
     for (map, fill) in

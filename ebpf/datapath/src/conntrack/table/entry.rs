@@ -54,6 +54,12 @@ pub(super) const fn state_in(word: u64) -> FlowState {
     FlowState::from_bytes(quarter(word, 3).to_le_bytes())
 }
 
+/// The same word with another state.
+#[inline(always)]
+pub(super) const fn with_state(word: u64, state: FlowState) -> u64 {
+    word << 16 >> 16 | (u16::from_le_bytes(state.to_bytes()) as u64) << 48
+}
+
 /// Copies a value. The result depends on every load, for [`Set::after`].
 #[inline(always)]
 pub(super) fn load([high, low, rest]: &[impl Word<u64>; 3], into: &mut Flow) -> u64 {

@@ -23,7 +23,7 @@ mod victim;
 mod ways;
 
 pub use self::entry::Change;
-use self::entry::{STATE, key_words, load, state_in};
+use self::entry::{STATE, key_words, load, state_in, with_state};
 use self::header::Class;
 pub use self::header::{Header, Tick};
 pub use self::overflow::{OverflowMap, Storage};
@@ -172,7 +172,7 @@ impl<S: Set> Access<'_, S> {
             way = other;
         }
         let Some(header) = self.read(way, into) else { return Lookup::Unsure };
-        if self.aged(header, into).is_some() {
+        if self.aged(header, || S::reread(into).state()).is_some() {
             return Lookup::Unsure;
         }
         self.renew(way, header)
@@ -182,14 +182,19 @@ impl<S: Set> Access<'_, S> {
     #[inline(always)]
     pub fn touch(&self, shape: &FlowShape, into: &mut Flow) -> Lookup {
         let Some((way, header)) = self.find(into) else { return self.elsewhere(shape) };
-        if let Some(state) = self.aged(header, into) {
-            let Change { old, new } = Change::between(into, &into.with_state(state));
-            // If it fails, a datagram has renewed the timestamp.
-            if self.set.entry(way).0[STATE].replace(old, new) {
-                into.task_end = state.to_bytes()[1];
-            }
+        let way = Way::opaque::<S>(way.0);
+        let word = &self.set.entry(way).0[STATE];
+        let old = word.get();
+        let Some(state) = self.aged(header, || state_in(old)) else {
+            return self.renew(way, header);
+        };
+        let new = S::opaque(with_state(old, state));
+        // The first swap shows that the entry is still this flow's. If the second fails, a datagram
+        // has renewed the timestamp.
+        if self.set.replace(way, header, header.renewed(self.now)) && word.replace(old, new) {
+            into.task_end = state_in(new).to_bytes()[1];
         }
-        self.renew(way, header)
+        Lookup::Found
     }
 
     /// Copies the flow without a write, and gives its way and header.
@@ -338,12 +343,13 @@ impl<S: Set> Access<'_, S> {
 
     /// The state that a UDP flow must [get](FlowState::aged) before its header is renewed.
     #[inline(always)]
-    fn aged(&self, header: Header, flow: &Flow) -> Option<FlowState> {
+    fn aged(&self, header: Header, state: impl FnOnce() -> FlowState) -> Option<FlowState> {
         if header.renewed(self.now) == header || !is_udp(S::reread(self.key)) {
             return None;
         }
         let (now, unseen) = (Tick(self.now.0 + 1).seconds(), header.age(self.now).seconds());
-        Some(flow.state().aged(now, unseen)).filter(|aged| *aged != flow.state())
+        let state = state();
+        Some(state.aged(now, unseen)).filter(|aged| *aged != state)
     }
 
     #[inline(always)]

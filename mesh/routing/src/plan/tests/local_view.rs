@@ -89,3 +89,12 @@ fn the_index_of_the_routes_moves_only_when_they_do() {
     then(&mut state, vec![(true, backend(3, 5, 3, BackendState::Active))]);
     assert_eq!(state.routes_index(), state.index());
 }
+
+#[test]
+fn saved_routes_restore_the_tunnel_bypass_though_the_kernel_does_not_hold_it() {
+    let mut state = three();
+    let held = state.plan("n1");
+    assert!(!held.tunnel_bypass);
+    state.nodes.values_mut().for_each(|node| node.tunnel_bypass = true);
+    assert!(State::restore(&state.save(), &held, "n1").unwrap().plan("n1").tunnel_bypass);
+}

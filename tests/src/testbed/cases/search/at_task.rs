@@ -64,11 +64,14 @@ fn segments() -> Vec<Case> {
     let last = |name| SEGMENT.relayed(name, for_task(TASK_MAC, false));
     let mut merged = case("a decapsulated GRO packet is not sent back").of_segments(3).verified(2);
     merged.context.decapsulated = true;
+    let mut untagged = case("one that has bypassed the tunnel is").of_segments(3).verified(2);
+    (untagged.context.decapsulated, untagged.context.untagged) = (true, true);
     vec![
         SEGMENT.misses(case("a segment of an unknown connection returns to its ingress node")),
         SEGMENT.misses(case("so does one of a closed connection").when(closed())),
         SEGMENT.leaves(case("and one whose task is gone").when(gone), macs(miss(0)), THERE),
         merged.is(Verdict::DROP, Reason::MeshRefused),
+        SEGMENT.misses(untagged),
         OPENING.opens_at(OPENING.selected("a SYN is not searched for", false), TASK),
         OPENING
             .selected("not even if its task is gone", false)

@@ -90,6 +90,7 @@ impl Cluster {
             node: self.join_request(&record),
             spec: ClusterSpec {
                 name: if spec.name.is_empty() { "default".into() } else { spec.name.clone() },
+                tunnel_bypass: spec.tunnel_bypass.or(Some(true)),
                 ..spec
             },
             address_pools: request.address_pools,

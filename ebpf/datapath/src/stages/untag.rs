@@ -1,0 +1,115 @@
+//! The stage for TCP segments to the port of the [tunnel bypass](crate::bypass).
+//!
+//! A probe is a segment with a tag that no flow has, so its bounce tests both directions.
+
+use crate::{
+    Reason, Skb, Tables, Tunnel, Verdict,
+    abi::{ANY_WAY, Config, FLOW_TAGS, Node, PathField, SENDS_ENCRYPTED, TAG_FORWARD},
+    bypass::context::Context,
+    bypass::receiver::{self, Refusal},
+    bypass::{segment::Segment, sender},
+    handover::{Decision, conclude, or_drop, weight},
+    hooks::ingress_tc::guard_floating,
+    tunnel::encap::{divert, in_vxlan},
+    tunnel::source_check,
+    wire::bytes::{mac_number, mac_words},
+    wire::ip::{Family, Ip, V6, is_mapped},
+    wire::packet::macs_in_words,
+};
+
+/// Decides on a packet that `ingress_tc` has handed over.
+#[inline(always)] // the program's body: a call would cost and gain nothing
+pub fn run<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
+    let add = weight(packet);
+    let decided = if let Some(config) = tables.config()
+        && let Ok(ip) = F::parse(packet)
+        && let Some(node) = named_node(&ip, config, tables)
+        && let Some(segment) = Segment::of(packet, &ip)
+    {
+        or_drop(decide::<F, _, _>(packet, (ip.source_port, &segment), (node, config), tables))
+    } else {
+        guard_floating::<F, _, _>(packet, (Verdict::PASS, Reason::TcForeign), tables)
+    };
+    conclude(decided, tables, add)
+}
+
+/// The sender of a packet between two nodes' data path addresses.
+#[inline(always)]
+fn named_node<'t, F: Family, T: Tables>(
+    ip: &Ip<F>,
+    config: &Config,
+    tables: &'t T,
+) -> Option<&'t Node> {
+    let is_here = config.bypass_port != 0
+        && V6::narrow(&F::wide(ip.destination)) == V6::narrow(&config.address)
+        && is_mapped(&config.address) != F::IS_IPV6;
+    if is_here { tables.node_at(&F::wide(ip.source)) } else { None }
+}
+
+#[inline(always)]
+fn decide<F: Family, P: Skb, T: Tables>(
+    packet: &mut P,
+    (port, segment): (u16, &Segment),
+    (node, config): (&Node, &Config),
+    tables: &T,
+) -> Decision {
+    let (tag, is_bounced) = (port & !TAG_FORWARD, port & TAG_FORWARD == 0);
+    let is_verified = source_check::is_from(packet, node, tables);
+    let [to, from] = macs_in_words(packet).ok_or(Reason::TcMalformed)?;
+    let may_be_verified = node.ifindex == packet.interface()
+        && to == mac_words(&node.source)
+        && (is_verified || node.flags & ANY_WAY != 0);
+    // A bounce would be in the clear.
+    let may_bounce = config.encryption & SENDS_ENCRYPTED == 0;
+    let reason = if tag < FLOW_TAGS.start {
+        if may_be_verified && is_bounced {
+            tables.set_path(PathField::Probe.of(node.number), segment.numbers.sequence);
+        }
+        if !may_be_verified || is_bounced || !may_bounce {
+            return Ok((Verdict::CONSUME, Reason::BypassProbe));
+        }
+        Reason::BypassProbe
+    } else if !may_be_verified || is_bounced && !is_verified {
+        return Err(Reason::BypassUnverified);
+    } else if is_bounced {
+        let context = sender::bounced((node.number, tag), segment.numbers, tables);
+        let sent = resend::<F, _, _>(
+            packet,
+            &context.ok_or(Reason::BypassUnknown)?,
+            (node, config),
+            tables,
+        );
+        return Ok((sent.ok_or(Reason::TcRefused)?, Reason::BypassResent));
+    } else {
+        let source = (mac_number(from), is_verified);
+        match receiver::restore((node.number, tag), segment, source, tables) {
+            Ok(context) => {
+                packet.mark_verified(node.number);
+                packet.note_untagged(&Tunnel { vni: context.vni(), remote: node.address });
+                context.write::<F, _>(packet).ok_or(Reason::TcRefused)?;
+                return Ok((Verdict::INSIDE, Reason::BypassReceived));
+            }
+            Err(Refusal::Unknown) if may_bounce => Reason::BypassBounced,
+            Err(Refusal::Unknown) => return Err(Reason::BypassUnknown),
+            Err(Refusal::Unverified) => return Err(Reason::BypassUnverified),
+        }
+    };
+    Context::to_node(tag, node, config).write::<F, _>(packet).ok_or(Reason::TcRefused)?;
+    Ok((Verdict::redirect(node.ifindex), reason))
+}
+
+/// Sends a bounced segment through the tunnel.
+#[inline(always)]
+fn resend<F: Family, P: Skb, T: Tables>(
+    packet: &mut P,
+    context: &Context,
+    (node, config): (&Node, &Config),
+    tables: &T,
+) -> Option<Verdict> {
+    context.write::<F, _>(packet)?;
+    if let Some(verdict) = divert(packet, context.vni(), node, config) {
+        return Some(verdict);
+    }
+    let ip = F::parse(packet).ok()?;
+    in_vxlan(packet, &ip, (context.vni(), ip.spread()), (node, config), tables)
+}

@@ -1,0 +1,141 @@
+//! This node stores offers, restores tagged segments, and bounces those that it does not know.
+
+use shoal_datapath::abi::{
+    ACCEPTS_ONLY_ENCRYPTED, Mac, NO_PREVIOUS_OWNERS, PROBE_TAGS, PathField, SENDS_ENCRYPTED,
+    TAG_FORWARD, TAG_OFFER, VNI_INGRESS,
+};
+use shoal_datapath::bypass::{receiver, segment::WINDOW};
+use shoal_datapath::wire::protocol::{ACK, FIN, SYN};
+use shoal_datapath::{Reason, Verdict};
+
+use super::{ACKNOWLEDGED, Entry, SEQUENCE, Underlay};
+use crate::testbed::{Case, Hook, packet::Packet, world::*};
+
+/// In an entry's state.
+const ENDED: u64 = 1 << 63;
+
+/// The state of an entry that was last used from this MAC.
+fn used_from(mac: Mac) -> u64 {
+    mac.iter().rev().fold(1, |word, byte| word << 8 | u64::from(*byte))
+}
+
+pub(super) fn cases(underlay: Underlay) -> Vec<Case> {
+    let inner =
+        underlay.segment((CLIENT, 40_000), (THERE, 9090)).between(TASK_MAC, NO_PREVIOUS_OWNERS);
+    [offers(underlay, &inner), segments(underlay, &inner), probes(underlay)].concat()
+}
+
+fn offers(underlay: Underlay, inner: &Packet) -> Vec<Case> {
+    let entry = Entry::of(inner, VNI_INGRESS, 2);
+    let index = receiver::index(2, entry.context.tag());
+    let offer = inner.clone().between(TASK_MAC, [2 | TAG_OFFER, 0, 0, 0, 0, 0]);
+    let arrives = |name| {
+        let mut case = underlay.case(Hook::MeshTc, name, &offer).through(VNI_INGRESS, THERE);
+        case.context.decapsulated = true;
+        case.verified(2)
+    };
+    let passes = |name| {
+        arrives(name)
+            .is(Verdict::INSIDE, Reason::BypassOffered)
+            .leaves_through(VNI_INGRESS, THERE)
+            .becomes(inner)
+    };
+    let replaces = |name, old| {
+        passes(name).with_tag(index, old).leaves_tag(index, Entry { counter: 4, ..entry })
+    };
+    let third = Entry { idle_ms: 499, ..Entry::of(inner, VNI_INGRESS, 3) };
+    vec![
+        passes("an offered tag is stored").leaves_tag(index, entry),
+        passes("but not over another node's").with_tag(index, third),
+        replaces("unless that tag has expired", Entry { idle_ms: 500, ..third }),
+        replaces("or that tag's flow has ended", Entry { state: ENDED, ..third }),
+        replaces("an offer replaces its node's last one", Entry::of(inner, OVERLAY, 2)),
+        arrives("an offer in the clear is dropped in an encrypted cluster")
+            .when(|world| world.config.encryption = ACCEPTS_ONLY_ENCRYPTED)
+            .is(Verdict::DROP, Reason::MeshNotEncrypted),
+    ]
+}
+
+fn segments(underlay: Underlay, inner: &Packet) -> Vec<Case> {
+    let entry = Entry::of(inner, VNI_INGRESS, 2);
+    let (tag, index) = (entry.context.tag(), receiver::index(2, entry.context.tag()));
+    let tagged = underlay.tagged([THERE, HERE], tag | TAG_FORWARD);
+    let flagged = |flags| tagged.clone().tcp_with(flags, tag | TAG_FORWARD, VXLAN_PORT);
+    let by_router = tagged.clone().between(UPLINK_MAC, ROUTER_MAC);
+    let with = |name, packet: &Packet, entry| {
+        underlay.case(Hook::IngressTc, name, packet).with_tag(index, entry)
+    };
+    let restored = |case: Case, state| {
+        case.is(Verdict::INSIDE, Reason::BypassReceived)
+            .verifies(2)
+            .leaves_through(VNI_INGRESS, THERE)
+            .becomes(inner)
+            .leaves_tag(index, Entry { state, ..entry })
+    };
+    let bounced = |name, entry| {
+        let case =
+            with(name, &tagged, entry).is(Verdict::redirect(INTERFACE), Reason::BypassBounced);
+        case.becomes(&underlay.tagged([HERE, THERE], tag))
+    };
+    let unverified =
+        |name, packet, entry| with(name, packet, entry).is(Verdict::DROP, Reason::BypassUnverified);
+    let passes =
+        |name, packet: Packet| with(name, &packet, entry).is(Verdict::PASS, Reason::TcForeign);
+    let oldest =
+        Entry { idle_ms: 499, numbers: [SEQUENCE - WINDOW, ACKNOWLEDGED + WINDOW], ..entry };
+    let routed = Entry { state: used_from(ROUTER_MAC), ..entry };
+    vec![
+        restored(with("a tagged segment is restored", &tagged, oldest), used_from(THERE_MAC)),
+        restored(
+            with("a FIN releases its entry", &flagged(FIN | ACK), entry),
+            ENDED | used_from(THERE_MAC),
+        )
+        .becomes(&inner.clone().tcp_with(FIN | ACK, 40_000, 9090)),
+        bounced("an expired tag is bounced", Entry { idle_ms: 500, ..entry }),
+        bounced("so is one whose entry another node has", Entry::of(inner, VNI_INGRESS, 3)),
+        bounced("and one whose entry is being written", Entry { counter: 3, ..entry }),
+        bounced(
+            "and one with another sequence number",
+            Entry { numbers: [SEQUENCE - WINDOW - 1, ACKNOWLEDGED], ..entry },
+        ),
+        bounced(
+            "and one that acknowledges another",
+            Entry { numbers: [SEQUENCE, ACKNOWLEDGED + WINDOW + 1], ..entry },
+        ),
+        with("a node that encrypts bounces nothing", &tagged, Entry { idle_ms: 500, ..entry })
+            .when(|world| world.config.encryption = SENDS_ENCRYPTED)
+            .is(Verdict::DROP, Reason::BypassUnknown),
+        unverified("a tagged segment from another MAC is dropped", &by_router, entry),
+        restored(with("unless its tag was verified from there", &by_router, routed), routed.state),
+        unverified("but not without data_path_allow", &by_router, routed)
+            .when(|world| world.nodes.values_mut().for_each(|node| node.flags = 0)),
+        unverified("a tagged segment on another interface is dropped", &tagged, entry)
+            .when(|world| world.nodes.values_mut().for_each(|node| node.ifindex = UPLINK)),
+        passes("a SYN to the bypass port is the host's", flagged(SYN)),
+        passes(
+            "so is a stranger's segment to it",
+            underlay.tagged([STRANGER, HERE], tag | TAG_FORWARD),
+        ),
+        passes(
+            "and one to that port of another address",
+            underlay.tagged([THERE, SECOND_HERE], tag | TAG_FORWARD),
+        ),
+    ]
+}
+
+fn probes(underlay: Underlay) -> Vec<Case> {
+    let tag = PROBE_TAGS.start;
+    let arrives =
+        |name, port| underlay.case(Hook::IngressTc, name, &underlay.tagged([THERE, HERE], port));
+    let consumed = |name, port| arrives(name, port).is(Verdict::CONSUME, Reason::BypassProbe);
+    let elsewhere = |world: &mut World| world.nodes.values_mut().for_each(|it| it.ifindex = UPLINK);
+    vec![
+        arrives("a bypass probe is bounced whole", tag | TAG_FORWARD)
+            .is(Verdict::redirect(INTERFACE), Reason::BypassProbe)
+            .becomes(&underlay.tagged([HERE, THERE], tag)),
+        consumed("its bounce is noted", tag).leaves_path(PathField::Probe, SEQUENCE),
+        consumed("a bypass probe on another interface is not bounced", tag | TAG_FORWARD)
+            .when(elsewhere),
+        consumed("nor is its bounce noted there", tag).when(elsewhere),
+    ]
+}
