@@ -1,6 +1,7 @@
 //! Long connections from the client to a task, and the longest pause in each.
 //!
-//! Both ends are threads of this process, so a pause is timed where the data arrives.
+//! Both ends are threads of this process, so a pause is timed where the data arrives. Every byte
+//! is checked there, against a pattern that differs between connections.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -111,12 +112,13 @@ impl Stream {
         let (sender, receiver) = (ends[0].try_clone()?, ends[1].try_clone()?);
         sender.set_nodelay(true)?;
         let [of_sender, of_receiver] = [(); 2].map(|()| Arc::clone(&arrivals));
+        let seed = sender.local_addr()?.port() ^ receiver.local_addr()?.port();
         spawn(move || {
-            let failure = send(sender, direction);
+            let failure = send(sender, direction, Pattern::new(seed));
             locked(&of_sender).failure.get_or_insert(failure);
         });
         spawn(move || {
-            let failure = receive(receiver, &of_receiver);
+            let failure = receive(receiver, &of_receiver, Pattern::new(seed));
             locked(&of_receiver).failure.get_or_insert(failure);
         });
         Ok(Self { direction, target, ends, arrivals })
@@ -150,23 +152,48 @@ impl Drop for Stream {
     }
 }
 
-fn send(mut sender: TcpStream, direction: Direction) -> io::Error {
+/// Pseudo-random bytes that repeat after [`Self::PERIOD`].
+struct Pattern {
+    twice: Vec<u8>,
+    at: usize,
+}
+
+impl Pattern {
+    /// A prime above the size of a read.
+    const PERIOD: usize = 65_537;
+
+    fn new(seed: u16) -> Self {
+        let next = |it: &u32| Some(it.wrapping_mul(1_664_525).wrapping_add(1_013_904_223));
+        let words = std::iter::successors(Some(seed.into()), next).take(Self::PERIOD);
+        Self { twice: words.map(|it| it.to_be_bytes()[0]).collect::<Vec<_>>().repeat(2), at: 0 }
+    }
+
+    fn take(&mut self, bytes: usize) -> &[u8] {
+        let start = self.at;
+        self.at = (start + bytes) % Self::PERIOD;
+        &self.twice[start..start + bytes]
+    }
+}
+
+fn send(mut sender: TcpStream, direction: Direction, mut pattern: Pattern) -> io::Error {
     let (bytes, period) = direction.pace();
-    let message = vec![0; bytes];
     loop {
-        if let Err(error) = sender.write_all(&message) {
+        if let Err(error) = sender.write_all(pattern.take(bytes)) {
             return error;
         }
         sleep(period);
     }
 }
 
-fn receive(mut receiver: TcpStream, arrivals: &Mutex<Arrivals>) -> io::Error {
+fn receive(mut receiver: TcpStream, arrivals: &Mutex<Arrivals>, mut pattern: Pattern) -> io::Error {
     let mut buffer = vec![0; 1 << 16];
     loop {
         match receiver.read(&mut buffer) {
             Ok(0) => return io::ErrorKind::UnexpectedEof.into(),
             Err(error) => return error,
+            Ok(bytes) if buffer[..bytes] != *pattern.take(bytes) => {
+                return io::Error::other("other bytes arrived than were sent");
+            }
             Ok(_) => {}
         }
         let mut arrivals = locked(arrivals);

@@ -3,6 +3,7 @@
 
 mod api_socket;
 mod bench;
+mod bypass;
 mod causes;
 mod crowd;
 mod database;

@@ -74,6 +74,9 @@ impl Cluster {
         // Else its ARP requests would name client addresses that are not on the LAN.
         self.lab.set_sysctl(CLIENT, "net/ipv4/conf/all/arp_announce", "2")?;
         self.lab.form_with(Host::MANAGERS.len(), 1)?;
+        if self.has(Feature::TunnelOnly) {
+            self.operator(None).run("update --tunnel-bypass off")?;
+        }
         if self.has(Feature::Encryption) {
             self.operator(None).run("update --encrypt all")?;
         }

@@ -12,7 +12,11 @@ struct Dice(Xoshiro256PlusPlus);
 /// A longer plan of the same seed begins with the shorter one.
 pub fn plan(seed: u64, length: usize) -> Plan {
     let mut dice = Dice(Xoshiro256PlusPlus::seed_from_u64(seed));
-    let features = Feature::value_variants().iter().copied().filter(|_| dice.0.random());
+    // Not by the dice, so that the fixed seeds keep their steps, and long runs have both forms.
+    let is_tunnel_only = seed % 5 == 2;
+    let features = Feature::value_variants().iter().copied();
+    let features = features
+        .filter(|it| if *it == Feature::TunnelOnly { is_tunnel_only } else { dice.0.random() });
     let mut plan = Plan { features: features.collect(), steps: Vec::new() };
     for pair in Feature::CONFLICTS {
         if pair.iter().all(|it| plan.features.contains(it)) {

@@ -25,6 +25,7 @@ pub enum Feature {
     Volumes,
     Ipv6,
     Xdp,
+    TunnelOnly,
 }
 
 impl Feature {

@@ -1,6 +1,6 @@
 //! The program of the tasks of `web` and `edge`.
 //!
-//! It responds to each line and datagram with its task's ID and version. For the line `call`, it
+//! It responds to empty lines and datagrams with its task's ID and version. For the line `call`, it
 //! asks `web` by name instead, with the C library's resolver. It never closes a connection while it
 //! runs, so one that ends sooner was broken by the cluster.
 
@@ -21,6 +21,9 @@ pub const NO_NAME: &str = "cannot resolve web";
 const GRACE: Duration = Duration::from_secs(1);
 /// Below the clients' timeout, so that they learn the cause.
 const CALL_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Bytes of a large response.
+const BULK: usize = 6_000;
 
 pub fn serve() -> Result<()> {
     ensure!(std::env::var_os("CRASH").is_none(), "CRASH is set");
@@ -53,11 +56,17 @@ fn respond(mut stream: &TcpStream, identity: &str) -> io::Result<()> {
     for line in BufReader::new(stream).lines() {
         let response = match line?.as_str() {
             "call" => call().unwrap_or_else(|error| format!("{FAILED}{error:#}\n")),
-            _ => identity.to_owned(),
+            "" => identity.to_owned(),
+            word => bulk(word),
         };
         stream.write_all(response.as_bytes())?;
     }
     Ok(())
+}
+
+/// The response to any other line: enough segments to bypass the tunnel.
+pub fn bulk(word: &str) -> String {
+    word.repeat(BULK / word.len())
 }
 
 fn call() -> Result<String> {

@@ -53,6 +53,7 @@ const MODULES: &[(&str, &[&str])] = &[
     ("resilience", &["outages"]),
     ("schedule", &["orchestrator/"]),
     ("secrets", MANAGERS),
+    ("bypass", DATA_PLANE),
     ("fast_path", DATA_PLANE),
     ("senders", DATA_PLANE),
     ("sizes", DATA_PLANE),

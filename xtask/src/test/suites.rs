@@ -126,7 +126,7 @@ pub const SUITES: [Suite; 22] = [
     Suite {
         name: "xdp",
         binaries: &["e2e"],
-        tests: "binary(=e2e) & test(/^(mesh|networks|egress|fast_path|refusals|senders|sizes|trace|update)::/) \
+        tests: "binary(=e2e) & test(/^(bypass|mesh|networks|egress|fast_path|refusals|senders|sizes|trace|update)::/) \
                 - test(/former_release/) | test(/::daemons_find_name_address_and_mode/) \
                 | binary(=e2e) & test(/^ingress::(access::filters|bound|screening::under)/)",
         when: When::Rotating("all()"),

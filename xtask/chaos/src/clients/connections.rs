@@ -1,4 +1,6 @@
 //! Long TCP connections. Half are busy; the others are idle until their step is over.
+//!
+//! Their responses are large and name their client, so that they test the tunnel bypass.
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
@@ -9,6 +11,7 @@ use anyhow::{Result, bail};
 use super::wire::{self, Source, TIMEOUT};
 use super::{Client, Flow, Kind, Log, PACE};
 use crate::cluster::{Cluster, Entry};
+use crate::server::bulk;
 
 /// Connections are opened before each step, and stay for this many.
 const LIFETIME: usize = 6;
@@ -30,6 +33,8 @@ struct Connection {
     is_busy: bool,
     /// When the request was sent that has no response yet.
     asked: Option<Instant>,
+    /// What is missing of that response.
+    expected: Vec<u8>,
 }
 
 impl Connections {
@@ -51,19 +56,29 @@ impl Connections {
 impl Connection {
     fn ask(&mut self) -> Result<()> {
         if self.asked.is_none() {
-            self.stream.write_all(b"\n")?;
+            let word = self.stream.local_addr()?.to_string();
+            self.stream.write_all(format!("{word}\n").as_bytes())?;
+            self.expected = bulk(&word).into_bytes();
             self.asked = Some(Instant::now());
         }
         Ok(())
     }
 
     fn receive(&mut self, log: &mut Log) -> Result<()> {
-        match self.stream.read(&mut [0; 128]) {
+        let mut buffer = [0; 8_192];
+        match self.stream.read(&mut buffer) {
             Ok(0) => bail!("the connection was closed"),
-            Ok(_) => log.responses += 1,
+            Ok(bytes) if self.expected.starts_with(&buffer[..bytes]) => {
+                drop(self.expected.drain(..bytes));
+            }
+            Ok(_) => bail!("other bytes arrived than the task has sent"),
             Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
             Err(error) => bail!(error),
         }
+        if !self.expected.is_empty() {
+            return Ok(());
+        }
+        log.responses += 1;
         if let Some(pause) = self.asked.take().map(|it| it.elapsed()).filter(|it| *it > TIMEOUT) {
             log.add(
                 self.entry,
@@ -84,7 +99,15 @@ impl Client for Connections {
                 let stream = Source::fresh().connect(entry.address, TIMEOUT)?;
                 let task = wire::identity(&wire::exchange(&stream, "")?)?.task;
                 stream.set_nonblocking(true)?;
-                Ok(Connection { entry, stream, flow: Flow { task }, age: 0, is_busy, asked: None })
+                Ok(Connection {
+                    entry,
+                    stream,
+                    flow: Flow { task },
+                    age: 0,
+                    is_busy,
+                    asked: None,
+                    expected: Vec::new(),
+                })
             }));
         }
     }
