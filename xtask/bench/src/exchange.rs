@@ -88,7 +88,8 @@ impl Exchange {
         match self {
             Self::Kept => 900,
             Self::New => 250,
-            Self::Page => 100,
+            // While its receive window grows, a client sends several times as many ACKs.
+            Self::Page => 500,
             Self::NewFile => 30,
             Self::Up | Self::Down => 9,
         }

@@ -98,7 +98,8 @@ impl Nics {
     }
 
     /// A veth coalesces only if its peer has no TSO at all. So VXLAN leaves each host by a second,
-    /// one-way cable without TSO, and the switch's port coalesces it for the receiver.
+    /// one-way cable without TSO, and the switch's port coalesces it for the receiver. Packets
+    /// below 256 bytes skip that detour: no NIC has anything to do for them.
     fn enter_cloud(&self, lab: &Lab) -> Result<()> {
         // GRO looks into VXLAN only where a tunnel's socket has the port.
         let tunnel = format!("type vxlan external udp6zerocsumrx dstport {DATA_PATH_PORT}");
@@ -123,11 +124,13 @@ impl Nics {
                  tc qdisc replace dev eth0 clsact
                  divert() {{
                      tc filter add dev eth0 egress prio $1 protocol $2 u32 \
+                         match u8 0 0xff at $4 classid 1:1
+                     tc filter add dev eth0 egress prio $1 protocol $2 u32 \
                          match $3 protocol 17 0xff match $3 dport {DATA_PATH_PORT} 0xffff \
                          action mirred egress redirect dev soft
                  }}
-                 divert 60004 ip ip
-                 divert 60006 ipv6 ip6"
+                 divert 60004 ip ip 2
+                 divert 60006 ipv6 ip6 4"
             );
             lab.sh(host, &cable)?;
         }
