@@ -18,8 +18,9 @@ pub fn advice(port: impl std::fmt::Display, protocol: &str) -> String {
 pub fn bypass_advice(port: u32) -> String {
     format!(
         "To speed up bulk transfers, allow {port}/tcp between the nodes, in both directions and \
-         without a handshake (a stateless rule): in security groups, firewalls between the hosts, \
-         and each host's egress firewall. A host's input firewall needs no rule."
+         without a handshake: in security groups, firewalls between the hosts, and each host's \
+         egress firewall. A host's input firewall needs no rule. If the port is open, check the \
+         path MTU, and that no server on the peer uses the port."
     )
 }
 

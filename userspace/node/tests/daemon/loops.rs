@@ -11,7 +11,7 @@ use shoal_tests::needs_root;
 use crate::hosts::{Hosts, until};
 
 /// All that a manager with a task runs for as long as it lives.
-const LOOPS: [&str; 28] = [
+const LOOPS: [&str; 29] = [
     "address",
     "announcer",
     "attached-containers",
@@ -38,6 +38,7 @@ const LOOPS: [&str; 28] = [
     "reachability",
     "room",
     "session",
+    "tunnel-bypass",
     "volumes",
     "wireguard",
 ];
