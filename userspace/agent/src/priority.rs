@@ -34,8 +34,6 @@ pub(crate) fn raise_weight(shims: &Path) {
 
 /// Raises the priority of this process: of its threads, and of those that they will start. What an
 /// operator chose by `nice` or `Nice=` stays.
-///
-/// Not for a start, which may load programs for seconds while the host's tasks serve.
 pub fn raise() {
     if !matches!(getpriority_process(None), Ok(0)) {
         return;

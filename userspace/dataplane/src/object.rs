@@ -14,6 +14,7 @@ use aya::programs::{Program, ProgramError, ProgramInfo, SchedClassifier, Xdp};
 use aya::util::nr_cpus;
 use aya::{Ebpf, EbpfLoader};
 use aya_obj::programs::XdpAttachType;
+use rustix::process::{getpriority_process, setpriority_process};
 use shoal_datapath::abi::{FRAGMENTS_MAX, SNAT_MAX, maps};
 use tracing::{debug, warn};
 
@@ -128,6 +129,10 @@ fn put_all(ebpf: &mut Ebpf, kept: Option<&Kept>) -> Result<(), LoadError> {
 }
 
 fn put(name: &str, program: &mut Program, kept: Option<&Kept>) -> Result<(), ProgramError> {
+    // Dozens of verifiers run at once, and must delay neither heartbeats nor tasks.
+    if getpriority_process(None).is_ok_and(|nice| nice < 0) {
+        let _ = setpriority_process(None, 0);
+    }
     let left = kept.and_then(|kept| kept.find(name));
     match (&mut *program, &left) {
         (Program::Xdp(program), Some(pin)) => {

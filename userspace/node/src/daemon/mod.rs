@@ -108,6 +108,7 @@ pub fn main(config: Config) -> anyhow::Result<()> {
     // A core dump would put the cluster's keys and the tasks' secrets on a disk.
     nix::sys::prctl::set_dumpable(false)?;
     shoal_agent::files::allow_many();
+    shoal_agent::priority::raise();
     let threads = thread::available_parallelism().map_or(THREADS_MIN, usize::from);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads.max(THREADS_MIN))
@@ -151,7 +152,6 @@ async fn run(config: Config) -> anyhow::Result<()> {
         resumed = cluster.resume() => resumed?,
         reason = shoal_loops::failed() => return Err(cannot_go_on(reason)),
     }
-    shoal_agent::priority::raise();
     let serving = socket.serve(services.clone());
     let task_api = task_api.serve(&services);
     let engine_api = engine_api.map(|api| api.serve(services));
