@@ -34,6 +34,8 @@ use super::ways::Way;
 const SHORT: usize = 8;
 /// Bytes of a long one.
 const LONG: usize = 1_000_000;
+/// The client's `SO_RCVBUF` for [`Exchange::Page`].
+const PAGE_BUFFER: usize = 200_000;
 /// Of a round's exchanges, one in ten is faster than what the round counts by.
 const FAST: usize = 10;
 
@@ -141,7 +143,7 @@ pub fn time(from: &Path, target: SocketAddr, exchange: Exchange) -> Result<f64> 
             let started = Instant::now();
             let mut stream = match kept.take() {
                 Some(stream) => stream,
-                None => connect(target)?,
+                None => connect(target, exchange)?,
             };
             ask(&mut stream, &question, &mut reply)?;
             if matches!(exchange, Exchange::New | Exchange::NewFile) {
@@ -157,11 +159,16 @@ pub fn time(from: &Path, target: SocketAddr, exchange: Exchange) -> Result<f64> 
     })?
 }
 
-fn connect(target: SocketAddr) -> Result<TcpStream> {
+fn connect(target: SocketAddr, exchange: Exchange) -> Result<TcpStream> {
     let family = if target.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
     let stream =
         TcpStream::from(socket::socket(family, SockType::Stream, SockFlag::SOCK_CLOEXEC, None)?);
     tune(&stream)?;
+    if exchange == Exchange::Page {
+        // With an autotuned buffer, the window's rounding decides whether a response gets one ACK
+        // or two. That is a tenth of its cost, and hits one way or another by a few bytes of size.
+        socket::setsockopt(&stream, sockopt::RcvBuf, &PAGE_BUFFER)?;
+    }
     let timeout = Some(Duration::from_secs(10));
     stream.set_read_timeout(timeout)?;
     // This one also limits `connect`.
@@ -305,7 +312,7 @@ mod tests {
             let mut buffer = vec![0; LONG];
             while answer(&mut stream, &mut buffer).is_ok() {}
         });
-        let mut stream = connect(target).unwrap();
+        let mut stream = connect(target, Exchange::Kept).unwrap();
         for [up, down] in Exchange::ALL.map(Exchange::bytes) {
             let mut question = vec![0; up];
             question[..4].copy_from_slice(&u32::try_from(up).unwrap().to_be_bytes());
