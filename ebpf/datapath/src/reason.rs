@@ -340,6 +340,10 @@ reasons! {
     BypassUnverified = 121, "bypass_unverified", Dropped;
     /// TC at the uplink bounced or consumed a probe of the tunnel bypass.
     BypassProbe = 122, "bypass_probe", Consumed;
+    /// XDP restored the headers of a tagged response, and sent it to its client.
+    BypassReturned = 123, "bypass_returned", Sent;
+    /// TC at a task rejected it: it is for a node's TCP port of the tunnel bypass.
+    TaskBypassPort = 124, "task_bypass_port", Rejected;
 }
 
 impl Reason {

@@ -136,6 +136,9 @@ pub trait Skb: Packet {
     /// Adds a [difference](Family::difference) to the sum over the whole packet that the kernel
     /// may hold (`CHECKSUM_COMPLETE`).
     fn add_to_packet_sum(&mut self, difference: u32);
+
+    /// Whether a connection or a listener of the host would receive this TCP segment.
+    fn has_tcp_socket<F: Family>(&self) -> bool;
 }
 
 /// Bytes of the IP packet, or of the longest that it stands for.

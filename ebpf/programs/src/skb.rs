@@ -7,6 +7,7 @@
 
 mod control_block;
 mod route_lookup;
+mod socket_lookup;
 mod tunnel_key;
 
 use aya_ebpf::{
@@ -488,6 +489,15 @@ impl shoal_datapath::Skb for Skb {
     fn add_to_packet_sum(&mut self, difference: u32) {
         // SAFETY: the helper takes numbers. It fails where there is no such sum.
         unsafe { bpf_csum_update(self.skb(), difference) };
+    }
+
+    #[inline(always)]
+    fn has_tcp_socket<F: Family>(&self) -> bool {
+        // Addresses and ports are adjacent in the packet, as in `struct bpf_sock_tuple`.
+        match F::IS_IPV6 {
+            true => self.finds_socket::<36>(V6::TRANSPORT - 32),
+            false => self.finds_socket::<12>(V4::TRANSPORT - 8),
+        }
     }
 }
 

@@ -34,6 +34,10 @@ impl Received {
                     sum.vxlan += packets;
                     sum.total += packets;
                 }
+                "bypass_returned" => {
+                    sum.tagged += packets;
+                    sum.total += packets;
+                }
                 // Not from a node.
                 "mesh_no_tunnel" | "mesh_stranger" | "mesh_wrong_way" => {}
                 _ if name.starts_with("mesh_") => sum.total += packets,

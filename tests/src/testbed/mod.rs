@@ -68,6 +68,8 @@ pub struct Context {
     pub next_hop: Option<[Mac; 2]>,
     /// There is no room left before it.
     pub no_headroom: bool,
+    /// The TCP port on which a server of the host listens.
+    pub listener: Option<u16>,
 }
 
 /// One packet, and what must come of it.

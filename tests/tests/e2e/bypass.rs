@@ -89,9 +89,12 @@ impl Transfers {
 
     fn are_tagged(&self, ingress: &str) {
         // XDP forwards requests before they are coalesced.
-        let is_xdp = std::env::var_os("SHOAL_XDP").is_some();
-        for host in [ingress].into_iter().chain((!is_xdp).then_some("n2")) {
-            grows(&self.cluster, (host, "bypass_received"), 1_100, || ());
+        if std::env::var_os("SHOAL_XDP").is_some() {
+            grows(&self.cluster, (ingress, "bypass_returned"), 1_100, || ());
+        } else {
+            for host in [ingress, "n2"] {
+                grows(&self.cluster, (host, "bypass_received"), 1_100, || ());
+            }
         }
         self.go_on("tagged");
     }
@@ -235,6 +238,8 @@ fn overlay_flows_bypass_the_tunnel_from_another_mac_and_a_service_may_take_the_p
             grows(&cluster, (host, "bypass_received"), 600, || (0..2).for_each(|_| transfer()));
         }
     }
+    let curl = "curl -sm 5 10.88.0.2:4789; test $? = 7";
+    cluster.must(cluster.lab.run_in(&shell, &["sh", "-c", curl]));
     cluster.responders("other", &[&ON_N2[..], &["-p", "4789:80"]].concat());
     for host in [CLIENT, "n2"] {
         cluster.must(cluster.lab.sh(host, &both_ways("10.88.0.1", 4789)));

@@ -135,6 +135,7 @@ fn has_left_tunnel(event: &Event) -> bool {
     // An offer is read when they are off already.
     event.verdict() == Verdict::INSIDE && !has_reason(event, Reason::BypassOffered)
         || has_reason(event, Reason::XdpReturned)
+        || has_reason(event, Reason::BypassReturned)
 }
 
 fn has_reason(event: &Event, reason: Reason) -> bool {

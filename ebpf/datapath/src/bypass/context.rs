@@ -2,14 +2,14 @@
 
 use crate::{
     Skb,
-    abi::{Config, FLOW_TAGS, Node},
+    abi::{Address, Config, FLOW_TAGS, Node},
     hash::{halves, last, round},
     nat::rewrite::update_checksum,
     wire::bytes::{mac_number, mac_words, put, take},
     wire::checksum,
     wire::ip::Family,
     wire::layout::{IP, eth, ipv4, ipv6},
-    wire::packet::Packet,
+    wire::packet::{Frame, Packet},
     wire::protocol::Protocol,
 };
 
@@ -33,6 +33,15 @@ type Treatment = [u8; 2];
 
 /// Of tagged packets. The receiver could not reassemble fragments.
 const BETWEEN_NODES: Treatment = [64, 1];
+
+/// What checksums must follow after a rewrite.
+struct Changes {
+    of_addresses: u32,
+    /// Of the other fields of an IPv6 header, which has no checksum to cancel them.
+    of_ipv6: u32,
+    /// The old and the new ones.
+    ports: [u32; 2],
+}
 
 impl Context {
     /// Of a frame that is about to enter the tunnel to `node`, or has left the one from it.
@@ -97,25 +106,51 @@ impl Context {
     /// protect it from end to end.
     #[inline(always)]
     pub(crate) fn write<F: Family, P: Skb>(&self, packet: &mut P) -> Option<()> {
-        let [a, b, c, d, macs, ports, rest] = self.0;
+        let Changes { of_addresses, of_ipv6, ports } = self.write_fields::<F, _>(packet)?;
+        if F::IS_IPV6 {
+            packet.add_to_packet_sum(of_ipv6);
+        }
+        update_checksum::<F, _>(packet, Protocol::Tcp, of_addresses, ports)
+    }
+
+    /// The same in XDP, where every checksum is complete.
+    #[inline(always)]
+    pub(crate) fn write_frame<F: Family, P: Frame>(&self, packet: &mut P) -> Option<()> {
+        let Changes { of_addresses, ports: [old, new], .. } = self.write_fields::<F, _>(packet)?;
+        let field = packet.bytes_mut(F::checksum_at(Protocol::Tcp))?;
+        let sum = checksum::grow(u16::from_ne_bytes(*field), of_addresses);
+        *field = checksum::grow(sum, checksum::difference(old.to_be(), new.to_be())).to_ne_bytes();
+        Some(())
+    }
+
+    /// Source and destination.
+    #[inline(always)]
+    pub(crate) fn addresses(&self) -> [Address; 2] {
+        let [a, b, c, d, ..] = self.0;
+        let address = |low, high| (u128::from(high) << 64 | u128::from(low)).to_le_bytes();
+        [address(a, b), address(c, d)]
+    }
+
+    /// Writes all but the TCP checksum.
+    #[inline(always)]
+    fn write_fields<F: Family, P: Packet>(&self, packet: &mut P) -> Option<Changes> {
+        let [_, b, _, d, macs, ports, rest] = self.0;
         let head = packet.head_mut::<{ eth::TYPE }>()?;
         put(head, 0, macs.to_le_bytes());
         put(head, 8, ((ports & 0xffff_ffff) as u32).to_le_bytes());
 
         let [old_source, old_destination] = F::addresses(packet)?;
-        let address = |low, high| (u128::from(high) << 64 | u128::from(low)).to_le_bytes();
-        let (source, destination) = (address(a, b), address(c, d));
+        let [source, destination] = self.addresses();
         let of_addresses = checksum::wrap(
             u64::from(F::difference(old_source, F::narrow(&source)))
                 + u64::from(F::difference(old_destination, F::narrow(&destination))),
         );
         let treatment = ((rest & 0xffff) as u16).to_le_bytes();
-        if F::IS_IPV6 {
+        let of_ipv6 = if F::IS_IPV6 {
             let ip = packet.bytes_mut(IP)?;
             put(ip, ipv6::SOURCE, source);
             put(ip, ipv6::DESTINATION, destination);
-            let difference = treat_ipv6(ip, treatment);
-            packet.add_to_packet_sum(difference);
+            treat_ipv6(ip, treatment)
         } else {
             let ip = packet.bytes_mut(IP)?;
             put(ip, ipv4::SOURCE, ((b >> 32) as u32).to_le_bytes());
@@ -123,10 +158,10 @@ impl Context {
             let all = checksum::wrap(treat_ipv4(ip, treatment) + u64::from(of_addresses));
             let sum = u16::from_ne_bytes(take(ip, ipv4::CHECKSUM));
             put(ip, ipv4::CHECKSUM, checksum::grow(sum, all).to_ne_bytes());
-        }
+            0
+        };
         let ports = [u32::from_be_bytes(*packet.bytes(F::TRANSPORT)?), (ports >> 32) as u32];
-        F::write_ports(packet, ports[1]).then_some(())?;
-        update_checksum::<F, _>(packet, Protocol::Tcp, of_addresses, ports)
+        F::write_ports(packet, ports[1]).then_some(Changes { of_addresses, of_ipv6, ports })
     }
 }
 

@@ -1,11 +1,14 @@
 //! The receiver's side: a direct-mapped cache of all senders' contexts. A miss costs a bounce.
 
 use crate::{
-    abi::{TAG_FORWARD, TAG_LIFETIME_MS},
+    abi::{Config, Node, TAG_FORWARD, TAG_LIFETIME_MS},
     bypass::BypassTables,
     bypass::context::Context,
     bypass::entry::Entry,
     bypass::segment::{Segment, WINDOW},
+    tunnel::TunnelTables,
+    wire::ip::{Family, Ip, V6, is_mapped},
+    word::Word as _,
 };
 
 /// In an entry's state: a FIN has passed, so another sender may take it.
@@ -29,6 +32,19 @@ pub const fn index(node: u16, tag: u16) -> u32 {
     (tag.wrapping_add(node.wrapping_mul(0x4f1b)) | TAG_FORWARD) as u32
 }
 
+/// The sender of a packet between two nodes' data path addresses.
+#[inline(always)]
+pub(crate) fn named_node<'t, F: Family, T: TunnelTables>(
+    ip: &Ip<F>,
+    config: &Config,
+    tables: &'t T,
+) -> Option<&'t Node> {
+    let is_here = config.bypass_port != 0
+        && V6::narrow(&F::wide(ip.destination)) == V6::narrow(&config.address)
+        && is_mapped(&config.address) != F::IS_IPV6;
+    if is_here { tables.node_at(&F::wide(ip.source)) } else { None }
+}
+
 /// Stores an offered context, unless another node's flow uses the entry.
 #[inline(always)]
 pub fn accept<T: BypassTables>(context: &Context, segment: &Segment, tables: &T) {
@@ -39,6 +55,13 @@ pub fn accept<T: BypassTables>(context: &Context, segment: &Segment, tables: &T)
     {
         entry.claim(context, segment.numbers, u64::from(segment.is_last) * ENDED);
     }
+}
+
+/// The VNI that a tag's entry has at the moment. Unlike [`restore`], this writes nothing.
+#[inline(always)]
+pub(crate) fn peek_vni<T: BypassTables>((node, tag): (u16, u16), tables: &T) -> Option<u32> {
+    let [.., last] = tables.tag_entry(index(node, tag), 0)?;
+    Some(Context([last.get(); _]).vni())
 }
 
 /// The context of a node's tagged segment.

@@ -1,7 +1,7 @@
 //! What the bypass reads of a TCP header.
 
 use crate::{
-    Skb,
+    Packet, Skb,
     wire::bytes::take,
     wire::ip::{Family, Ip},
     wire::layout::tcp,
@@ -57,6 +57,12 @@ impl Segment {
     /// `None` for a SYN or a reset, which stateful firewalls would act on.
     #[inline(always)]
     pub(crate) fn of<F: Family, P: Skb>(packet: &P, ip: &Ip<F>) -> Option<Self> {
+        Some(Self { gso_size: packet.segment_size(), ..Self::single(packet, ip)? })
+    }
+
+    /// The same before GRO.
+    #[inline(always)]
+    pub(crate) fn single<F: Family, P: Packet>(packet: &P, ip: &Ip<F>) -> Option<Self> {
         let header = packet.bytes::<{ tcp::LEN }>(F::TRANSPORT)?;
         let (flags, word) = (header[tcp::FLAGS], |at| u32::from_be_bytes(take(header, at)));
         let payload = ip.length.checked_sub(F::HEADER + F::tcp_header(packet))?;
@@ -66,7 +72,7 @@ impl Segment {
                 acknowledged: word(tcp::ACKNOWLEDGED),
             },
             length: payload + u32::from(flags & FIN),
-            gso_size: packet.segment_size(),
+            gso_size: 0,
             is_last: flags & FIN != 0,
         })
     }

@@ -194,7 +194,7 @@ pub(crate) fn return_response<F: Family, P: Skb, T: Tables>(
         && ip.protocol == Protocol::Tcp
         && tables.node_at(&F::wide(ip.destination)).is_some()
     {
-        return Err(Reason::TaskForbidden);
+        return Ok(reject(Reason::TaskBypassPort, 0, tables));
     }
     if !is_response {
         if endpoint.flags & EGRESS == 0 {

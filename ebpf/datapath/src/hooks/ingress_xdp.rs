@@ -9,7 +9,7 @@
 use crate::{
     Reason, Tables, Verdict,
     abi::{Counter, IP_IDS_MAX, OVERHEAD, OVERHEAD_IPV6, SENDS_ENCRYPTED, VNI_INGRESS},
-    hooks::reply_xdp::return_reply,
+    hooks::reply_xdp::{return_reply, return_tagged},
     lb::screening::{Miss, Origin},
     lb::select::{Choice, choose, opens},
     nat::snat_port::is_response,
@@ -49,6 +49,9 @@ fn decide<F: Family, P: Frame, T: Tables>(
         // The tunnel's port is no frontend's.
         Err((_, Reason::XdpForeign)) if return_reply::<F, _, _>(packet, tables).is_some() => {
             (Verdict::TRANSMIT, Reason::XdpReturned)
+        }
+        Err((_, Reason::XdpForeign)) if return_tagged::<F, _, _>(packet, tables).is_some() => {
+            (Verdict::TRANSMIT, Reason::BypassReturned)
         }
         Err(decided) => decided,
     }

@@ -1,4 +1,4 @@
-//! XDP at the ingress node's uplink: a reply in VXLAN leaves for its client at once.
+//! XDP at the ingress node's uplink: a reply from another node leaves for its client at once.
 //!
 //! Only segments from the middle of a TCP connection do. The stack has the others, by TC: an answer
 //! to a SYN, so that it goes on checking the client's next hop, which XDP takes from it; resets,
@@ -7,15 +7,16 @@
 
 use crate::{
     Tables,
-    abi::{ACCEPTS_ONLY_ENCRYPTED, OVERHEAD, RETURN_BY_XDP, TAG_OFFER, VNI_RETURN},
+    abi::{ACCEPTS_ONLY_ENCRYPTED, OVERHEAD, RETURN_BY_XDP, TAG_FORWARD, TAG_OFFER, VNI_RETURN},
+    bypass::{receiver, segment::Segment},
     tunnel::decap::{inner_frame, may_bypass_device, vni_of, vxlan_headers},
     tunnel::outer::overhead,
     tunnel::source_check,
-    wire::bytes::{mac_words, take},
+    wire::bytes::{mac_number, mac_words, take},
     wire::ip::{ETHERTYPE_IPV4, Family, V4, V6, mapped},
     wire::layout::{eth, ipv4, ipv6, tcp, udp, vxlan},
-    wire::packet::{Frame, RouteQuery, put_frame},
-    wire::protocol::{SYN, TCP},
+    wire::packet::{Frame, RouteQuery, macs_in_words, put_frame, put_macs},
+    wire::protocol::{Protocol, SYN, TCP},
 };
 
 /// Sends a reply that another node's task has given on to its client; `None`, with nothing changed,
@@ -62,4 +63,40 @@ pub(crate) fn return_reply<O: Family, P: Frame, T: Tables>(
         packet.next_hop(config.vxlan, &RouteQuery { source, destination, length, ethertype })?;
     (packet.shrink(overhead::<O>()) && put_frame(packet, macs.each_ref().map(mac_words), ethertype))
         .then_some(())
+}
+
+/// The same for a reply that has [bypassed](crate::bypass) the tunnel. TC bounces unknown tags.
+#[inline(always)]
+pub(crate) fn return_tagged<F: Family, P: Frame, T: Tables>(
+    packet: &mut P,
+    tables: &T,
+) -> Option<()> {
+    let (config, ip) = (tables.config()?, F::parse(packet).ok()?);
+    let is_tagged = u32::from(ip.destination_port) == config.bypass_port
+        && ip.protocol == Protocol::Tcp
+        && ip.source_port & TAG_FORWARD != 0;
+    if !is_tagged
+        || config.flags & RETURN_BY_XDP == 0
+        || config.encryption & ACCEPTS_ONLY_ENCRYPTED != 0
+    {
+        return None;
+    }
+    let node = receiver::named_node(&ip, config, tables)?;
+    let (tag, [to, from]) = ((node.number, ip.source_port & !TAG_FORWARD), macs_in_words(packet)?);
+    // Requests are restored after GRO.
+    if receiver::peek_vni(tag, tables)? != VNI_RETURN
+        || node.ifindex != packet.interface()
+        || to != mac_words(&node.source)
+        || !source_check::is_from(packet, node, tables)
+    {
+        return None;
+    }
+    let segment = Segment::single(packet, &ip)?;
+    let context = receiver::restore(tag, &segment, (mac_number(from), true), tables).ok()?;
+    let [source, destination] = context.addresses();
+    (context.vni() == VNI_RETURN && tables.serves(&source)).then_some(())?;
+    let query = RouteQuery { source, destination, length: ip.length, ethertype: F::ETHERTYPE };
+    let macs = packet.next_hop(config.vxlan, &query)?;
+    context.write_frame::<F, _>(packet)?;
+    put_macs(packet, macs.each_ref().map(mac_words)).then_some(())
 }

@@ -13,7 +13,7 @@ use crate::{
     tunnel::encap::{divert, in_vxlan},
     tunnel::source_check,
     wire::bytes::{mac_number, mac_words},
-    wire::ip::{Family, Ip, V6, is_mapped},
+    wire::ip::Family,
     wire::packet::macs_in_words,
 };
 
@@ -23,7 +23,7 @@ pub fn run<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict 
     let add = weight(packet);
     let decided = if let Some(config) = tables.config()
         && let Ok(ip) = F::parse(packet)
-        && let Some(node) = named_node(&ip, config, tables)
+        && let Some(node) = receiver::named_node(&ip, config, tables)
         && let Some(segment) = Segment::of(packet, &ip)
     {
         or_drop(decide::<F, _, _>(packet, (ip.source_port, &segment), (node, config), tables))
@@ -31,19 +31,6 @@ pub fn run<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict 
         guard_floating::<F, _, _>(packet, (Verdict::PASS, Reason::TcForeign), tables)
     };
     conclude(decided, tables, add)
-}
-
-/// The sender of a packet between two nodes' data path addresses.
-#[inline(always)]
-fn named_node<'t, F: Family, T: Tables>(
-    ip: &Ip<F>,
-    config: &Config,
-    tables: &'t T,
-) -> Option<&'t Node> {
-    let is_here = config.bypass_port != 0
-        && V6::narrow(&F::wide(ip.destination)) == V6::narrow(&config.address)
-        && is_mapped(&config.address) != F::IS_IPV6;
-    if is_here { tables.node_at(&F::wide(ip.source)) } else { None }
 }
 
 #[inline(always)]
@@ -59,6 +46,23 @@ fn decide<F: Family, P: Skb, T: Tables>(
     let may_be_verified = node.ifindex == packet.interface()
         && to == mac_words(&node.source)
         && (is_verified || node.flags & ANY_WAY != 0);
+    let mut refusal = Refusal::Unverified;
+    if may_be_verified && !is_bounced && tag >= FLOW_TAGS.start {
+        let source = (mac_number(from), is_verified);
+        match receiver::restore((node.number, tag), segment, source, tables) {
+            Ok(context) => {
+                packet.mark_verified(node.number);
+                packet.note_untagged(&Tunnel { vni: context.vni(), remote: node.address });
+                context.write::<F, _>(packet).ok_or(Reason::TcRefused)?;
+                return Ok((Verdict::INSIDE, Reason::BypassReceived));
+            }
+            Err(why) => refusal = why,
+        }
+    }
+    // A server may have taken the port since the daemon last looked. Probes end there too.
+    if packet.has_tcp_socket::<F>() {
+        return Ok((Verdict::PASS, Reason::TcForeign));
+    }
     // A bounce would be in the clear.
     let may_bounce = config.encryption & SENDS_ENCRYPTED == 0;
     let reason = if tag < FLOW_TAGS.start {
@@ -69,29 +73,16 @@ fn decide<F: Family, P: Skb, T: Tables>(
             return Ok((Verdict::CONSUME, Reason::BypassProbe));
         }
         Reason::BypassProbe
-    } else if !may_be_verified || is_bounced && !is_verified {
-        return Err(Reason::BypassUnverified);
-    } else if is_bounced {
+    } else if is_bounced && may_be_verified && is_verified {
         let context = sender::bounced((node.number, tag), segment.numbers, tables);
-        let sent = resend::<F, _, _>(
-            packet,
-            &context.ok_or(Reason::BypassUnknown)?,
-            (node, config),
-            tables,
-        );
+        let context = context.ok_or(Reason::BypassUnknown)?;
+        let sent = resend::<F, _, _>(packet, &context, (node, config), tables);
         return Ok((sent.ok_or(Reason::TcRefused)?, Reason::BypassResent));
     } else {
-        let source = (mac_number(from), is_verified);
-        match receiver::restore((node.number, tag), segment, source, tables) {
-            Ok(context) => {
-                packet.mark_verified(node.number);
-                packet.note_untagged(&Tunnel { vni: context.vni(), remote: node.address });
-                context.write::<F, _>(packet).ok_or(Reason::TcRefused)?;
-                return Ok((Verdict::INSIDE, Reason::BypassReceived));
-            }
-            Err(Refusal::Unknown) if may_bounce => Reason::BypassBounced,
-            Err(Refusal::Unknown) => return Err(Reason::BypassUnknown),
-            Err(Refusal::Unverified) => return Err(Reason::BypassUnverified),
+        match refusal {
+            Refusal::Unknown if may_bounce => Reason::BypassBounced,
+            Refusal::Unknown => return Err(Reason::BypassUnknown),
+            Refusal::Unverified => return Err(Reason::BypassUnverified),
         }
     };
     Context::to_node(tag, node, config).write::<F, _>(packet).ok_or(Reason::TcRefused)?;

@@ -245,6 +245,10 @@ impl Skb for Buffer {
 
     fn add_to_packet_sum(&mut self, _difference: u32) {}
 
+    fn has_tcp_socket<F: Family>(&self) -> bool {
+        F::parse(self).is_ok_and(|ip| self.context.listener == Some(ip.destination_port))
+    }
+
     fn replace_port_sum<F: Family>(&mut self, protocol: Protocol, from: u32, to: u32) -> bool {
         let (from, to) = (from.to_be(), to.to_be());
         self.replace_sum::<F>(protocol, u64::from(!from) + u64::from(to))

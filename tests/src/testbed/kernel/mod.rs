@@ -26,7 +26,7 @@ use super::flow_maps::Placement;
 use super::world::{NOW, World};
 use super::{Case, Hook, Outcome};
 
-use test_run::{run_tc, run_xdp};
+use test_run::{run_beside_listener, run_tc, run_xdp};
 
 /// Hash maps that get [`SHRUNK_ENTRIES`] when the flow table has no more than that. Each case
 /// iterates over their keys, which makes the kernel scan every empty bucket.
@@ -313,7 +313,10 @@ pub fn run(loaded: &mut Loaded, case: &Case) -> Result<Outcome> {
     loaded.fill(&case.world)?;
     let run = match case.hook {
         Hook::IngressXdp => run_xdp(loaded.xdp()?, case)?,
-        hook => run_tc(loaded.tc(hook)?, case)?,
+        hook => match case.context.listener {
+            Some(port) => run_beside_listener(loaded.tc(hook)?, case, port)?,
+            None => run_tc(loaded.tc(hook)?, case)?,
+        },
     };
     loaded.outcome(case, run)
 }

@@ -22,7 +22,8 @@ pub struct Args {
     /// or the advertised address].
     #[arg(long, value_name = "IP|INTERFACE", value_parser = addrs::data_path)]
     data_path_addr: Option<String>,
-    /// UDP port for data path (VXLAN) traffic, 1024-49151 [default: the daemon's --data-path-port].
+    /// Port for VXLAN (UDP) and the tunnel bypass (TCP), 1024-49151 [default: the daemon's
+    /// --data-path-port].
     #[arg(long, value_name = "PORT", default_value_t = 0, hide_default_value = true)]
     data_path_port: u32,
     /// CIDR from which overlay subnets are allocated. Repeatable [default: 10.0.0.0/8].

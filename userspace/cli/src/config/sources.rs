@@ -135,7 +135,7 @@ settings! {{
         "detected";
     /// Address for data path (VXLAN) traffic between nodes.
     data_path_addr: IpOrInterface, "SHOAL_DATA_PATH_ADDR", "IP|INTERFACE", "the advertised address";
-    /// UDP port for data path (VXLAN) traffic; must be the same on all nodes.
+    /// Port for VXLAN (UDP) and the tunnel bypass (TCP); must be the same on all nodes.
     data_path_port: u16, "SHOAL_DATA_PATH_PORT", "PORT", "4789";
     /// Name of this node.
     name: String, "SHOAL_NAME", "NAME", "the hostname";

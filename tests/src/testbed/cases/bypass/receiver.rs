@@ -1,8 +1,8 @@
 //! This node stores offers, restores tagged segments, and bounces those that it does not know.
 
 use shoal_datapath::abi::{
-    ACCEPTS_ONLY_ENCRYPTED, Mac, NO_PREVIOUS_OWNERS, PROBE_TAGS, PathField, SENDS_ENCRYPTED,
-    TAG_FORWARD, TAG_OFFER, VNI_INGRESS,
+    ACCEPTS_ONLY_ENCRYPTED, Mac, NO_PREVIOUS_OWNERS, PROBE_TAGS, PathField, RETURN_BY_XDP,
+    SENDS_ENCRYPTED, TAG_FORWARD, TAG_OFFER, VNI_INGRESS, VNI_RETURN,
 };
 use shoal_datapath::bypass::{receiver, segment::WINDOW};
 use shoal_datapath::wire::protocol::{ACK, FIN, SYN};
@@ -22,7 +22,8 @@ fn used_from(mac: Mac) -> u64 {
 pub(super) fn cases(underlay: Underlay) -> Vec<Case> {
     let inner =
         underlay.segment((CLIENT, 40_000), (THERE, 9090)).between(TASK_MAC, NO_PREVIOUS_OWNERS);
-    [offers(underlay, &inner), segments(underlay, &inner), probes(underlay)].concat()
+    [offers(underlay, &inner), segments(underlay, &inner), by_xdp(underlay), probes(underlay)]
+        .concat()
 }
 
 fn offers(underlay: Underlay, inner: &Packet) -> Vec<Case> {
@@ -83,6 +84,11 @@ fn segments(underlay: Underlay, inner: &Packet) -> Vec<Case> {
         |name, packet: Packet| with(name, &packet, entry).is(Verdict::PASS, Reason::TcForeign);
     let oldest =
         Entry { idle_ms: 499, numbers: [SEQUENCE - WINDOW, ACKNOWLEDGED + WINDOW], ..entry };
+    let unknown = underlay.tagged([THERE, HERE], (tag ^ 1) | TAG_FORWARD);
+    let beside_server = |mut case: Case| {
+        case.context.listener = Some(VXLAN_PORT);
+        case
+    };
     let routed = Entry { state: used_from(ROUTER_MAC), ..entry };
     vec![
         restored(with("a tagged segment is restored", &tagged, oldest), used_from(THERE_MAC)),
@@ -111,6 +117,9 @@ fn segments(underlay: Underlay, inner: &Packet) -> Vec<Case> {
             .when(|world| world.nodes.values_mut().for_each(|node| node.flags = 0)),
         unverified("a tagged segment on another interface is dropped", &tagged, entry)
             .when(|world| world.nodes.values_mut().for_each(|node| node.ifindex = UPLINK)),
+        beside_server(passes("a host's server gets what has no known tag", unknown)),
+        beside_server(passes("also from a low port", underlay.tagged([THERE, HERE], tag))),
+        restored(beside_server(with("but no known tag", &tagged, entry)), used_from(THERE_MAC)),
         passes("a SYN to the bypass port is the host's", flagged(SYN)),
         passes(
             "so is a stranger's segment to it",
@@ -121,6 +130,47 @@ fn segments(underlay: Underlay, inner: &Packet) -> Vec<Case> {
             underlay.tagged([THERE, SECOND_HERE], tag | TAG_FORWARD),
         ),
     ]
+}
+
+fn by_xdp(underlay: Underlay) -> Vec<Case> {
+    let response = |from| underlay.segment((from, 8080), (CLIENT, 40_000));
+    let entry = Entry { state: used_from(THERE_MAC), ..Entry::of(&response(HERE), VNI_RETURN, 2) };
+    let tag = entry.context.tag();
+    let tagged = underlay.tagged([THERE, HERE], tag | TAG_FORWARD);
+    let unrouted = |name, packet: &Packet, entry| {
+        let case = underlay.case(Hook::IngressXdp, name, packet).of_segments(0);
+        let case = case.with_tag(receiver::index(2, tag), entry);
+        case.when(|world| world.config.flags |= RETURN_BY_XDP)
+    };
+    let routed =
+        |name, packet: &Packet, it| unrouted(name, packet, it).back_to(ROUTER_MAC, UPLINK_MAC);
+    let left = [
+        unrouted("XDP leaves a tagged response without a next hop", &tagged, entry),
+        routed("and one with an expired tag", &tagged, Entry { idle_ms: 500, ..entry }),
+        routed("and a tagged request", &tagged, Entry::of(&response(HERE), VNI_INGRESS, 2)),
+        routed("and a bounce", &underlay.tagged([THERE, HERE], tag), entry),
+        routed(
+            "and a tag from another MAC",
+            &tagged.clone().between(UPLINK_MAC, ROUTER_MAC),
+            entry,
+        ),
+        routed("and a tag to another MAC", &tagged.clone().between(ROUTER_MAC, THERE_MAC), entry),
+        routed(
+            "and a tagged response from a foreign address",
+            &tagged,
+            Entry { state: entry.state, ..Entry::of(&response(STRANGER), VNI_RETURN, 2) },
+        ),
+        routed("and a tag on another interface", &tagged, entry)
+            .when(|world| world.nodes.values_mut().for_each(|node| node.ifindex = UPLINK)),
+        routed("and tags in an encrypted cluster", &tagged, entry)
+            .when(|world| world.config.encryption = ACCEPTS_ONLY_ENCRYPTED),
+        routed("and tags in generic mode", &tagged, entry)
+            .when(|world| world.config.flags &= !RETURN_BY_XDP),
+    ];
+    let returned = routed("XDP returns a tagged response", &tagged, entry)
+        .is(Verdict::TRANSMIT, Reason::BypassReturned)
+        .becomes(&response(HERE).between(ROUTER_MAC, UPLINK_MAC));
+    left.map(|it| it.is(Verdict::PASS, Reason::XdpForeign)).into_iter().chain([returned]).collect()
 }
 
 fn probes(underlay: Underlay) -> Vec<Case> {

@@ -263,7 +263,7 @@ fn of_tasks(underlay: Underlay) -> Vec<Case> {
             Reason::TaskForwarded,
         ),
         responds("no response goes to a node's bypass port", THIRD, VXLAN_PORT)
-            .is(Verdict::DROP, Reason::TaskForbidden),
+            .is(Verdict::DROP, Reason::TaskBypassPort),
         underlay
             .case(
                 Hook::TaskTc,
@@ -271,6 +271,6 @@ fn of_tasks(underlay: Underlay) -> Vec<Case> {
                 &of_task((TASK, 40_000), (THERE, VXLAN_PORT)),
             )
             .when(|world| world.endpoints.values_mut().for_each(|it| it.flags = EGRESS))
-            .is(Verdict::DROP, Reason::TaskForbidden),
+            .is(Verdict::DROP, Reason::TaskBypassPort),
     ]
 }

@@ -65,12 +65,13 @@ fn obstacle(node: &Node, report: Option<&BypassReport>) -> Option<&'static str> 
 fn note(group: &BypassGroup, peers: &Peers<'_>) -> String {
     let state = group.state();
     let named = group.nodes.iter().filter_map(|number| peers.get(number)).take(NAMED_MAX);
-    let names: Vec<_> = named
+    let mut names: Vec<_> = named
         .map(|(node, why)| match why {
             Some(why) if state == BypassState::Blocked => format!("{} [{why}]", node.hostname()),
             _ => node.hostname().to_owned(),
         })
         .collect();
+    names.sort();
     let more = match (group.count as usize).saturating_sub(names.len()) {
         _ if names.is_empty() => return String::new(),
         0 => String::new(),
