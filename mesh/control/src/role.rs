@@ -57,6 +57,8 @@ pub(crate) struct StepContext<'a> {
     pub(crate) is_in_doubt: bool,
     /// Nodes whose list of volumes is about to come. The inventory sets it.
     pub(crate) unlisted: BTreeSet<Id>,
+    /// Any volume may be in a list that is about to come. The inventory sets it.
+    pub(crate) is_learning_volumes: bool,
     /// Lines for the leader's log that do not follow from the batch.
     pub(crate) log: Vec<LogLine>,
 }
@@ -69,6 +71,7 @@ impl<'a> StepContext<'a> {
             closed: Vec::new(),
             is_in_doubt: false,
             unlisted: BTreeSet::new(),
+            is_learning_volumes: false,
             log: Vec::new(),
         }
     }

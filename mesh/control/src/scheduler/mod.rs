@@ -90,9 +90,10 @@ pub(crate) struct Scheduler {
     tell_at: Option<Timestamp>,
     /// When a task that waits for the node with its volume must be checked again.
     reschedule_at: Option<Timestamp>,
-    /// Both as in [`StepContext`].
+    /// These three as in [`StepContext`].
     is_in_doubt: bool,
     unlisted: BTreeSet<Id>,
+    is_learning_volumes: bool,
     pace: Pace,
 }
 
@@ -156,6 +157,7 @@ impl Role for Scheduler {
         }
         self.is_in_doubt = context.is_in_doubt;
         self.unlisted = std::mem::take(&mut context.unlisted);
+        self.is_learning_volumes = context.is_learning_volumes;
         self.wake_for_volumes(news, now);
         self.confirm_bound(draft);
         self.serve_groups(draft);

@@ -56,7 +56,9 @@ impl Scheduler {
                 continue;
             }
             let home = self.home_of(draft, id);
-            if matches!(&home, Home::On { nodes, .. } if !nodes.is_disjoint(&self.unlisted)) {
+            if matches!(&home, Home::On { nodes, .. } if !nodes.is_disjoint(&self.unlisted))
+                || home == Home::Anywhere && self.is_learning_volumes
+            {
                 self.check_again(draft.now() + LIST_INTERVAL);
                 held.push((slot, id));
                 continue;

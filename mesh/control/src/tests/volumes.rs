@@ -324,6 +324,24 @@ fn an_upgrade_learns_the_volumes_moves_no_task_and_keeps_the_five_minutes() {
 }
 
 #[test]
+fn right_after_an_upgrade_a_task_waits_for_the_report_that_has_its_volume() {
+    let mut bed = Bed::new(3);
+    bed.deploy_on_n3(with_volume("db", 1));
+    ["n3", "n1"].into_iter().for_each(|node| bed.upgrade(node));
+    for name in ["unused", "fresh"] {
+        let mut new = with_volume(name, 1);
+        mounts(&mut new)[0].source = name.into();
+        bed.create(new).unwrap();
+        assert_eq!(bed.live(name)[0].node_id, "");
+    }
+    bed.list_volumes("n3", local(&["data", "unused"]));
+    assert_eq!(bed.live("unused")[0].node_id, "n3");
+    bed.list_volumes("n1", local(&[]));
+    bed.pass(Duration::from_millis(100));
+    assert_ne!(bed.live("fresh")[0].node_id, "");
+}
+
+#[test]
 fn a_change_that_parts_a_task_from_its_data_gets_a_warning() {
     let bed = database();
     let warnings = |edit: fn(&mut ServiceSpec)| {

@@ -11,7 +11,7 @@ use shoal_api::local_volume::is_valid_name;
 use shoal_api::time::Timestamp;
 use shoal_api::{Kind, VolumeLocation, VolumeReport, VolumeState};
 
-use super::location::{bound_services, edit, is_enabled, upsert, users};
+use super::location::{bound_services, edit, is_enabled, knows_locations, upsert, users};
 use crate::draft::{Draft, Touched};
 use crate::id::Id;
 use crate::role::{Role, StepContext};
@@ -31,6 +31,8 @@ pub(crate) struct Inventory {
     next: Option<Timestamp>,
     /// Nodes whose new session has not listed their volumes yet, and until when tasks wait for it.
     awaited: BTreeMap<Id, Timestamp>,
+    /// After an upgrade, until when tasks wait for every node's first report.
+    learning_until: Timestamp,
 }
 
 #[derive(Debug, Default)]
@@ -79,6 +81,7 @@ impl Role for Inventory {
     ) {
         self.awaited.retain(|_, until| *until > draft.now());
         context.unlisted = self.awaited.keys().copied().collect();
+        context.is_learning_volumes = self.is_learning(draft);
         self.due.extend(news.iter().filter_map(|touched| match touched {
             Touched::Node(id) if draft.node(id).is_none() => Some(*id),
             _ => None,
@@ -101,6 +104,18 @@ impl Role for Inventory {
 }
 
 impl Inventory {
+    /// Whether a node may have volumes from before an upgrade of which the store knows nothing. The
+    /// last manager's restart both enables locations and may bring a leader without any report.
+    fn is_learning(&mut self, draft: &Draft<'_>) -> bool {
+        let is_upgrade = draft.cluster().is_some_and(|cluster| !cluster.volumes_migrated);
+        if is_upgrade && is_enabled(draft) && draft.services().next().is_some() {
+            self.learning_until = draft.now() + REPORT_TIMEOUT;
+        }
+        let is_unheard = |id| !self.reports.contains_key(&Id::of(id));
+        draft.now() < self.learning_until
+            && draft.nodes().any(|node| knows_locations(node) && is_unheard(&node.id))
+    }
+
     /// Makes the locations on a node agree with its report, or returns when to go on with that.
     fn store(&mut self, draft: &mut Draft<'_>, node: Id) -> Result<(), Timestamp> {
         let now = draft.now();
