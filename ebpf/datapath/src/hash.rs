@@ -50,13 +50,17 @@ pub const fn big_slot(hash: u32) -> usize {
     ((hash as u64 * RING_SIZE as u64) >> (32 - PARTS.ilog2())) as usize
 }
 
+/// The first and the number of the tunnel's source ports. They are enough for RSS and ECMP, and few
+/// for the clouds' flow tables.
+pub const TUNNEL_PORTS: [u16; 2] = [0xc000, 512];
+
 /// UDP source port of the outer packet: spreads flows over paths and receive queues.
 ///
 /// From the low bits, since [`slot`] takes the high ones.
 #[inline(always)]
 #[must_use]
 pub fn source_port(hash: u32) -> u16 {
-    0xc000 | (hash & 0x3fff) as u16
+    TUNNEL_PORTS[0] | ((hash & 0xffff) as u16 % TUNNEL_PORTS[1])
 }
 
 /// How many alternate ports a flow may try. With half of the range taken, which is 16,000 flows

@@ -51,6 +51,9 @@ pub struct TaskLink {
     pub mtu: Option<u32>,
     /// Whether the task may open connections to external networks.
     pub egress: bool,
+    /// Whether responses need a routing rule to leave here: the task has overlay networks too, and
+    /// a client's address may lie in one of their subnets.
+    pub routes_by_source: bool,
     /// The task's UDP ports that are published, each with its published port. Datagrams to outside
     /// networks leave from that one.
     pub published: Vec<(u16, u16)>,

@@ -140,6 +140,7 @@ fn way_out(task: &Task, interface: u8) -> TaskLink {
         address6: None,
         mtu: None,
         egress: true,
+        routes_by_source: false,
         published: Vec::new(),
     }
 }
@@ -174,6 +175,7 @@ fn task_link(task: &Task, of: &Attachment, interface: u8) -> Result<TaskLink, Ne
             address6: of.address6.parse::<Ipv6Network>().ok().map(|network| network.ip()),
             mtu: Some(of.mtu).filter(|mtu| *mtu != 0),
             egress: false,
+            routes_by_source: of.vni == 0 && task.attachments.len() > 1,
             published: Vec::new(),
         })
     });

@@ -331,6 +331,13 @@ async fn configure(
             .await
             .map_err(failed(name, "give it a route"))?;
     }
+    if link.routes_by_source
+        && let (IpAddr::V4(own), IpAddr::V4(gateway)) = (link.address, link.gateway)
+        && let Err(error) =
+            inside.add_source_route(eth.index, (own, gateway), mtus.ipv4_route).await
+    {
+        warn!(%error, task.id = %link.task_id, "clients in the task's overlay subnets get no response");
+    }
     Ok(address6)
 }
 

@@ -19,6 +19,7 @@ use crate::routes::{self, Route};
 
 const NOT_NAMED: &str = "`uplink` does not name it";
 const UNSUPPORTED: &str = "its link type is neither Ethernet nor plain IP";
+const LARGE_PREFIX: &str = "a local route of over 16 addresses serves only its first";
 const TOO_MANY: &str = "the host has too many interfaces";
 
 /// What the host has at one moment.
@@ -34,11 +35,13 @@ pub(crate) struct HostNetwork {
     /// Floating IPs that this node has added. They are in no other list.
     pub(crate) floating: Vec<(u32, IpAddr)>,
     /// Addresses that are the host's by a route alone.
-    pub(crate) routed: Vec<IpAddr>,
+    pub(crate) routed: Vec<IpNetwork>,
     /// `None` where they were not read.
     pub(crate) routes: Option<BTreeSet<Route>>,
     /// In their place, see [`routes::defaults`].
     pub(crate) defaults: [Vec<u32>; 2],
+    /// Interfaces that serve an address without having one of their own.
+    unnumbered: BTreeSet<u32>,
 }
 
 impl HostNetwork {
@@ -48,17 +51,41 @@ impl HostNetwork {
         let (interfaces, addresses) = (net.interfaces().await?, net.addresses().await?);
         let lasting = net.lasting_addresses().await?;
         let Subnets { own: subnets, floating } = net.subnets().await?;
-        let routed = local_routes::addresses().await?;
+        let routed = local_routes::prefixes().await?;
         let named =
             interfaces.iter().filter(|it| options.uplinks.iter().any(|name| fits(name, &it.name)));
         let named: Vec<u32> = named.map(|it| it.index).collect();
         let defaults = routes::defaults(net, &named).await;
-        Ok(Self { interfaces, addresses, lasting, subnets, floating, routed, routes, defaults })
+        let unnumbered = floating.iter().map(|(index, _)| *index).collect();
+        let seen = Self {
+            interfaces,
+            addresses,
+            lasting,
+            subnets,
+            floating,
+            routed,
+            routes,
+            defaults,
+            unnumbered,
+        };
+        Ok(seen.with_routed_nics(options.data_path_addr))
+    }
+
+    /// With BGP unnumbered, the host's address is on no link, and its NICs have only routes.
+    fn with_routed_nics(mut self, data_path: IpAddr) -> Self {
+        if self.parked().any(|it| it == data_path) {
+            let routes = self.routes.iter().flatten().filter(|route| !route.is_link_local());
+            self.unnumbered.extend(routes.map(|route| route.interface));
+        }
+        self
     }
 
     /// All addresses that others have given the host.
     pub(crate) fn own(&self) -> impl Iterator<Item = IpAddr> {
-        self.subnets.iter().map(|(_, subnet)| subnet.ip()).chain(self.routed.iter().copied())
+        self.subnets
+            .iter()
+            .map(|(_, subnet)| subnet.ip())
+            .chain(self.routed.iter().flat_map(local_routes::served))
     }
 
     /// Addresses that are on no link: balancers that let the servers answer clients themselves, and
@@ -69,12 +96,15 @@ impl HostNetwork {
             of.is_some_and(|it| it.is_dummy || it.name == LOOPBACK)
         };
         let on_none = self.addresses.iter().filter(move |(index, _)| is_parked(*index));
-        on_none.map(|(_, address)| *address).chain(self.routed.iter().copied())
+        on_none
+            .map(|(_, address)| *address)
+            .chain(self.routed.iter().flat_map(local_routes::served))
     }
 
     /// * `interface` - its index.
     pub(crate) fn has_address(&self, interface: u32) -> bool {
         self.addresses.iter().any(|(index, _)| *index == interface)
+            || self.unnumbered.contains(&interface)
     }
 
     /// Whether both listings have an interface: either may have been cut.
@@ -100,8 +130,8 @@ pub(crate) struct Choice {
 /// Chooses the interfaces that clients, nodes and external networks are reached through: those that
 /// the user names, or else all that have an address.
 ///
-/// * `awaited` - indexes of those whose addresses may be back in a moment: they count as having
-///   one.
+/// * `awaited` - indexes of those whose addresses may be back in a moment, or that a floating IP
+///   names: they count as having one.
 pub(crate) fn choose(options: &Options, seen: &HostNetwork, awaited: &BTreeSet<u32>) -> Choice {
     let holder = seen.addresses.iter().find(|(_, address)| *address == options.data_path_addr);
     let holds = |it: &Interface| holder.is_some_and(|(index, _)| *index == it.index);
@@ -137,6 +167,9 @@ pub(crate) fn choose(options: &Options, seen: &HostNetwork, awaited: &BTreeSet<u
     uplinks.sort_by_key(|it| (!holds(it), !is_main(it)));
     let surplus = uplinks.split_off(uplinks.len().min(UPLINKS_MAX as usize));
     passed_over.extend(surplus.into_iter().map(|it| (it.name, TOO_MANY)));
+
+    let in_part = seen.routed.iter().filter(|it| !local_routes::is_served_whole(it));
+    passed_over.extend(in_part.map(|prefix| (prefix.to_string(), LARGE_PREFIX)));
 
     let is_alone = options.data_path_addr.is_loopback();
     let in_the_way = unsupported.iter().find(|it| holds(it) || uplinks.is_empty() && !is_alone);
@@ -186,8 +219,8 @@ pub(crate) async fn vxlan_device(net: &Net, options: &Options) -> Result<Interfa
     let mut device = net.by_name(&name).await?;
     if let Some(found) = &device {
         match found.vxlan {
-            Some((held, true)) if held == port => {}
-            Some((_, true)) => {
+            Some(held) if held.collects_metadata && held.port == port => {}
+            Some(held) if held.collects_metadata => {
                 net.remove(found.index).await?;
                 device = None;
             }
@@ -227,7 +260,7 @@ mod tests {
             let default = Route { interface: index, is_ipv6: false, prefix: 0, length: 0 };
             seen.routes.get_or_insert_default().extend(exit.then_some(default));
         }
-        seen
+        seen.with_routed_nics([10, 0, 0, 1].into())
     }
 
     fn choice(names: &[&str], seen: &HostNetwork, awaited: &[u32]) -> Choice {
@@ -275,6 +308,9 @@ mod tests {
         // A routed host has the address on its loopback.
         let routed = host(&[("lo", Some("10.0.0.1"), false), ("eth0", Some("192.0.2.1"), true)]);
         assert_eq!(chosen(&[], &routed).as_deref(), Ok("eth0"));
+        let unnumbered =
+            [("lo", Some("10.0.0.1"), false), ("eth0", None, true), ("eth1", None, false)];
+        assert_eq!(chosen(&[], &host(&unnumbered)).as_deref(), Ok("eth0"));
     }
 
     #[test]

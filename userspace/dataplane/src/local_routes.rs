@@ -6,6 +6,7 @@
 use std::net::IpAddr;
 
 use futures::{StreamExt, TryStreamExt};
+use ipnetwork::IpNetwork;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::route::{
     RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteType,
@@ -14,8 +15,20 @@ use rtnetlink::packet_route::route::{
 use crate::error::Error;
 use crate::net::{Net, failed};
 
-/// Single addresses only: a route may make a whole network local, which the tables cannot hold.
-pub(crate) async fn addresses() -> Result<Vec<IpAddr>, Error> {
+/// A prefix with more host bits would crowd the table of addresses.
+const HOST_BITS_MAX: u8 = 4;
+
+pub(crate) fn is_served_whole(prefix: &IpNetwork) -> bool {
+    IpNetwork::from(prefix.ip()).prefix() - prefix.prefix() <= HOST_BITS_MAX
+}
+
+/// The addresses of a prefix that serve. Google Cloud gives an IPv6 load balancer a /96, and uses
+/// its first.
+pub(crate) fn served(prefix: &IpNetwork) -> impl Iterator<Item = IpAddr> + use<> {
+    prefix.iter().take(if is_served_whole(prefix) { 1 << HOST_BITS_MAX } else { 1 })
+}
+
+pub(crate) async fn prefixes() -> Result<Vec<IpNetwork>, Error> {
     // The kernel picks them: a router may have a million others.
     let net = Net::open_strict().map_err(Error::io("open a netlink socket for local routes"))?;
     let mut found = Vec::new();
@@ -26,13 +39,13 @@ pub(crate) async fn addresses() -> Result<Vec<IpAddr>, Error> {
         question.header.kind = RouteType::Local;
         let mut routes = net.handle.route().get(question).execute().boxed();
         while let Some(route) = routes.try_next().await.map_err(failed("*", "list local routes"))? {
-            found.extend(address(&route));
+            found.extend(prefix(&route));
         }
     }
     Ok(found)
 }
 
-fn address(route: &RouteMessage) -> Option<IpAddr> {
+fn prefix(route: &RouteMessage) -> Option<IpNetwork> {
     if route.header.kind != RouteType::Local || route.header.protocol == RouteProtocol::Kernel {
         return None;
     }
@@ -41,6 +54,19 @@ fn address(route: &RouteMessage) -> Option<IpAddr> {
         RouteAttribute::Destination(RouteAddress::Inet6(address)) => Some(IpAddr::from(*address)),
         _ => None,
     })?;
-    let whole = if address.is_ipv4() { 32 } else { 128 };
-    (route.header.destination_prefix_length == whole).then_some(address)
+    let prefix = IpNetwork::new(address, route.header.destination_prefix_length).ok();
+    prefix.filter(|_| !address.is_unspecified() && !address.is_loopback())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_small_prefix_is_served_whole_and_a_large_one_at_its_first_address() {
+        let served = |prefix: &str| served(&prefix.parse().unwrap()).collect::<Vec<_>>();
+        let counts = ["192.0.2.7/32", "192.0.2.16/28", "192.0.2.0/27"].map(|it| served(it).len());
+        assert_eq!(counts, [1, 16, 1]);
+        assert_eq!(served("2001:db8::/96"), ["2001:db8::".parse::<IpAddr>().unwrap()]);
+    }
 }

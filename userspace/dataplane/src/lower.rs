@@ -50,10 +50,7 @@ impl Lower for Dataplane {
             self.run(run)?;
         }
         let plan = self.held.insert(plan);
-        self.uplinks
-            .serve_floating(&self.net, plan.floating.ips.keys().copied().collect())
-            .await
-            .map_err(plain)?;
+        self.uplinks.serve_floating(&self.net, &plan.floating).await.map_err(plain)?;
         self.floating.follow(plan);
         let (node, encryption) = (plan.node, Arc::clone(&plan.encryption));
         if self.changing_over {

@@ -62,6 +62,7 @@ mod tests {
                 address6: None,
                 mtu: None,
                 egress: false,
+                routes_by_source: false,
                 published: Vec::new(),
             };
             let path = Some(Path { mtu: 1_500, overhead: 60 });

@@ -46,7 +46,9 @@ const SETTLE: Duration = Duration::from_millis(20);
 /// Pause before the socket is opened again after it failed.
 const REOPEN: Duration = Duration::from_millis(200);
 
-const GROUPS: [MulticastGroup; 6] = [
+const GROUPS: [MulticastGroup; 8] = [
+    MulticastGroup::Ipv4Rule,
+    MulticastGroup::Ipv6Rule,
     MulticastGroup::Neigh,
     MulticastGroup::Link,
     MulticastGroup::Ipv4Route,
@@ -129,7 +131,7 @@ async fn follow(shared: &Shared, managed: &mut BTreeSet<(u32, IpAddr)>) -> Resul
     let net = Net::open().map_err(Error::io("open a netlink socket"))?;
     loop {
         let addresses = shared.nodes.lock().addresses();
-        let hops = resolve(&net, &addresses, shared.uplinks.is_in_vpn(), managed).await?;
+        let hops = resolve(&net, &addresses, &shared.uplinks, managed).await?;
         shared.nodes.lock().learn(hops)?;
         if let Err(error) = shared.uplinks.follow(&net).await {
             // The data path's is away, or refuses: repairs say so as long as it lasts.
@@ -190,12 +192,10 @@ fn matters(
 }
 
 /// Finds the next hop of every address, and has the kernel keep those resolved.
-///
-/// * `is_in_vpn` - whether the data path is a VPN: then no NIC may stand in for it.
 async fn resolve(
     net: &Net,
     addresses: &BTreeSet<Address>,
-    is_in_vpn: bool,
+    uplinks: &Uplinks,
     managed: &mut BTreeSet<(u32, IpAddr)>,
 ) -> Result<StdHashMap<Address, Hop>, Error> {
     let interfaces: StdHashMap<u32, Interface> =
@@ -205,11 +205,17 @@ async fn resolve(
     let mut now_managed = BTreeSet::new();
     for address in addresses {
         let node = Ipv6Addr::from(*address).to_canonical();
-        let Some(way) = route(net, node).await else { continue };
+        // Rules may select a table by the source. IPv4 refuses one that is missing for a moment.
+        let way = match route(net, node, Some(uplinks.options().data_path_addr)).await {
+            None => route(net, node, None).await,
+            found => found,
+        };
+        let Some(way) = way else { continue };
         let Some(interface) = interfaces.get(&way.ifindex) else { continue };
         let macs = if interface.is_l3 {
             Some((L3_MAC, L3_MAC))
-        } else if is_in_vpn {
+        } else if uplinks.is_in_vpn() {
+            // No NIC may stand in for it.
             None
         } else {
             let key = (way.ifindex, way.next_hop);
@@ -240,15 +246,13 @@ struct NextHopRoute {
 }
 
 /// The kernel's route to a node; `None` while there is none, and for this host itself.
-async fn route(net: &Net, node: IpAddr) -> Option<NextHopRoute> {
-    let question = match node {
-        IpAddr::V4(node) => {
-            RouteMessageBuilder::<std::net::Ipv4Addr>::new().destination_prefix(node, 32).build()
-        }
-        IpAddr::V6(node) => {
-            RouteMessageBuilder::<Ipv6Addr>::new().destination_prefix(node, 128).build()
-        }
-    };
+async fn route(net: &Net, node: IpAddr, source: Option<IpAddr>) -> Option<NextHopRoute> {
+    let bits = if node.is_ipv4() { 32 } else { 128 };
+    let mut question = RouteMessageBuilder::<IpAddr>::new().destination_prefix(node, bits).ok()?;
+    if let Some(source) = source {
+        question = question.source_prefix(source, bits).ok()?;
+    }
+    let question = question.build();
     let answer = net.handle.route().get(question).execute().boxed().try_next().await;
     let answer: RouteMessage = answer.ok().flatten()?;
     if answer.header.kind != RouteType::Unicast {

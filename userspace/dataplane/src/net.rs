@@ -1,7 +1,7 @@
 //! Interfaces, addresses and routes over rtnetlink, in the words of this crate.
 
 use std::io;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::{AsRawFd, BorrowedFd};
 
 use futures::{StreamExt, TryStreamExt};
@@ -14,9 +14,11 @@ use rtnetlink::packet_route::link::{
     LinkAttribute, LinkFlags, LinkInfo, LinkLayerType, LinkMessage,
 };
 use rtnetlink::packet_route::route::{RouteAttribute, RouteMetric};
+use rtnetlink::packet_route::rule::RuleAction;
 use rtnetlink::sys::AsyncSocket as _;
 use rtnetlink::{Handle, LinkMessageBuilder, LinkUnspec, LinkVeth, LinkVxlan, RouteMessageBuilder};
 use shoal_datapath::abi::Mac;
+use shoal_datapath::hash::TUNNEL_PORTS;
 use tokio::task::JoinHandle;
 
 use crate::error::Error;
@@ -42,13 +44,21 @@ pub(crate) struct Interface {
     pub(crate) received: (u64, u64),
     /// Packets and bytes.
     pub(crate) sent: (u64, u64),
-    /// Port and collect-metadata mode of a VXLAN device.
-    pub(crate) vxlan: Option<(u16, bool)>,
+    pub(crate) vxlan: Option<Vxlan>,
     /// It leads nowhere, and is there for its addresses.
     pub(crate) is_dummy: bool,
     pub(crate) is_bridge: bool,
     /// Its packets begin with their IP header, as those of most VPNs do.
     pub(crate) is_l3: bool,
+}
+
+/// The settings of a VXLAN device.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Vxlan {
+    pub(crate) port: u16,
+    pub(crate) collects_metadata: bool,
+    /// The first and the number; `None` for the host's ephemeral range, as before release 0.3.0.
+    pub(crate) source_ports: Option<[u16; 2]>,
 }
 
 /// The metric of the floating IPs that this node has given its interfaces. They have no route to
@@ -208,6 +218,7 @@ impl Net {
             .append_info_data(InfoVxlan::Learning(false))
             .append_info_data(InfoVxlan::UDPZeroCsumRX(true))
             .port(port)
+            .port_range(TUNNEL_PORTS[0], TUNNEL_PORTS[0] + TUNNEL_PORTS[1])
             .mtu(65_535 - 50)
             .build();
         self.handle.link().add(message).execute().await
@@ -296,7 +307,7 @@ impl Net {
         let (base, prefix) = network.map_or((None, 0), |it| (Some(it.network()), it.prefix()));
         let mut message = match gateway {
             IpAddr::V4(gateway) => {
-                let route = RouteMessageBuilder::<std::net::Ipv4Addr>::new();
+                let route = RouteMessageBuilder::<Ipv4Addr>::new();
                 let route = match base {
                     Some(IpAddr::V4(base)) => route.destination_prefix(base, prefix),
                     _ => route,
@@ -316,6 +327,26 @@ impl Net {
             .attributes
             .extend(mtu.map(|mtu| RouteAttribute::Metrics(vec![RouteMetric::Mtu(mtu)])));
         self.handle.route().add(message).replace().execute().await
+    }
+
+    /// Sends everything from one address to a gateway, whatever the main table says.
+    pub(crate) async fn add_source_route(
+        &self,
+        index: u32,
+        (source, gateway): (Ipv4Addr, Ipv4Addr),
+        mtu: Option<u32>,
+    ) -> Result<(), rtnetlink::Error> {
+        /// Also the rule's priority: the last before the main table's.
+        const TABLE: u32 = 32_765;
+        let route = RouteMessageBuilder::<Ipv4Addr>::new().table_id(TABLE);
+        let mut route = route.output_interface(index).gateway(gateway).onlink().build();
+        route.attributes.extend(mtu.map(|it| RouteAttribute::Metrics(vec![RouteMetric::Mtu(it)])));
+        self.handle.route().add(route).replace().execute().await?;
+        let rule = self.handle.rule().add().v4().source_prefix(source, 32).priority(TABLE);
+        match rule.table_id(TABLE).action(RuleAction::ToTable).execute().await {
+            Err(error) if errno(&error) == Some(libc::EEXIST) => Ok(()),
+            added => added,
+        }
     }
 
     /// Makes an address known for good, so that nobody asks for it.
@@ -423,16 +454,19 @@ impl From<LinkMessage> for Interface {
     }
 }
 
-fn vxlan(infos: &[LinkInfo]) -> Option<(u16, bool)> {
+fn vxlan(infos: &[LinkInfo]) -> Option<Vxlan> {
     let data = infos.iter().find_map(|info| match info {
         LinkInfo::Data(InfoData::Vxlan(data)) => Some(data),
         _ => None,
     })?;
-    let mut found = (0, false);
+    let mut found = Vxlan::default();
     for info in data {
         match info {
-            InfoVxlan::Port(port) => found.0 = *port,
-            InfoVxlan::CollectMetadata(on) => found.1 = *on,
+            InfoVxlan::Port(port) => found.port = *port,
+            InfoVxlan::CollectMetadata(on) => found.collects_metadata = *on,
+            InfoVxlan::PortRange((first, end)) if first < end => {
+                found.source_ports = Some([*first, end - first]);
+            }
             _ => {}
         }
     }

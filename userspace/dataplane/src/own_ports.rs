@@ -18,6 +18,8 @@ use crate::ports;
 
 /// Where spare ports may lie: above the privileged ones, and below those that managers publish.
 const SPARE: RangeInclusive<u16> = 1_024..=29_999;
+/// Azure's virtual networks drop datagrams from these ports.
+const RESERVED_UDP: [u16; 2] = [4_791, 65_330];
 /// For how long a shortage is reported after its last refusal.
 const REPORTED_FOR: Duration = Duration::from_mins(10);
 
@@ -58,7 +60,9 @@ impl HostPorts {
 
     pub(crate) fn refresh(&mut self) -> Result<(), Error> {
         let mut wanted = BTreeMap::<u32, [u8; 8]>::new();
-        for (protocol, _, port) in ports::servers().into_iter().filter(|it| !it.1.is_loopback()) {
+        let servers = ports::servers().into_iter().filter(|it| !it.1.is_loopback());
+        let servers = servers.map(|(protocol, _, port)| (protocol, port));
+        for (protocol, port) in servers.chain(RESERVED_UDP.map(|port| (Protocol::Udp, port))) {
             let mark = if protocol == Protocol::Tcp { Mark::HostTcp } else { Mark::HostUdp };
             let (entry, byte) = mark.place(port);
             wanted.entry(entry).or_default()[byte] = 1;

@@ -25,6 +25,13 @@ pub(crate) struct Route {
     pub(crate) length: u8,
 }
 
+impl Route {
+    /// Every interface with IPv6 has such a route.
+    pub(crate) const fn is_link_local(self) -> bool {
+        self.is_ipv6 && self.prefix == 0xfe80
+    }
+}
+
 /// All unicast routes.
 pub(crate) async fn read(net: &Net) -> Result<BTreeSet<Route>, Error> {
     let mut found = BTreeSet::new();

@@ -5,7 +5,6 @@
 //! reports, for what has changed; a repair has everything attached again.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -14,6 +13,7 @@ use shoal_datapath::abi::{
     DIRECT_BY_UPLINK, DIRECT_RETURN, HAS_FLOATING, NODE_LOCAL, SEVERAL_UPLINKS, TUNNEL_IN_VPN,
     VIA_INGRESS,
 };
+use shoal_routing::floating::Floating;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
@@ -73,6 +73,8 @@ struct UplinkState {
     /// As in [`Choice`].
     passed_over: Vec<(String, &'static str)>,
     absent: Absent,
+    /// The interfaces that floating IPs name. They need no address of their own.
+    of_floating: BTreeSet<String>,
     /// Whether the data path's network was found to carry packets with other nodes' addresses.
     carries_foreign: bool,
     host_view: watch::Sender<Arc<HostView>>,
@@ -119,6 +121,7 @@ impl Uplinks {
             may_attach: false,
             passed_over: Vec::new(),
             absent: Absent::default(),
+            of_floating: BTreeSet::new(),
             carries_foreign: false,
             host_view: watch::Sender::default(),
         };
@@ -176,12 +179,18 @@ impl Uplinks {
     pub(crate) async fn serve_floating(
         &self,
         net: &Net,
-        ips: BTreeSet<IpAddr>,
+        floating: &Floating,
     ) -> Result<(), LoadError> {
-        if self.held.lock().addresses.floating == ips {
-            return Ok(());
+        let ips = floating.ips.keys().copied().collect();
+        let eligible = floating.ips.values().filter(|it| it.candidacy.is_some());
+        let names = eligible.map(|it| it.interface.clone()).collect();
+        {
+            let mut held = self.held.lock();
+            if held.addresses.floating == ips && held.of_floating == names {
+                return Ok(());
+            }
+            (held.addresses.floating, held.of_floating) = (ips, names);
         }
-        self.held.lock().addresses.floating = ips;
         self.follow(net).await.map(drop)
     }
 
@@ -302,7 +311,9 @@ impl UplinkState {
     }
 
     fn follow(&mut self, options: &Options, seen: &HostNetwork) -> Result<usize, LoadError> {
-        let awaited = self.await_addresses(seen);
+        let mut awaited = self.await_addresses(seen);
+        let named = seen.interfaces.iter().filter(|it| self.of_floating.contains(&it.name));
+        awaited.extend(named.map(|it| it.index));
         let Choice { uplinks, main, passed_over, data_path } = choose(options, seen, &awaited);
         for (interface, why) in passed_over.iter().filter(|it| !self.passed_over.contains(it)) {
             info!(interface, why, "no uplink");
@@ -322,6 +333,9 @@ impl UplinkState {
         self.addresses.refresh(seen, &serving)?;
         self.other_routes.refresh(seen.routes.as_ref(), self.data_path.index)?;
         let spare_ports = own_ports::spare();
+        let vxlan = options.vxlan_name();
+        let device = seen.interfaces.iter().find(|it| it.name == vxlan);
+        let device_ports = device.and_then(|it| it.vxlan?.source_ports);
         self.host_ports.refresh()?;
         let overruled =
             seen.defaults.each_ref().map(|it| overruled(it, self.data_path.index, &indexes));
@@ -329,7 +343,7 @@ impl UplinkState {
             config.overruled = overruled;
             config.uplink = self.data_path.index;
             config.spare_ports = spare_ports;
-            config.device_ports = own_ports::ephemeral();
+            config.device_ports = device_ports.unwrap_or_else(own_ports::ephemeral);
             config.set_address_flags(self.addresses.of_data_path());
             config.flags &= !OF_UPLINKS;
             config.flags |= if serving.len() > 1 { SEVERAL_UPLINKS } else { 0 };

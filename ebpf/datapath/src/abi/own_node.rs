@@ -41,7 +41,7 @@ pub struct Config {
     pub wireguard: u32,
     /// For the next daemon: a digest of what the last plan said of encryption.
     pub encryption_digest: u32,
-    /// The first and the number of the VXLAN device's source ports: the host's ephemeral range.
+    /// The first and the number of the VXLAN device's source ports.
     pub device_ports: [u16; 2],
     /// The TCP port of [tagged packets](crate::bypass), host order; 0 while the bypass is off.
     pub bypass_port: u32,

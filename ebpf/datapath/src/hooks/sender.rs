@@ -7,6 +7,9 @@ use crate::{
     wire::packet::{ETHERTYPE_ARP, macs_in_words},
 };
 
+/// The first byte of an IPv6 multicast address.
+const MULTICAST: u8 = 0xff;
+
 /// The endpoint that a packet from a task is of, by its MAC, interface and source address; and
 /// where the packet comes from and goes.
 ///
@@ -18,7 +21,8 @@ pub(crate) fn sender<'t, F: Family, P: Skb, T: Tables>(
     tables: &'t T,
 ) -> Result<(&'t Endpoint, [F::Bits; 2]), Reason> {
     let ends = F::addresses(packet).ok_or(Reason::TaskMalformed)?;
-    if F::is_for_neighbours(ends[1]) {
+    // A link-local address may be a client's.
+    if F::IS_IPV6 && F::wide(ends[1])[0] == MULTICAST {
         return Err(Reason::TaskArp);
     }
     // The tag would leave with the packet, into a network that the task has no part in.

@@ -202,6 +202,9 @@ pub(crate) fn config_for<F: Family, T: NatTables>(
     destination: F::Bits,
     tables: &T,
 ) -> Result<&Config, Reason> {
+    if F::is_for_neighbours(destination) {
+        return Err(Reason::TaskArp);
+    }
     if F::is_host_local(destination) {
         return Err(Reason::TaskForbidden);
     }

@@ -85,8 +85,9 @@ pub(crate) fn direct_uplink<F: Family, P: Skb, T: TaskTables>(
     tables: &T,
 ) -> Option<u32> {
     let [frontend, client] = F::addresses(packet)?;
-    // A node's own clients hear from it alone.
+    // A node's own clients hear from it alone, and so do those with a link-local address.
     if client == frontend
+        || F::is_for_neighbours(client)
         || F::is_host_local(frontend)
         || F::wide(client) == ingress.address
         || tables.is_own(&F::wide(client))

@@ -182,7 +182,8 @@ fn write_udp_checksum<F: Family, P: Packet>(packet: &mut P) -> Option<()> {
 /// Which of [`Config::device_ports`] a flow has between IPv6 nodes.
 #[inline(always)]
 fn nth_device_port(hash: u32, config: &Config) -> u16 {
-    ((((hash & 0x3fff) << 2) * u32::from(config.device_ports[1])) >> 16) as u16
+    let used = u32::from(hash::TUNNEL_PORTS[1]);
+    ((hash % used * u32::from(config.device_ports[1]) / used) & 0xffff) as u16
 }
 
 /// The packet hash that makes the VXLAN device choose that port (`udp_flow_src_port`). It sends the
@@ -200,7 +201,7 @@ mod tests {
 
     #[test]
     fn the_device_derives_each_flows_own_port_from_its_hash() {
-        for count in [0, 1, 1_000, 28_231, 64_511] {
+        for count in [0, 1, 512, 1_000, 28_231, 64_511] {
             let config = Config { device_ports: [1_024, count], ..Config::default() };
             for flow in 0..0x4000 {
                 let hash = device_hash(flow, &config);

@@ -55,6 +55,12 @@ pub(super) fn ask_routes<F: Family>(skb: Skb, from: u32, sourced: bool) -> u32 {
     let Some(mut lookup) = skb.route_query::<F>(from) else { return 0 };
     if !sourced {
         lookup.source = [0; 2];
+    } else if F::IS_IPV6
+        && F::is_for_neighbours(F::narrow(&u128::from(lookup.destination[0]).to_le_bytes()))
+    {
+        // The kernel routes to no link-local address. Such a client is on the link of the address
+        // that it has asked, and so is the next address.
+        lookup.destination = [lookup.source[0], lookup.source[1] ^ 1_u64.to_be()];
     }
     let result = lookup.ask(&skb.ctx);
     // Written wherever there is a route, also if its next hop is not resolved yet (Linux 5.12).

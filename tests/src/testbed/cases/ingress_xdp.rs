@@ -18,7 +18,7 @@ fn encapsulated(inner: &Packet, previous_owners: [u8; 6], service: u16, congesti
         .id(0)
         .fragment(0)
         .service(congestion)
-        .udp_without_checksum(0xc000 | u16::try_from(hash & 0x3fff).expect("masked"), VXLAN_PORT)
+        .udp_without_checksum(0xc000 | u16::try_from(hash & 0x1ff).expect("masked"), VXLAN_PORT)
         .vxlan(VNI_INGRESS, &inner.clone().between(REMOTE_MAC, previous_owners))
 }
 

@@ -47,7 +47,7 @@ fn encapsulated() -> Vec<Case> {
     ];
     let both = |(name, packet, client, ecn): (_, Packet, _, _)| {
         let packet = packet.service(ecn);
-        let nth = ((hash::hash(&bytes(client), 40_000, REMOTE_SERVICE) & 0x3fff) * 28_231) >> 14;
+        let nth = ((hash::hash(&bytes(client), 40_000, REMOTE_SERVICE) & 0x1ff) * 28_231) >> 9;
         let sent = frame(THERE_MAC, UPLINK_MAC)
             .ipv6(beside(HERE), beside(THERE))
             .service(ecn)

@@ -37,11 +37,28 @@ fn tunneled(name: &'static str, packet: &Packet) -> Case {
         .leaves_through(VNI_RETURN, THERE)
 }
 
+/// Azure's load balancer probes from a link-local address.
+fn to_link_local_client() -> Case {
+    let client = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0x77);
+    let from =
+        |source, port| frame(GATEWAY_MAC, TASK_MAC).ipv6(beside(source), client).tcp(port, 40_000);
+    let (mut key, mut flow) = flow(Protocol::Tcp, 90, THERE, 9090, 2);
+    (key.client, key.task, flow.frontend) =
+        (bytes(client), bytes(beside(TASK)), bytes(beside(THERE)));
+    tunneled("a link-local client is answered by its ingress node, also with DSR", &from(TASK, 90))
+        .when(|world| {
+            world.flows.insert(key, flow);
+            world.config.flags = DIRECT_RETURN;
+        })
+        .becomes(&from(THERE, 9090))
+}
+
 #[allow(clippy::too_many_lines, reason = "a table, one entry per case")]
 pub fn cases() -> Vec<Case> {
     let reply = from_task().tcp(90, 40_000).payload(b"200 OK");
     let thief = std::net::Ipv4Addr::new(10, 0, 0, 77);
     vec![
+        to_link_local_client(),
         tunneled("a reply goes back through its ingress node", &reply)
             .when(|world| world.flows.extend([flow(Protocol::Tcp, 90, THERE, 9090, 2)]))
             .becomes(&from_frontend(THERE).tcp(9090, 40_000).payload(b"200 OK")),

@@ -35,7 +35,7 @@ fn wrapped(inner: &Packet, vni: u32, hash: u32) -> Packet {
         .ipv4(HERE, THERE)
         .id(0)
         .fragment(0)
-        .udp_without_checksum(0xc000 | u16::try_from(hash & 0x3fff).expect("masked"), VXLAN_PORT)
+        .udp_without_checksum(0xc000 | u16::try_from(hash & 0x1ff).expect("masked"), VXLAN_PORT)
         .vxlan(vni, inner)
 }
 

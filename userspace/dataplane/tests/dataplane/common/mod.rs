@@ -127,6 +127,7 @@ pub fn task(number: u8, node: u8) -> Task {
 impl Task {
     pub fn link(&self) -> TaskLink {
         TaskLink {
+            routes_by_source: false,
             published: Vec::new(),
             task_id: format!("task{}", self.number),
             interface: 0,
