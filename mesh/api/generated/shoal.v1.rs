@@ -709,6 +709,13 @@ pub struct ClusterSpec {
     /// an update, and off in the store.
     #[prost(bool, optional, tag = "11")]
     pub tunnel_bypass: ::core::option::Option<bool>,
+    /// With a health port, how long a node fails health checks at a shutdown before it stops its tasks.
+    /// Unset means 10 s. An update that leaves this or the next one unset keeps it.
+    #[prost(uint64, optional, tag = "12")]
+    pub shutdown_delay_ns: ::core::option::Option<u64>,
+    /// A drained node passes health checks.
+    #[prost(bool, optional, tag = "13")]
+    pub healthy_when_drained: ::core::option::Option<bool>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NetworkSpec {
@@ -1860,6 +1867,9 @@ pub struct Network {
     /// The same for IPv6. Empty if the network has no IPv6.
     #[prost(string, tag = "8")]
     pub subnet6: ::prost::alloc::string::String,
+    /// Further IPv4 subnets, which the ingress network gets when it is full. Offsets continue in them.
+    #[prost(string, repeated, tag = "9")]
+    pub extensions: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Data that only managers know, and nodes whose tasks need it.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3216,6 +3226,11 @@ pub struct UpdateClusterRequest {
     /// Every node replaces its WireGuard key.
     #[prost(bool, tag = "7")]
     pub rotate_node_keys: bool,
+    /// As in `Cluster`, for subnets that are allocated from now on. Empty or 0 means unchanged.
+    #[prost(string, repeated, tag = "8")]
+    pub address_pools: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint32, tag = "9")]
+    pub subnet_size: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpdateClusterResponse {
@@ -6661,6 +6676,10 @@ pub struct RouteNode {
     /// As in `ClusterSpec`.
     #[prost(bool, tag = "12")]
     pub tunnel_bypass: bool,
+    #[prost(uint64, optional, tag = "13")]
+    pub shutdown_delay_ns: ::core::option::Option<u64>,
+    #[prost(bool, tag = "14")]
+    pub healthy_when_drained: bool,
 }
 /// As in `Node` and its description.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::duration::{HEARTBEAT_PERIOD, NODE_CERT_EXPIRY};
+use crate::duration::{HEARTBEAT_PERIOD, NODE_CERT_EXPIRY, SHUTDOWN_DELAY};
 use crate::{Cluster, ClusterSpec, NodeCertificate, RootCa};
 
 /// Ended tasks that are kept for each slot; Docker's default.
@@ -17,6 +17,12 @@ impl ClusterSpec {
     #[must_use]
     pub fn heartbeat_period(&self) -> Duration {
         self.dispatcher_heartbeat_ns.map_or(HEARTBEAT_PERIOD, Duration::from_nanos)
+    }
+
+    /// How long load balancers get to notice a node's shutdown.
+    #[must_use]
+    pub fn shutdown_delay(&self) -> Duration {
+        self.shutdown_delay_ns.map_or(SHUTDOWN_DELAY, Duration::from_nanos)
     }
 
     /// How long a node's certificate is valid.

@@ -12,6 +12,8 @@ pub const STOP_GRACE_PERIOD: Duration = Duration::from_secs(10);
 pub const RESTART_DELAY: Duration = Duration::from_secs(5);
 /// How often an agent sends a heartbeat.
 pub const HEARTBEAT_PERIOD: Duration = Duration::from_secs(1);
+/// How long a node that shuts down fails health checks before it stops its tasks.
+pub const SHUTDOWN_DELAY: Duration = Duration::from_secs(10);
 /// Heartbeats that a node may miss before it is no longer ready.
 pub const HEARTBEATS_MISSED: u32 = 3;
 /// How long tasks wait for a silent node, where replacing them at once could do harm.

@@ -9,6 +9,7 @@ mod stored;
 use std::cmp::Reverse;
 
 pub use self::stored::ManagerLevel;
+use crate::duration::SHUTDOWN_DELAY;
 use crate::{
     Affinity, ClusterSpec, NetworkAttachmentConfig, Node, ServiceSpec, TaskSpec, constraint,
 };
@@ -68,6 +69,12 @@ impl Feature {
     /// Turning the tunnel bypass on. It is not in [`Self::of_cluster`], so it has no
     /// [`ManagerLevel`]: a manager that loses the setting only returns the cluster to VXLAN.
     pub const TUNNEL_BYPASS: Self = Self { name: "--tunnel-bypass auto", level: 5 };
+    /// Extensions of the ingress network. Only managers need to know them.
+    pub const INGRESS_GROWTH: Self = Self { name: "a grown ingress network", level: 5 };
+    /// A change of the address pools, which only managers need to know as well.
+    pub const ADDRESS_POOLS: Self = Self { name: "changing --default-addr-pool", level: 5 };
+    const SHUTDOWN_DELAY: Self = Self { name: "--shutdown-delay", level: 5 };
+    const HEALTH_ON_DRAIN: Self = Self { name: "--health-on-drain pass", level: 5 };
 
     /// The newest feature that a service's spec begins to use, or uses differently.
     #[must_use]
@@ -90,7 +97,8 @@ impl Feature {
     /// Nor can one block the tunnel bypass, which is used only with nodes that answer its probes.
     #[must_use]
     pub fn is_blocked_by(self, node: &Node) -> bool {
-        let needs_workers = ![Self::DENY_FROM, Self::TUNNEL_BYPASS].contains(&self);
+        let needs_workers =
+            ![Self::DENY_FROM, Self::TUNNEL_BYPASS, Self::ADDRESS_POOLS].contains(&self);
         node.feature_level() < self.level && (needs_workers || node.is_manager())
     }
 
@@ -149,6 +157,13 @@ impl Feature {
         let timing = |spec: &ClusterSpec| {
             spec.raft.map_or((None, None), |raft| (raft.heartbeat_ns, raft.election_timeout_ns))
         };
+        let delay = new.shutdown_delay();
+        if delay != SHUTDOWN_DELAY && delay != old.shutdown_delay() {
+            return Some(Self::SHUTDOWN_DELAY);
+        }
+        if new.healthy_when_drained() && !old.healthy_when_drained() {
+            return Some(Self::HEALTH_ON_DRAIN);
+        }
         let has_other_port = new.wireguard_port.is_some_and(|it| Some(it) != old.wireguard_port);
         if new.encrypts_all() && !old.encrypts_all() || has_other_port {
             return Some(Self::ENCRYPTION);

@@ -130,6 +130,16 @@ impl Network {
         text.parse().ok()
     }
 
+    /// That subnet, and those by which the network has grown.
+    pub fn cidrs(&self) -> impl Iterator<Item = Ipv4Network> {
+        self.cidr().into_iter().chain(self.extension_cidrs())
+    }
+
+    /// The latter alone. The first address of each is its gateway.
+    pub fn extension_cidrs(&self) -> impl Iterator<Item = Ipv4Network> {
+        self.extensions.iter().filter_map(|subnet| subnet.parse().ok())
+    }
+
     /// The IPv6 subnet; `None` if the network has none.
     #[must_use]
     pub fn cidr6(&self) -> Option<Ipv6Network> {
@@ -191,7 +201,7 @@ impl crate::Node {
     pub fn subnets_overlapping(&self, network: &Network) -> impl Iterator<Item = Ipv4Network> {
         let subnets = self.description.iter().flat_map(|it| &it.subnets);
         let subnets = subnets.filter_map(|subnet| subnet.parse().ok());
-        subnets.filter(|subnet| network.cidr().is_some_and(|cidr| cidr.overlaps(*subnet)))
+        subnets.filter(|subnet| network.cidrs().any(|cidr| cidr.overlaps(*subnet)))
     }
 }
 

@@ -9,7 +9,9 @@ use std::net::IpAddr;
 
 use prost::Message;
 
-pub use self::cluster::{CLUSTER_NAME, address_pools, cluster_spec, node_description, node_spec};
+pub use self::cluster::{
+    CLUSTER_NAME, address_pools, cluster_spec, health_options, node_description, node_spec,
+};
 pub use self::container::InvalidContainer;
 pub use self::devices::{InvalidDevice, InvalidPrivileges, device};
 pub use self::endpoint::{ALLOW_FROM_MAX, InvalidEndpoint, client_network};
@@ -133,6 +135,12 @@ pub enum Invalid {
     /// No such TCP port.
     #[error("invalid health port {port}: use 1 to 65535, or 0 for none")]
     HealthPort { port: u32 },
+    /// The other nodes need a second, and systemd forces a shutdown after half an hour.
+    #[error("invalid shutdown delay: use 1s to 10m")]
+    ShutdownDelay,
+    /// Only the health port tells load balancers of a shutdown or a drain.
+    #[error("--shutdown-delay and --health-on-drain have no effect without --health-port")]
+    NoHealthPort,
     /// Higher ports are for the tasks' egress.
     #[error("invalid WireGuard port {port}: use 1024 to 60998")]
     WireguardPort { port: u32 },

@@ -10,6 +10,7 @@
 //! * A task keeps its addresses as long as its object exists. When a subnet is full, the addresses
 //!   of ended tasks are taken back early, once every ready node's kernel knows that the tasks
 //!   ended.
+//! * The ingress network [grows](crate::subnets::grown) if that frees none.
 //! * A task that cannot have all its addresses stays `NEW` and says why. When something becomes
 //!   free, the tasks that wait for the same networks are served oldest first.
 
@@ -20,16 +21,20 @@ use shoal_api::{Attachment, Cursors, Protocol, Task, TaskState, TaskStatus};
 
 use crate::draft::{Draft, Touched};
 use crate::id::Id;
-use crate::pool::Pools;
+use crate::pool::{Pools, Shortage};
 use crate::refusal::Refusal;
 use crate::role::{Role, StepContext};
 use crate::store::{Claim, Store};
+use crate::subnets::grown;
 use crate::taken_numbers::next_free;
 
 /// How far ahead the store counts backend numbers as given. The last number given is stored in the
 /// cluster's object, which grows with the removed nodes, so it should not be written for every new
 /// task.
 const AHEAD: u32 = 4_096;
+
+pub(crate) const GROWTH_ADVICE: &str = "once all managers run 0.3.0, it grows to half of the \
+                                        pools, which `shoal update --default-addr-pool` replaces";
 
 /// The allocator: gives new tasks their addresses and backend numbers, and moves them from `NEW` to
 /// `PENDING`.
@@ -139,11 +144,9 @@ impl Allocator {
                     let service = draft.service(id).map(|service| &**service);
                     self.retry |= self.pools.see_service(*id, service);
                 }
-                Touched::Network(_)
-                | Touched::Node(_)
-                | Touched::Cluster
-                | Touched::Ingress
-                | Touched::Volume(_) => {}
+                // A new pool, or the last manager's upgrade, lets the ingress network grow.
+                Touched::Cluster | Touched::Node(_) => self.retry = true,
+                Touched::Network(_) | Touched::Ingress | Touched::Volume(_) => {}
             }
         }
         new.sort_by_cached_key(|task| (Id::of(&task.service_id), task.slot, Id::of(&task.id)));
@@ -206,7 +209,8 @@ impl Allocator {
                     match given {
                         Ok(attachments) => go_on(draft, &id, attachments),
                         Err(shortage) => {
-                            self.retry |= !queue.tell(draft, &shortage.to_string());
+                            let Err(why) = self.relieve(draft, &shortage) else { continue };
+                            self.retry |= !queue.tell(draft, &why);
                             break;
                         }
                     }
@@ -227,6 +231,20 @@ impl Allocator {
             }
             self.backends = Some(backends);
         }
+    }
+
+    /// Grows the ingress network if that is full, or says why tasks must wait.
+    fn relieve(&mut self, draft: &mut Draft<'_>, shortage: &Shortage) -> Result<(), String> {
+        let ingress = draft.ingress_network().filter(|ingress| {
+            matches!(shortage, Shortage::Addresses { name, .. } if name == ingress.name())
+        });
+        let ingress = ingress.ok_or_else(|| shortage.to_string())?;
+        let network =
+            grown(draft, ingress).ok_or_else(|| format!("{shortage}; {GROWTH_ADVICE}"))?;
+        let id = Id::of(&network.id);
+        draft.put(network);
+        self.pools.see_network(id, draft.network(&id));
+        Ok(())
     }
 
     /// Gives running containers addresses on their new networks. One for which there is none waits,

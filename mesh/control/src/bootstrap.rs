@@ -22,6 +22,7 @@ use crate::membership;
 use crate::networks;
 use crate::node_failure::MISSING;
 use crate::refusal::Refusal;
+use crate::subnets::{choose_subnet, subnets_of};
 
 /// What the first manager brings to found a cluster.
 #[derive(Clone, Default)]
@@ -74,6 +75,7 @@ pub(crate) fn bootstrap(
             spec.name = validate::CLUSTER_NAME.into();
         }
         validate::cluster_spec(&spec)?;
+        validate::health_options(&ClusterSpec::default(), &spec)?;
         validate::address_pools(&address_pools, subnet_size)?;
         if spec.encrypts_all() {
             let first = spec.wireguard_port_or_default();
@@ -91,8 +93,8 @@ pub(crate) fn bootstrap(
         }
         let id = ids.next_id();
         let subnet6 = networks::local_subnet6(draft, &id).to_string();
-        let of_host: Vec<_> = node.description.iter().flat_map(networks::subnets_of).collect();
-        let subnet = networks::choose_subnet(&address_pools, subnet_size, &[], &of_host)?;
+        let of_host: Vec<_> = node.description.iter().flat_map(subnets_of).collect();
+        let subnet = choose_subnet(&address_pools, subnet_size, &[], &of_host)?;
         let network = ingress_network(id, subnet)?;
         let network = Network { subnet6, ..network };
         let id = if cluster_id.is_empty() { ids.next_id() } else { cluster_id };

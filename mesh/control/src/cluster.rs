@@ -33,9 +33,20 @@ pub(crate) fn update(
     if spec.name.is_empty() {
         spec.name = validate::CLUSTER_NAME.into();
     }
-    // Docker's clients and those of older releases do not send it back.
-    spec.tunnel_bypass = spec.tunnel_bypass.or_else(|| cluster.spec.as_ref()?.tunnel_bypass);
+    // Docker's clients and those of older releases do not send these back.
+    let old = cluster.spec.clone().unwrap_or_default();
+    spec.tunnel_bypass = spec.tunnel_bypass.or(old.tunnel_bypass);
+    spec.shutdown_delay_ns = spec.shutdown_delay_ns.or(old.shutdown_delay_ns);
+    spec.healthy_when_drained = spec.healthy_when_drained.or(old.healthy_when_drained);
     validate::cluster_spec(&spec)?;
+    validate::health_options(&old, &spec)?;
+    if !request.address_pools.is_empty() {
+        cluster.address_pools.clone_from(&request.address_pools);
+    }
+    if request.subnet_size != 0 {
+        cluster.subnet_size = request.subnet_size;
+    }
+    validate::address_pools(&cluster.address_pools, cluster.subnet_size)?;
     ports::check_health_port(draft, spec.health_port)?;
     encryption::update(draft, cluster, &mut spec, request.rotate_node_keys)?;
     cluster.unlock_key = unlock_key(cluster, &spec, &request, &write)?;

@@ -11,7 +11,7 @@ use shoal_api::balancing::{DEFAULT_WEIGHT, weight_of};
 use shoal_api::features::{self, Feature};
 use shoal_api::write::Write;
 use shoal_api::{
-    JoinRequest, Node, NodeProgress, NodeRole, Service, ServiceSpec, TaskState, labels,
+    ClusterSpec, JoinRequest, Node, NodeProgress, NodeRole, Service, ServiceSpec, TaskState, labels,
 };
 
 use crate::draft::Draft;
@@ -49,6 +49,9 @@ pub fn check_features(
             let new = write.request.as_ref().and_then(|request| request.spec.as_ref());
             if old.zip(new).is_some_and(|(old, new)| new.tunnel_bypass() && !old.tunnel_bypass()) {
                 check(store, [Feature::TUNNEL_BYPASS], &counts)?;
+            }
+            if write.request.iter().any(|it| !it.address_pools.is_empty() || it.subnet_size != 0) {
+                check(store, [Feature::ADDRESS_POOLS], &counts)?;
             }
             old.zip(new).and_then(|(old, new)| Feature::of_cluster(old, new))
         }
@@ -165,10 +168,19 @@ fn in_use(store: &Store) -> Vec<Feature> {
         .chain(store.addresses().next().map(|_| Feature::ADDRESS))
         .chain(store.nodes().find(|it| it.weight() != DEFAULT_WEIGHT).map(|_| Feature::WEIGHT))
         .chain(store.deny_lists().next().map(|_| Feature::DENY_FROM))
+        .chain(health_option(store))
         .collect();
     used.sort_unstable_by_key(|feature| (Reverse(feature.level), feature.name));
     used.dedup();
     used
+}
+
+/// The option of the health port that is in use, if any.
+fn health_option(store: &Store) -> Option<Feature> {
+    let spec = store.cluster()?.spec.as_ref()?;
+    let without =
+        ClusterSpec { shutdown_delay_ns: None, healthy_when_drained: None, ..spec.clone() };
+    Feature::of_cluster(&without, spec)
 }
 
 fn of_rollback(service: &Service) -> Vec<Feature> {

@@ -71,6 +71,7 @@ mod service_status;
 mod services;
 mod sessions;
 mod store;
+mod subnets;
 mod taken_numbers;
 mod volume_refusal;
 mod volumes;

@@ -15,9 +15,8 @@ use ipnetwork::{Ipv4Network, Ipv6Network};
 use shoal_api::id::IdSource;
 use shoal_api::validate::{self, Invalid, InvalidNetwork};
 use shoal_api::{
-    ADDRESS_POOL, CreateNetworkRequest, Network, NetworkSpec, NodeDescription, Predefined,
-    RemoveNetworkRequest, SUBNET_SIZE, ServiceSpec, VNI_MAX, VNI_MIN, VirtualIp, encryption,
-    ipv6_of,
+    CreateNetworkRequest, Network, NetworkSpec, Predefined, RemoveNetworkRequest, ServiceSpec,
+    VNI_MAX, VNI_MIN, VirtualIp, encryption, ipv6_of,
 };
 
 use crate::allocator::{cursors, move_cursors, number_rings};
@@ -28,10 +27,9 @@ use crate::id::digest64;
 use crate::pool::Subnet;
 use crate::refusal::Refusal;
 use crate::store::{Claim, Store};
+use crate::subnets::free_subnet;
 use crate::taken_numbers::next_free;
 
-/// Where subnets are cut from if the hosts themselves use all of the usual pool.
-const OTHER_POOL: &str = "172.16.0.0/12";
 /// Length of a unique local prefix, and mask of its global id (RFC 4193, section 3.1).
 const LOCAL_PREFIX: u8 = 64;
 const GLOBAL_ID: u64 = (1 << 40) - 1;
@@ -161,66 +159,6 @@ fn overlays(spec: &ServiceSpec) -> impl Iterator<Item = &String> {
 fn find<'s>(store: &'s Store, target: &str) -> Result<&'s Arc<Network>, Refusal> {
     let missing = || Refusal::NotFound { what: "network", id: target.to_owned() };
     store.network_named(target).ok_or_else(missing)
-}
-
-/// A free subnet in the cluster's address pools.
-fn free_subnet(store: &Store) -> Result<Ipv4Network, Refusal> {
-    let cluster = store.cluster().ok_or(Refusal::NoCluster)?;
-    let taken: Vec<_> = store.networks().filter_map(|network| network.cidr()).collect();
-    let of_hosts: Vec<_> =
-        store.nodes().filter_map(|node| node.description.as_ref()).flat_map(subnets_of).collect();
-    choose_subnet(&cluster.address_pools, cluster.subnet_size, &taken, &of_hosts)
-}
-
-/// The subnets that a node's host reaches by itself.
-pub(crate) fn subnets_of(host: &NodeDescription) -> impl Iterator<Item = Ipv4Network> {
-    host.subnets.iter().filter_map(|subnet| subnet.parse().ok())
-}
-
-/// The first subnet of the pools that is free.
-///
-/// A task could not answer a host or client that has an address in its own subnet, so one is taken
-/// that is clear of the hosts' if the pools have any.
-///
-/// * `pools` - as the operator chose them; without any, the usual ones.
-/// * `size` - the subnet's prefix length; 0 means the usual one.
-/// * `taken` - subnets of the cluster's networks.
-/// * `of_hosts` - subnets that the nodes reach by themselves.
-pub(crate) fn choose_subnet(
-    pools: &[String],
-    size: u32,
-    taken: &[Ipv4Network],
-    of_hosts: &[Ipv4Network],
-) -> Result<Ipv4Network, Refusal> {
-    let usual = [ADDRESS_POOL, OTHER_POOL].map(str::to_owned);
-    let pools = if pools.is_empty() { &usual[..] } else { pools };
-    let size = if size == 0 { SUBNET_SIZE } else { size };
-    let both = [taken, of_hosts].concat();
-    let found = [&both[..], taken].into_iter().find_map(|taken| first_free(pools, size, taken));
-    found.ok_or(Refusal::NoSubnetFree { size })
-}
-
-fn first_free(pools: &[String], size: u32, taken: &[Ipv4Network]) -> Option<Ipv4Network> {
-    let bounds = |subnet: Ipv4Network| {
-        let first = u64::from(subnet.network().to_bits());
-        (first, first + u64::from(subnet.broadcast().to_bits() - subnet.network().to_bits()) + 1)
-    };
-    let mut taken: Vec<_> = taken.iter().copied().map(bounds).collect();
-    taken.sort_unstable();
-    let prefix = u8::try_from(size).ok()?;
-    let step = 1_u64 << 32_u32.saturating_sub(size);
-    pools.iter().filter_map(|pool| pool.parse().ok()).find_map(|pool| {
-        let (start, end) = bounds(pool);
-        let mut at = start;
-        for (from, to) in taken.iter().filter(|(_, to)| *to > start) {
-            if *from >= at + step {
-                break;
-            }
-            at = at.max(start + (to - start).next_multiple_of(step));
-        }
-        let first = u32::try_from(at).ok().filter(|_| at + step <= end)?;
-        Ipv4Network::new(first.into(), prefix).ok()
-    })
 }
 
 /// Tasks that publish ports have an address on the ingress network, so there must be one.

@@ -28,11 +28,13 @@ const BACKENDS_FEW: u32 = 65_535;
 const SPARE: u32 = 8;
 
 /// The addresses of one network that may be given out. An address is known by its offset in the
-/// subnet.
+/// subnet; the offsets continue in its extensions.
 #[derive(Debug)]
 pub(crate) struct Subnet {
     network: Id,
     cidr: Ipv4Network,
+    /// Each with the offset of its first address.
+    extensions: Vec<(u32, Ipv4Network)>,
     given: RangeInclusive<u32>,
     /// Offsets of the gateway and of the addresses that the spec reserves.
     reserved: BTreeSet<u32>,
@@ -99,12 +101,20 @@ impl Subnet {
         let mut subnet = Self {
             network: Id::of(&network.id),
             cidr,
+            extensions: Vec::new(),
             given: first..=last,
             reserved: BTreeSet::new(),
         };
         let others = spec.aux_addresses.values().filter_map(|text| address(text));
         let reserved = address(&network.gateway).into_iter().chain(others);
         subnet.reserved = reserved.filter_map(|it| subnet.offset(it)).collect();
+        for extension in network.extension_cidrs() {
+            let start = subnet.span();
+            // Up to and with its gateway.
+            subnet.reserved.extend(subnet.given.end() + 1..=start + 1);
+            subnet.extensions.push((start, extension));
+            subnet.given = first..=subnet.span() - 2;
+        }
         Some(subnet)
     }
 
@@ -130,7 +140,7 @@ impl Subnet {
 
     /// `10.0.0.5/24`.
     pub(crate) fn text(&self, offset: u32) -> String {
-        format!("{}/{}", self.host(offset), self.cidr.prefix())
+        format!("{}/{}", self.host(offset), self.block(offset).1.prefix())
     }
 
     pub(crate) fn cidr(&self) -> Ipv4Network {
@@ -141,20 +151,34 @@ impl Subnet {
         store.holder(&Claim::Address(self.network, self.host(offset))).is_none()
     }
 
+    /// The subnet or extension that has an offset, with the offset of its first address.
+    fn block(&self, offset: u32) -> (u32, Ipv4Network) {
+        let found = self.extensions.iter().rfind(|(start, _)| *start <= offset);
+        found.copied().unwrap_or((0, self.cidr))
+    }
+
+    /// The number of offsets.
+    fn span(&self) -> u32 {
+        let (start, last) = self.block(u32::MAX);
+        start + last.size()
+    }
+
     fn host(&self, offset: u32) -> Ipv4Addr {
-        Ipv4Addr::from_bits(self.cidr.network().to_bits() + offset)
+        let (start, block) = self.block(offset);
+        Ipv4Addr::from_bits(block.network().to_bits() + (offset - start))
     }
 
     fn offset(&self, address: Ipv4Addr) -> Option<u32> {
-        let offset = address.to_bits().checked_sub(self.cidr.network().to_bits());
-        offset.filter(|_| self.cidr.contains(address))
+        let mut blocks = [(0, self.cidr)].into_iter().chain(self.extensions.iter().copied());
+        let (start, block) = blocks.find(|(_, block)| block.contains(address))?;
+        Some(start + (address.to_bits() - block.network().to_bits()))
     }
 }
 
 impl Pool {
     fn of(network: &Network) -> Option<Self> {
         let subnet = Subnet::of(network)?;
-        let most = subnet.cidr.size().saturating_sub(2);
+        let most = subnet.span().saturating_sub(2);
         let mut addresses = TakenNumbers::up_to(most);
         let outside = (1..*subnet.given.start()).chain(subnet.given.end() + 1..=most);
         outside.chain(subnet.reserved.iter().copied()).for_each(|it| addresses.set(it, true));
@@ -242,12 +266,23 @@ impl Pools {
         pools
     }
 
-    /// A network was created, changed or removed. Its subnet never changes.
+    /// A network was created, changed or removed. Its offsets never change.
     pub(crate) fn see_network(&mut self, id: Id, network: Option<&Arc<Network>>) {
         match (network, self.networks.get_mut(&id)) {
-            (Some(network), Some(pool)) => pool.last = network.last_address,
-            (Some(network), None) => {
-                self.networks.extend(Pool::of(network).map(|pool| (id, pool)));
+            (Some(network), Some(pool))
+                if pool.subnet.extensions.len() == network.extensions.len() =>
+            {
+                pool.last = network.last_address;
+            }
+            (Some(network), before) => {
+                let Some(mut pool) = Pool::of(network) else { return };
+                if let Some(before) = before {
+                    (pool.in_use, pool.last) = (before.in_use, before.last);
+                    let held = self.held.values().flat_map(|(held, _)| held);
+                    let held = held.filter(|it| it.network == id && it.offset != 0);
+                    held.for_each(|it| pool.addresses.set(it.offset, true));
+                }
+                self.networks.insert(id, pool);
             }
             (None, _) => drop(self.networks.remove(&id)),
         }
@@ -344,7 +379,11 @@ impl Pools {
                 mac: pool.mac(offset, backend),
                 backend,
                 vni: pool.vni,
-                gateway: pool.gateway.clone(),
+                gateway: if offset < pool.subnet.cidr.size() {
+                    pool.gateway.clone()
+                } else {
+                    String::new()
+                },
                 address6: pool.address6(offset),
                 mtu: pool.mtu,
                 outside: pool.outside,

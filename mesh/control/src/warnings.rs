@@ -29,7 +29,7 @@ pub fn network_warnings(store: &Store, network: &Network) -> Vec<String> {
     Vec::from_iter(nodes.map(|nodes| {
         format!(
             "network {}: {} overlaps a subnet that these nodes reach without the cluster: {nodes}. \
-             Its tasks and the hosts there cannot reach each other: use another --subnet",
+             Its tasks cannot reach the hosts there: use another --subnet",
             network.name(),
             network.subnet
         )

@@ -5,6 +5,7 @@ mod api_socket;
 mod bench;
 mod bypass;
 mod causes;
+mod clouds;
 mod crowd;
 mod database;
 mod docker;

@@ -17,6 +17,12 @@ pub(crate) struct HostDns {
     pub(crate) options: Vec<String>,
 }
 
+/// The DNS servers that this host's tasks may query themselves.
+#[must_use]
+pub fn resolvers() -> Vec<SocketAddr> {
+    HostDns::read_for_tasks().servers
+}
+
 impl HostDns {
     /// As it is now.
     pub(crate) fn read() -> Self {

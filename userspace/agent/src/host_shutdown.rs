@@ -22,8 +22,6 @@ use crate::reporter::Reporter;
 pub(crate) const MESSAGE: &str = "the host shut down";
 /// Until the other nodes avoid this node's tasks.
 const DRAIN_DELAY: Duration = Duration::from_secs(1);
-/// With a health port: until load balancers with the usual settings have noticed.
-const BALANCER_DELAY: Duration = Duration::from_secs(10);
 /// For the last statuses. The managers may be shutting down too.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -79,13 +77,12 @@ pub struct HostShutdown {
 
 impl HostShutdown {
     /// Turns new tasks and connections away, then stops all tasks. Takes at most the longest grace
-    /// period and about half a minute.
+    /// period, the shutdown delay and about 20 s.
     pub async fn run(self) {
         self.signal.0.send_replace(Phase::Draining);
         self.obstacles.shut_down();
         self.peers.shut_down();
-        let has_health_port = self.kernel.health().port.is_some();
-        sleep(if has_health_port { BALANCER_DELAY } else { DRAIN_DELAY }).await;
+        sleep(self.kernel.health().shutdown_delay.unwrap_or(DRAIN_DELAY)).await;
         self.signal.0.send_replace(Phase::Stopping);
         self.signal.0.closed().await;
         let _ = timeout(REPORT_TIMEOUT, self.reporter.flushed()).await;

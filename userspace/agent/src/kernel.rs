@@ -83,6 +83,8 @@ pub struct Health {
     pub port: Option<u16>,
     /// Why the node fails them.
     pub unhealthy: Option<Unhealthy>,
+    /// With a port, for how long it fails them at a shutdown before its tasks stop.
+    pub shutdown_delay: Option<Duration>,
 }
 
 /// What the owner starts with.

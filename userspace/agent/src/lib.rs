@@ -75,6 +75,7 @@ use crate::executor::docker::{self, Docker};
 use crate::executor::mixed::Mixed;
 pub use crate::executor::mixed::Runtime;
 use crate::executor::native::{self, Native};
+pub use crate::host_dns::resolvers;
 pub use crate::host_shutdown::HostShutdown;
 use crate::kernel::Setup;
 pub use crate::kernel::{Counters, Health, Kernel, KernelError};

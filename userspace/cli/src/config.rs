@@ -26,7 +26,7 @@ use ipnetwork::IpNetwork;
 
 use crate::parse;
 
-pub use address::{Advertise, IpOrInterface};
+pub use address::{Advertise, IpOrInterface, host_name};
 pub use choices::{ImagePull, LogFormat, Replies, Runtime, Wireguard, Xdp};
 pub use environment::Environment;
 pub use error::ConfigError;

@@ -100,6 +100,8 @@ impl ClusterSpec {
             encrypt: _,
             wireguard_port: _,
             tunnel_bypass: _,
+            shutdown_delay_ns: _,
+            healthy_when_drained: _,
         } = spec.clone();
         let (raft, ca) = (raft.unwrap_or_default(), ca.unwrap_or_default());
         let external = |it: ExternalCa| External {
@@ -178,6 +180,8 @@ impl ClusterSpec {
             encrypt: None,
             wireguard_port: None,
             tunnel_bypass: None,
+            shutdown_delay_ns: None,
+            healthy_when_drained: None,
         })
     }
 }

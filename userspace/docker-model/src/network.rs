@@ -115,7 +115,16 @@ pub fn ipam(network: &Network) -> Ipam {
         gateway: gateway.to_string(),
         ..Pool::default()
     });
-    let config = std::iter::once(four).chain(six).filter(|pool| !pool.subnet.is_empty()).collect();
+    let extensions = network.extension_cidrs().map(|subnet| Pool {
+        subnet: subnet.to_string(),
+        gateway: subnet.nth(1).map(|it| it.to_string()).unwrap_or_default(),
+        ..Pool::default()
+    });
+    let config = std::iter::once(four)
+        .chain(six)
+        .chain(extensions)
+        .filter(|pool| !pool.subnet.is_empty())
+        .collect();
     Ipam { driver: "default".into(), config, ..Ipam::default() }
 }
 

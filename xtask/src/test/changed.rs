@@ -54,6 +54,7 @@ const MODULES: &[(&str, &[&str])] = &[
     ("schedule", &["orchestrator/"]),
     ("secrets", MANAGERS),
     ("bypass", DATA_PLANE),
+    ("clouds", &["ebpf/", "userspace/dataplane/", "subnets", "pool", "host_name", "shutdown"]),
     ("fast_path", DATA_PLANE),
     ("senders", DATA_PLANE),
     ("sizes", DATA_PLANE),

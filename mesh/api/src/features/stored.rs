@@ -3,11 +3,11 @@
 //! It decides the format of log entries, snapshots and backups, and which nodes may become
 //! managers. A new kind of object, or a new field that must not be lost, gets its level here.
 
-use super::{Feature, highest};
+use super::{Feature, highest, used};
 use crate::balancing::DEFAULT_WEIGHT;
 use crate::{
-    Address, Batch, Change, Cluster, ClusterSpec, Config, DenyList, Kind, Network, Node, Secret,
-    Service, Task, VolumeLocation, change,
+    Address, Batch, Change, Cluster, ClusterSpec, Config, DenyList, Kind, Network, NetworkSpec,
+    Node, Secret, Service, Task, VolumeLocation, change,
 };
 
 /// The level of data that this release cannot decode.
@@ -72,7 +72,10 @@ impl ManagerLevel for Task {
 
 impl ManagerLevel for Network {
     fn manager_level(&self) -> u32 {
-        highest(self.spec.as_ref().filter(|it| it.is_encrypted()).map(|_| Feature::ENCRYPTION))
+        highest(used([
+            (Feature::ENCRYPTION, self.spec.as_ref().is_some_and(NetworkSpec::is_encrypted)),
+            (Feature::INGRESS_GROWTH, !self.extensions.is_empty()),
+        ]))
     }
 }
 

@@ -59,6 +59,9 @@ pub fn cluster_spec(spec: &ClusterSpec) -> Result<(), Invalid> {
     if spec.health_port > u16::MAX.into() {
         return Err(Invalid::HealthPort { port: spec.health_port });
     }
+    if !(1..=600).contains(&spec.shutdown_delay().as_secs()) {
+        return Err(Invalid::ShutdownDelay);
+    }
     if let Some(port) = spec.wireguard_port.filter(|port| !WIREGUARD_PORTS.contains(port)) {
         return Err(Invalid::WireguardPort { port });
     }
@@ -154,6 +157,16 @@ pub fn address_pools(pools: &[String], subnet_size: u32) -> Result<(), Invalid> 
         known.push(parsed);
     }
     Ok(())
+}
+
+/// Checks that a spec has a health port if it sets options for that.
+///
+/// # Errors
+/// It has none.
+pub fn health_options(old: &ClusterSpec, new: &ClusterSpec) -> Result<(), Invalid> {
+    let options = |it: &ClusterSpec| (it.shutdown_delay(), it.healthy_when_drained());
+    let is_set = ![old, &ClusterSpec::default()].map(options).contains(&options(new));
+    if is_set && new.health_port == 0 { Err(Invalid::NoHealthPort) } else { Ok(()) }
 }
 
 #[cfg(test)]

@@ -24,13 +24,13 @@ use std::time::Duration;
 
 use shoal_api::time::Timestamp;
 use shoal_api::{
-    AssignmentChange, Assignments, AssignmentsType, Task, TaskState, assignment_change::Item,
+    AssignmentChange, Assignments, AssignmentsType, RouteNode, Task, TaskState,
+    assignment_change::Item,
 };
 
 use crate::draft::Touched;
 use crate::id::{Hasher, Id};
 use crate::log::LogLine;
-use crate::ports::health_port;
 use crate::sessions::{RESTART_GRACE, Sessions};
 use crate::store::Store;
 
@@ -255,14 +255,17 @@ impl AssignmentSets {
             self.routes.network(id, store.network(id).map(|network| &**network));
         }
         self.routes.encryption(store);
-        let health_port = health_port(store);
-        let bypass = store.cluster().and_then(|it| it.spec.as_ref()?.tunnel_bypass) == Some(true);
-        let has_other_bypass = std::mem::replace(&mut self.routes.tunnel_bypass, bypass) != bypass;
+        let spec = store.cluster().and_then(|cluster| cluster.spec.as_ref());
+        let settings = spec.map_or_else(RouteNode::default, |spec| RouteNode {
+            health_port: spec.health_port,
+            tunnel_bypass: spec.tunnel_bypass(),
+            shutdown_delay_ns: spec.shutdown_delay_ns,
+            healthy_when_drained: spec.healthy_when_drained(),
+            ..RouteNode::default()
+        });
         let has_other_labels = self.routes.follow_preferences(store, &news.services);
-        if std::mem::replace(&mut self.routes.health_port, health_port) != health_port
-            || has_other_labels
-            || has_other_bypass
-        {
+        if self.routes.settings != settings || has_other_labels {
+            self.routes.settings = settings;
             news.nodes.extend(store.nodes().map(|node| Id::of(&node.id)));
         }
         for id in &news.nodes {

@@ -44,9 +44,8 @@ pub(super) struct Routes {
     /// For each replicated service the highest slot in which a task ever ran. Higher slots have no
     /// part in the ring yet.
     reached: BTreeMap<Id, u64>,
-    /// As in the cluster's spec.
-    pub(super) health_port: u32,
-    pub(super) tunnel_bypass: bool,
+    /// What every node's route has of the cluster's spec.
+    pub(super) settings: RouteNode,
     /// The node labels that services prefer by, by service.
     preferences: BTreeMap<Id, String>,
     pub(super) slow_starts: SlowStarts,
@@ -134,8 +133,6 @@ impl Routes {
                 data_path_addr: node.data_path_addr.clone(),
                 hostname: node.hostname().to_owned(),
                 answers_probes: node.answers_probes(),
-                health_port: self.health_port,
-                tunnel_bypass: self.tunnel_bypass,
                 drained: node.availability() == NodeAvailability::Drain,
                 labels: self.labels_of(node),
                 keeps_clients: node.keeps_clients(),
@@ -144,6 +141,7 @@ impl Routes {
                     || node.state() == NodeState::Down
                     || node.description.is_none(),
                 wireguard: wireguard_of(node),
+                ..self.settings.clone()
             };
             (node.number, route)
         });

@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use proptest::prelude::*;
-use shoal_api::TaskState;
 use shoal_api::id::IdSource;
 use shoal_api::time::Timestamp;
+use shoal_api::write::Write;
+use shoal_api::{TaskState, UpdateClusterRequest, UpdateClusterWrite};
 
 use super::{Bed, beat, restart_after, spec};
 use crate::Control;
+use crate::allocator::GROWTH_ADVICE;
 
 fn addresses(bed: &Bed, name: &str) -> Vec<String> {
     let tasks = bed.live(name).into_iter();
@@ -78,7 +80,9 @@ fn a_full_subnet_keeps_a_task_new_and_says_so_until_one_is_freed() {
     assert_eq!(waiting.len(), 1);
     assert_eq!(
         waiting[0].status.as_ref().unwrap().err,
-        "no address is free in network ingress (10.5.0.0/29): 5 of 5 in use"
+        format!(
+            "no address is free in network ingress (10.5.0.0/29): 5 of 5 in use; {GROWTH_ADVICE}"
+        )
     );
     bed.create(spec("other", 1, &[(0, 80)])).unwrap();
     bed.update("web", |spec| spec.replicas = 5).unwrap();
@@ -91,6 +95,37 @@ fn a_full_subnet_keeps_a_task_new_and_says_so_until_one_is_freed() {
     let served = &bed.live("other")[0];
     assert_eq!(served.state(), TaskState::Assigned);
     assert_eq!(served.status.as_ref().unwrap().err, "");
+}
+
+#[test]
+fn the_ingress_network_doubles_once_it_has_a_pool_and_all_managers_are_upgraded() {
+    let mut bed = Bed::with_subnet(2, "10.5.0.0/29");
+    bed.upgrade("n1");
+    let request = Some(UpdateClusterRequest {
+        version: bed.cluster().version(),
+        spec: bed.cluster().spec.clone(),
+        address_pools: vec!["10.6.0.0/25".into()],
+        ..<_>::default()
+    });
+    bed.write(Write::UpdateCluster(UpdateClusterWrite { request, ..<_>::default() })).unwrap();
+    bed.open_at_level("n1", 4);
+    bed.create(spec("web", 55, &[(0, 80)])).unwrap();
+    let waiting = bed.live("web").into_iter().find(|task| task.attachments.is_empty()).unwrap();
+    assert!(waiting.status.as_ref().unwrap().err.ends_with(GROWTH_ADVICE));
+
+    bed.upgrade("n1");
+    let extensions = &bed.store.ingress_network().unwrap().extensions;
+    assert_eq!(*extensions, ["10.6.0.0/29", "10.6.0.16/28", "10.6.0.32/27", "10.6.0.8/29"]);
+    // A new leader finds the last two addresses.
+    bed.control = Control::new(&bed.store, IdSource::seeded(8), bed.now, &<_>::default());
+    bed.update("web", |spec| spec.replicas = 57).unwrap();
+    let blocks = [(5, 2..7, 29), (6, 2..7, 29), (6, 10..15, 29), (6, 18..31, 28), (6, 34..63, 27)];
+    let all = blocks.into_iter().flat_map(|(second, hosts, prefix)| {
+        hosts.map(move |host| format!("10.{second}.0.{host}/{prefix}"))
+    });
+    assert_eq!(BTreeSet::from_iter(addresses(&bed, "web")), all.collect());
+    bed.update("web", |spec| spec.replicas = 500).unwrap();
+    assert_eq!(bed.store.ingress_network().unwrap().extensions.len(), 4, "half of the pool");
 }
 
 #[test]

@@ -64,7 +64,7 @@ fn the_ingress_network_keeps_clear_of_its_hosts_own_subnets() {
         });
         assert_eq!(bed.store.ingress_network().unwrap().subnet, expected, "{of_host:?}");
     };
-    check(&[], &["10.0.0.0/24", "10.0.1.128/25", "192.168.0.0/16"], "10.0.2.0/24");
+    check(&[], &["10.0.0.0/24", "10.0.1.128/25", "192.168.0.0/16"], "10.16.0.0/24");
     check(&[], &["10.0.0.0/8", "172.17.0.0/16"], "172.16.0.0/24");
     // The operator knows better, and a cluster without networks would be none.
     check(&["10.20.0.0/16"], &["10.0.0.0/8"], "10.20.0.0/24");

@@ -215,3 +215,24 @@ fn the_tunnel_bypass_reaches_all_nodes_survives_older_clients_and_keeps_no_node_
     set(&mut bed, Some(false)).unwrap();
     assert!(set(&mut bed, Some(true)).unwrap_err().starts_with("--tunnel-bypass auto needs"));
 }
+
+#[test]
+fn health_options_need_a_port_and_new_nodes_and_survive_older_clients() {
+    let mut bed = Bed::upgraded(2);
+    let set = |bed: &mut Bed, port, seconds: Option<u64>| {
+        update_cluster(bed, |spec| {
+            (spec.health_port, spec.healthy_when_drained) = (port, seconds.map(|_| true));
+            spec.shutdown_delay_ns = seconds.map(|it| it * 1_000_000_000);
+        })
+    };
+    assert!(set(&mut bed, 0, Some(70)).unwrap_err().contains("without --health-port"));
+    assert!(set(&mut bed, 8099, Some(601)).unwrap_err().contains("1s to 10m"));
+    bed.open_at_level("n2", 4);
+    assert!(set(&mut bed, 8099, Some(70)).unwrap_err().contains("--shutdown-delay"));
+    bed.upgrade("n2");
+    set(&mut bed, 8099, Some(70)).unwrap();
+    assert!(join(&mut bed, "n3", NodeRole::Worker, 4).is_err());
+    set(&mut bed, 0, None).unwrap();
+    let spec = bed.cluster().spec.clone().unwrap();
+    assert_eq!((spec.shutdown_delay().as_secs(), spec.healthy_when_drained()), (70, true));
+}

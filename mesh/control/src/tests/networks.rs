@@ -74,7 +74,7 @@ fn a_network_keeps_clear_of_every_hosts_own_subnets() {
     let request = SessionRequest { node_id: "n2".into(), description, ..<_>::default() };
     bed.step(vec![Input::SessionOpened { session_id: "s".into(), caller: "n2".into(), request }]);
     bed.write(creation(network("a"))).unwrap();
-    assert_eq!(subnets(&bed), ["10.0.0.0/24", "10.0.2.0/24"]);
+    assert_eq!(subnets(&bed), ["10.0.0.0/24", "10.16.0.0/24"]);
 }
 
 #[test]

@@ -279,7 +279,11 @@ impl<L: Lower> Owner<L> {
     }
 
     fn tell_health(&self) {
-        let health = Health { port: self.state.health_port(), unhealthy: self.state.unhealthy() };
+        let health = Health {
+            port: self.state.health_port(),
+            unhealthy: self.state.unhealthy(),
+            shutdown_delay: self.state.shutdown_delay(),
+        };
         let before = self.outputs.health.send_replace(health);
         match health.unhealthy {
             _ if health.port.is_none() || health == before => {}

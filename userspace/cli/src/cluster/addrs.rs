@@ -4,17 +4,20 @@
 
 use std::net::{IpAddr, Ipv6Addr};
 
-use crate::config::{Advertise, IpOrInterface};
+use crate::config::{Advertise, IpOrInterface, host_name};
 
 /// Managers listen on 2377 unless told otherwise.
 const MANAGER_PORT: u16 = 2377;
 
-/// Checks the form of `IP|INTERFACE[:PORT]` and keeps it as typed.
+/// Checks the form of `IP|INTERFACE|HOST[:PORT]` and keeps it as typed.
 ///
 /// # Errors
 /// What was expected.
 pub fn advertise(text: &str) -> Result<String, String> {
-    text.parse::<Advertise>().map(|_| text.to_owned())
+    if host_name(text).is_none() {
+        text.parse::<Advertise>()?;
+    }
+    Ok(text.to_owned())
 }
 
 /// Checks the form of `IP|INTERFACE` and keeps it as typed.

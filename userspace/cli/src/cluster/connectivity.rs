@@ -2,6 +2,7 @@
 //! the managers pass, or the node could not have joined, but a firewall may still block the tasks'
 //! traffic.
 
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use shoal_api::constraint::abridged;
@@ -32,7 +33,7 @@ pub async fn check(client: &Client) {
         }
         sleep(POLL_INTERVAL).await;
     };
-    if let Some(warning) = warning(&info.ways) {
+    for warning in warning(&info.ways).into_iter().chain(nat_advice(&info.addr, &info.ways)) {
         eprintln!("{warning}");
     }
     if let Some(warning) = info.wireguard.as_ref().and_then(wireguard_warning) {
@@ -92,6 +93,20 @@ fn warning(ways: &[Way]) -> Option<String> {
     })
 }
 
+/// A node with a private address that cannot reach public ones is probably behind NAT.
+fn nat_advice(own: &str, ways: &[Way]) -> Option<String> {
+    let ip = |addr: &str| addr.split(':').next()?.parse::<Ipv4Addr>().ok();
+    let own = ip(own).filter(Ipv4Addr::is_private)?;
+    let mut closed = ways.iter().filter(|way| way.state() == WayState::Closed);
+    closed.any(|way| ip(&way.addr).is_some_and(|it| !it.is_private())).then(|| {
+        format!(
+            "This node is probably behind NAT: it advertises the private address {own} to nodes \
+             with public ones. If so, run `shoal leave`, and join again with --advertise-addr and \
+             its public address."
+        )
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -110,6 +125,16 @@ mod tests {
         assert!(told.contains("get lost on the way to 10.0.0.3:4790"), "{told}");
         assert_eq!(warning(&[]), None);
         assert_eq!(warning(&[way("10.0.0.3:4790", WayState::Unknown)]), None);
+    }
+
+    #[test]
+    fn nat_is_named_only_between_a_private_and_a_public_address() {
+        let advice = |own, other, state| nat_advice(own, &[way(other, state)]);
+        let (private, public) = ("10.0.0.2:2377", "198.51.100.1:4789");
+        assert!(advice(private, public, WayState::Closed).unwrap().contains("--advertise-addr"));
+        assert_eq!(advice(private, public, WayState::Narrow), None);
+        assert_eq!(advice(private, "10.0.0.1:4789", WayState::Closed), None);
+        assert_eq!(advice("198.51.100.2:2377", public, WayState::Closed), None);
     }
 
     #[test]

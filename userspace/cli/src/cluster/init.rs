@@ -13,7 +13,7 @@ use crate::{Usage, say};
 #[derive(clap::Args)]
 pub struct Args {
     /// Address advertised to the other nodes [default: the daemon's --advertise-addr, or detected].
-    #[arg(long, value_name = "IP|INTERFACE[:PORT]", value_parser = addrs::advertise)]
+    #[arg(long, value_name = "IP|INTERFACE|HOST[:PORT]", value_parser = addrs::advertise)]
     advertise_addr: Option<String>,
     /// Listen address of this manager [default: the daemon's --listen-addr].
     #[arg(long, value_name = "IP|INTERFACE[:PORT]", value_parser = addrs::listen)]

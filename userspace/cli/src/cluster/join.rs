@@ -15,7 +15,7 @@ pub struct Args {
     #[arg(long, value_name = "TOKEN", default_value = "", hide_default_value = true)]
     token: String,
     /// Address advertised to the other nodes [default: the daemon's --advertise-addr, or detected].
-    #[arg(long, value_name = "IP|INTERFACE[:PORT]", value_parser = addrs::advertise)]
+    #[arg(long, value_name = "IP|INTERFACE|HOST[:PORT]", value_parser = addrs::advertise)]
     advertise_addr: Option<String>,
     /// Listen address of this node as a manager [default: the daemon's --listen-addr].
     #[arg(long, value_name = "IP|INTERFACE[:PORT]", value_parser = addrs::listen)]

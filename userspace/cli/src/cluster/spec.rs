@@ -20,6 +20,13 @@ pub struct SpecFlags {
     /// traffic; 0 disables it [default: 0].
     #[arg(long, value_name = "PORT")]
     health_port: Option<u16>,
+    /// Whether a drained node passes or fails those health checks [default: fail].
+    #[arg(long, value_name = "pass|fail", value_parser = health_on_drain)]
+    health_on_drain: Option<bool>,
+    /// How long a node that shuts down fails those health checks before it stops its tasks, from 1s
+    /// to 10m [default: 10s].
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    shutdown_delay: Option<Duration>,
     /// Traffic between nodes to encrypt with WireGuard: all, or none except on networks with the
     /// option `encrypted` [default of a new cluster: none].
     #[arg(long, value_name = "all|none", value_parser = encrypt)]
@@ -78,6 +85,9 @@ impl SpecFlags {
             spec.health_port = port.into();
             set(true);
         }
+        spec.healthy_when_drained = self.health_on_drain.or(spec.healthy_when_drained);
+        spec.shutdown_delay_ns = self.shutdown_delay.map(nanos).or(spec.shutdown_delay_ns);
+        set(self.health_on_drain.is_some() || self.shutdown_delay.is_some());
         spec.encrypt = self.encrypt.map(i32::from).or(spec.encrypt);
         spec.wireguard_port = self.wireguard_port.map(u32::from).or(spec.wireguard_port);
         set(self.encrypt.is_some() || self.wireguard_port.is_some());
@@ -110,6 +120,14 @@ impl SpecFlags {
 
 fn encrypt(word: &str) -> Result<Encrypt, String> {
     Encrypt::from_word(word).ok_or_else(|| "use all or none".to_owned())
+}
+
+fn health_on_drain(word: &str) -> Result<bool, String> {
+    match word.to_ascii_lowercase().as_str() {
+        "pass" => Ok(true),
+        "fail" => Ok(false),
+        _ => Err("use pass or fail".to_owned()),
+    }
 }
 
 fn tunnel_bypass(word: &str) -> Result<bool, String> {

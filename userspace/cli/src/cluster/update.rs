@@ -4,7 +4,7 @@ use ipnetwork::IpNetwork;
 use shoal_api::deny_list;
 
 use super::spec::SpecFlags;
-use super::{change, encryption, key, unlock_key};
+use super::{addrs, change, encryption, key, unlock_key};
 use crate::client::Client;
 use crate::{Usage, deny, say};
 
@@ -21,6 +21,13 @@ pub struct Args {
     /// Remove an entry of the cluster's deny list. Repeatable.
     #[arg(long, value_name = "NETWORK", value_parser = deny_list::network)]
     deny_from_rm: Vec<IpNetwork>,
+    /// Replace the pools from which subnets are allocated; existing networks keep theirs.
+    /// Repeatable.
+    #[arg(long, value_name = "CIDR", value_delimiter = ',', value_parser = addrs::pool)]
+    default_addr_pool: Vec<String>,
+    /// Prefix length of the subnets that are allocated from now on.
+    #[arg(long, value_name = "BITS", value_parser = clap::value_parser!(u32).range(1..=32))]
+    default_addr_pool_mask_length: Option<u32>,
     /// Replace every node's WireGuard key.
     #[arg(long)]
     rotate_node_keys: bool,
@@ -38,6 +45,8 @@ pub struct Args {
 pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     let any = args.autolock.is_some()
         || args.rotate_node_keys
+        || !args.default_addr_pool.is_empty()
+        || args.default_addr_pool_mask_length.is_some()
         || args.spec.merge(&mut shoal_api::ClusterSpec::default());
     let [add, remove] =
         [&args.deny_from, &args.deny_from_rm].map(|it| it.iter().copied().collect());
@@ -54,6 +63,8 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     }
     let before = change::update(client, |_, request| {
         request.rotate_node_keys = args.rotate_node_keys;
+        request.address_pools.clone_from(&args.default_addr_pool);
+        request.subnet_size = args.default_addr_pool_mask_length.unwrap_or_default();
         let spec = change::spec(request);
         args.spec.merge(spec);
         spec.autolock = args.autolock.unwrap_or(spec.autolock);

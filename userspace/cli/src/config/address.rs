@@ -25,6 +25,18 @@ pub struct Advertise {
     pub port: Option<u16>,
 }
 
+/// The name and port of `HOST[:PORT]`, if the text has that form. Most interface names do as well.
+#[must_use]
+pub fn host_name(text: &str) -> Option<(&str, Option<u16>)> {
+    let (name, port) = match text.split_once(':') {
+        Some((name, port)) => (name, Some(port.parse().ok().filter(|port| *port != 0)?)),
+        None => (text, None),
+    };
+    let is_name = name.contains(|c: char| c.is_ascii_alphabetic())
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
+    is_name.then_some((name, port))
+}
+
 impl FromStr for IpOrInterface {
     type Err = String;
 

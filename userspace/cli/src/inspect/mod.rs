@@ -294,6 +294,9 @@ impl Document for Network {
         if let Some((subnet, gateway)) = self.cidr6().zip(self.gateway6()) {
             configs.push(json!({ "Subnet": subnet.to_string(), "Gateway": gateway.to_string() }));
         }
+        let extensions = self.extension_cidrs();
+        configs
+            .extend(extensions.map(|it| json!({ "Subnet": it.to_string(), "Gateway": it.nth(1) })));
         let mut document = with_meta(
             &self.id,
             self.meta.as_ref(),

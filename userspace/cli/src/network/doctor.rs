@@ -254,7 +254,7 @@ fn examine_subnets(nodes: &[Node], networks: &[Network], findings: &mut [Vec<Fin
                     findings,
                     format!(
                         "it reaches {subnet} without the cluster, and network {} has the same \
-                     addresses: hosts there do not reach its tasks. Create the network anew with \
+                     addresses: its tasks cannot reach hosts there. Create the network anew with \
                      another --subnet",
                         network.name()
                     ),

@@ -149,7 +149,7 @@ async fn update(
         rotate_worker_token: query.flag("rotateWorkerToken")?,
         rotate_manager_token: query.flag("rotateManagerToken")?,
         rotate_unlock_key,
-        rotate_node_keys: false,
+        ..UpdateClusterRequest::default()
     };
     daemon.control().update_cluster(request).await?;
     Ok(StatusCode::OK)

@@ -1,6 +1,7 @@
 //! Facts of this machine: its name, its resources, the subnets that it reaches, its cgroups.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
@@ -12,6 +13,7 @@ use shoal_api::NodeDescription;
 use shoal_cli::config::{Config, Wireguard};
 use shoal_dataplane::WireguardDriver;
 
+use super::advertise::source_towards;
 use super::netlink;
 
 /// Subnets of its own that a node tells the managers at most.
@@ -84,7 +86,8 @@ fn memory(meminfo: &str) -> u64 {
     kib.unwrap_or(0) * 1024
 }
 
-/// The private IPv4 subnets that this host has routes to. All tables count: VPNs keep their own.
+/// The private IPv4 subnets that this host has routes to, and its resolvers. All tables count: VPNs
+/// keep their own.
 fn routes() -> anyhow::Result<BTreeSet<Ipv4Network>> {
     let mut all = RouteMessage::default();
     all.header.address_family = AddressFamily::Inet;
@@ -93,7 +96,11 @@ fn routes() -> anyhow::Result<BTreeSet<Ipv4Network>> {
         RouteNetlinkMessage::NewRoute(route) => destination(route),
         _ => None,
     });
-    Ok(subnets.filter(|subnet| subnet.ip().is_private()).collect())
+    let resolvers = shoal_agent::resolvers().into_iter().filter_map(|server| match server {
+        SocketAddr::V4(ipv4) => source_towards(server).map(|_| Ipv4Network::from(*ipv4.ip())),
+        SocketAddr::V6(_) => None,
+    });
+    Ok(subnets.chain(resolvers).filter(|subnet| subnet.ip().is_private()).collect())
 }
 
 /// Where a route leads, if it is to other hosts and not to everywhere.

@@ -115,7 +115,9 @@ impl Service for Local {
         let request = request.into_inner();
         let wishes = AddressRequest {
             availability: availability(request.availability).map_err(refusal)?,
-            advertise_addr: request.advertise_addr,
+            advertise_addr: super::host_name::resolve(&request.advertise_addr)
+                .await
+                .map_err(refusal)?,
             listen_addr: request.listen_addr,
             data_path_addr: request.data_path_addr,
             ..AddressRequest::default()

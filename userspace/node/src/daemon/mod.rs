@@ -14,6 +14,7 @@ mod client_tls;
 mod cluster;
 mod engine_api;
 mod host;
+mod host_name;
 mod images;
 mod interfaces;
 mod local;

@@ -38,7 +38,7 @@ impl Cluster {
         let _changing = self.change().await?;
         let wishes = AddressRequest {
             availability: availability(request.availability)?,
-            advertise_addr: request.advertise_addr.clone(),
+            advertise_addr: crate::daemon::host_name::resolve(&request.advertise_addr).await?,
             listen_addr: request.listen_addr.clone(),
             data_path_addr: request.data_path_addr.clone(),
             data_path_port: request.data_path_port,
