@@ -183,9 +183,9 @@ fn outer_ports_spread_the_flows_of_one_slot() {
             *ports.entry(hash::source_port(hash)).or_insert(0) += 1;
         }
     }
-    // About 645 flows over 16,384 ports: were slot and port one and the same bits, few ports
-    // would have them all.
-    assert!(ports.len() > 550, "{} ports", ports.len());
+    // About 645 flows take 367 of 512 ports by chance: were slot and port one and the same bits,
+    // few ports would have them all.
+    assert!(ports.len() > 340, "{} ports", ports.len());
 }
 
 /// Nodes of different releases must agree where a client goes: a change of these figures is a

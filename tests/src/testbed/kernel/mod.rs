@@ -289,10 +289,9 @@ pub fn takes(case: &Case) -> bool {
 #[must_use]
 pub fn here(mut case: Case) -> Case {
     let is_old = KernelVersion::current().is_ok_and(|here| here < KernelVersion::new(6, 3, 0));
-    let is_old = is_old && case.hook != Hook::DecryptedTc;
     let expected = &mut case.expected;
     let has_ipv6 = [&case.packet, &expected.packet].iter().any(|it| it.get(12) == Some(&0x86));
-    if is_old && expected.verdict == Verdict::INSIDE && has_ipv6 {
+    if is_old && expected.reasons.contains_key(&Reason::TcUnwrapped) && has_ipv6 {
         expected.verdict = Verdict::PASS;
         expected.packet.clone_from(&case.packet);
         expected.tunnel = None;

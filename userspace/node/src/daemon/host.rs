@@ -38,7 +38,7 @@ pub fn description(config: &Config) -> NodeDescription {
         wireguard_endpoint: config.wireguard_endpoint.map(|it| it.to_string()).unwrap_or_default(),
         feature_level: shoal_api::features::LEVEL,
         metrics_addr: config.metrics_addr.map(|addr| addr.to_string()).unwrap_or_default(),
-        subnets: subnets(&routes().unwrap_or_else(|error| {
+        subnets: subnets(&routes(&shoal_agent::resolvers()).unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot list this host's routes: networks may overlap them");
             BTreeSet::new()
         })),
@@ -88,7 +88,7 @@ fn memory(meminfo: &str) -> u64 {
 
 /// The private IPv4 subnets that this host has routes to, and its resolvers. All tables count: VPNs
 /// keep their own.
-fn routes() -> anyhow::Result<BTreeSet<Ipv4Network>> {
+fn routes(resolvers: &[SocketAddr]) -> anyhow::Result<BTreeSet<Ipv4Network>> {
     let mut all = RouteMessage::default();
     all.header.address_family = AddressFamily::Inet;
     let routes = netlink::dump(RouteNetlinkMessage::GetRoute(all))?;
@@ -96,7 +96,7 @@ fn routes() -> anyhow::Result<BTreeSet<Ipv4Network>> {
         RouteNetlinkMessage::NewRoute(route) => destination(route),
         _ => None,
     });
-    let resolvers = shoal_agent::resolvers().into_iter().filter_map(|server| match server {
+    let resolvers = resolvers.iter().filter_map(|&server| match server {
         SocketAddr::V4(ipv4) => source_towards(server).map(|_| Ipv4Network::from(*ipv4.ip())),
         SocketAddr::V6(_) => None,
     });
@@ -172,10 +172,11 @@ mod tests {
                 let status = std::process::Command::new("ip").args(command.split(' ')).status();
                 assert!(status.unwrap().success(), "{command}");
             }
-            subnets(&routes().unwrap())
+            let resolvers = ["10.1.0.2:53", "192.0.2.53:53"].map(|it| it.parse().unwrap());
+            subnets(&routes(&resolvers).unwrap())
         };
         let found = std::thread::scope(|scope| scope.spawn(look).join().unwrap());
-        assert_eq!(found, ["10.0.0.0/24", "10.8.0.0/16", "192.168.160.0/20"]);
+        assert_eq!(found, ["10.0.0.0/24", "10.1.0.2/32", "10.8.0.0/16", "192.168.160.0/20"]);
     }
 
     #[test]
