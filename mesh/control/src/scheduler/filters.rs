@@ -11,10 +11,10 @@ use std::collections::BTreeMap;
 use shoal_api::constraint::{self, Constraint};
 use shoal_api::{
     GenericResource, Node, NodeState, Obstacle, Placement, PortConfig, SchedulerFilter as Filter,
-    Service, Task, generic_resource, single_ports,
+    Service, Task, TaskState, generic_resource, single_ports,
 };
 
-use super::node_set::{HostPort, NodeInfo, host_port};
+use super::node_set::{HostPort, NodeInfo, host_port, is_active};
 use crate::ports::DYNAMIC_PORTS;
 use crate::store::Store;
 
@@ -46,6 +46,8 @@ pub(super) struct Needs {
     pub(super) placement: Placement,
     /// The placement's constraints, parsed. `None` if they cannot be: no node meets them then.
     constraints: Option<Vec<Constraint>>,
+    /// By node id, the tasks that do not count toward the limit of replicas per node.
+    uncounted: BTreeMap<String, u32>,
     host_ports: Vec<HostPort>,
     /// The spec leaves a host port open, so one must be chosen on the node.
     pub(super) chooses_ports: bool,
@@ -61,9 +63,29 @@ pub(super) struct Needs {
     pub(super) spread: Vec<String>,
 }
 
+/// Whether a service has canaries and a limit of replicas per node. They run beside the stable
+/// tasks, so the limit applies to each of the two by itself.
+pub(super) fn limits_tracks(service: &Service) -> bool {
+    let placement = || service.spec.as_ref()?.placement();
+    service.stable_version().is_some() && placement().is_some_and(|it| it.max_replicas != 0)
+}
+
+/// By node id, the stable tasks if this one is a canary, and else the canaries.
+fn other_track(store: &Store, service: &Service, task: &Task) -> BTreeMap<String, u32> {
+    let mut counts = BTreeMap::new();
+    if limits_tracks(service) {
+        let placed = store.tasks_of_service(&service.id).filter(|it| is_active(it));
+        let placed = placed.filter(|it| it.state() >= TaskState::Assigned);
+        for other in placed.filter(|it| service.is_canary(it) != service.is_canary(task)) {
+            *counts.entry(other.node_id.clone()).or_default() += 1;
+        }
+    }
+    counts
+}
+
 impl Needs {
     /// * `service` - the task's service, if it still exists.
-    pub(super) fn of(task: &Task, service: Option<&Service>) -> Self {
+    pub(super) fn of(store: &Store, task: &Task, service: Option<&Service>) -> Self {
         let spec = task.spec.as_ref();
         let present =
             service.and_then(|service| service.spec.as_ref()).and_then(|it| it.task.as_ref());
@@ -93,6 +115,7 @@ impl Needs {
             generic,
             constraints: constraint::parse(&placement.constraints).ok(),
             placement: placement.clone(),
+            uncounted: service.map(|it| other_track(store, it, task)).unwrap_or_default(),
             host_ports: host.iter().copied().filter(|(_, port)| *port != 0).collect(),
             chooses_ports: host.iter().any(|(_, port)| *port == 0),
             needs_engine: spec
@@ -147,7 +170,8 @@ impl Needs {
             return Some(Filter::HostPort);
         }
         let limit = self.placement.max_replicas;
-        if limit != 0 && u64::from(of_service) >= limit {
+        let uncounted = self.uncounted.get(&node.id).copied().unwrap_or(0);
+        if limit != 0 && u64::from(of_service.saturating_sub(uncounted)) >= limit {
             return Some(Filter::MaxReplicas);
         }
         if self.needs_wireguard && !node.has_wireguard() {

@@ -147,14 +147,20 @@ impl Role for Scheduler {
         (self.cut, self.tell_at) = (false, None);
         self.pace.begin_step();
         self.nodes.expire_failures(now);
+        let mut services = BTreeSet::new();
         for touched in news {
             match touched {
-                Touched::Task { id, .. } => self.see_task(draft, *id, draft.task(id), now),
+                Touched::Task { id, service_id } => {
+                    self.see_task(draft, *id, draft.task(id), now);
+                    services.insert(service_id);
+                }
                 Touched::Node(id) => self.nodes.see_node(*id, draft.node(id)),
                 Touched::Service(id) => self.see_service(draft, id),
                 Touched::Network(_) | Touched::Cluster | Touched::Ingress | Touched::Volume(_) => {}
             }
         }
+        services.retain(|id| draft.service(id).is_some_and(|it| filters::limits_tracks(it)));
+        services.into_iter().for_each(|id| self.see_service(draft, id));
         self.is_in_doubt = context.is_in_doubt;
         self.unlisted = std::mem::take(&mut context.unlisted);
         self.is_learning_volumes = context.is_learning_volumes;
@@ -196,7 +202,7 @@ impl Scheduler {
     fn enqueue(&mut self, store: &Store, id: Id, task: &Task) {
         let key = group_of(task);
         let service = store.service(&task.service_id);
-        let needs = || Needs::of(task, service.map(|it| &**it));
+        let needs = || Needs::of(store, task, service.map(|it| &**it));
         let group = self.groups.entry(key).or_insert_with(|| Group::new(needs()));
         let node = Id::of(&task.node_id);
         if node.is_empty() {
@@ -234,7 +240,7 @@ impl Scheduler {
             let first = group.waiting.first().map(|(_, id)| *id);
             let any = first.or_else(|| self.bound.values().find_map(of_key));
             let Some(task) = any.and_then(|id| store.task(&id)) else { continue };
-            let needs = Needs::of(task, service.map(|it| &**it));
+            let needs = Needs::of(store, task, service.map(|it| &**it));
             if needs != group.needs {
                 (group.needs, group.plan, group.idle) = (needs, None, false);
                 group.described = None;

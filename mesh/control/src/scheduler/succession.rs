@@ -43,7 +43,7 @@ impl CapacityCache {
         new: &Task,
         old: &Task,
     ) -> Option<Succession> {
-        let needs = Needs::of(new, Some(service));
+        let needs = Needs::of(store, new, Some(service));
         let node = Id::of(&old.node_id);
         if store.node(&node).is_none_or(|node| needs.exceed(node)) {
             return None;
@@ -113,7 +113,7 @@ pub(crate) fn why_not_on(
     task: &Task,
     node: &Node,
 ) -> Option<String> {
-    let (needs, id) = (Needs::of(task, Some(service)), Id::of(&node.id));
+    let (needs, id) = (Needs::of(store, task, Some(service)), Id::of(&node.id));
     let nodes = read(store, id);
     let info = nodes.info(nodes.row_of(&id)?);
     let others = store.tasks_of_service_on(&id, &service.id).filter(|task| is_active(task)).count();

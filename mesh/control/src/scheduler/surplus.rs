@@ -31,7 +31,7 @@ pub(crate) fn surplus(store: &Store, service: &Service, most: usize) -> Vec<Id> 
     movable.values_mut().for_each(|tasks| tasks.sort_by_cached_key(|task| age_key(task)));
     let Some(any) = movable.values().flatten().next() else { return Vec::new() };
     let (needs, spec) =
-        (Needs::of(any, Some(service)), (Id::of(&service.id), service.spec_version));
+        (Needs::of(store, any, Some(service)), (Id::of(&service.id), service.spec_version));
     let count = |nodes: &NodeSet, row: u32| {
         nodes.tasks_of(&spec.0).and_then(|tasks| tasks.get(&row)).copied().unwrap_or(0)
     };

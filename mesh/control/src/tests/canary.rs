@@ -33,7 +33,10 @@ fn settled(bed: &mut Bed) -> [usize; 3] {
     [1, 2, 3].map(|version| of(bed, version).len())
 }
 
-fn ask(bed: &mut Bed, edit: fn(&mut UpdateServiceRequest)) -> Result<WriteAnswer, Refusal> {
+pub(super) fn ask(
+    bed: &mut Bed,
+    edit: fn(&mut UpdateServiceRequest),
+) -> Result<WriteAnswer, Refusal> {
     let (service_id, version) = ("web".to_owned(), bed.service("web").version());
     let mut request = UpdateServiceRequest { service_id, version, ..<_>::default() };
     edit(&mut request);
@@ -198,4 +201,27 @@ fn a_rollback_restores_only_the_tasks_and_cannot_be_rolled_back() {
     wanted.task.as_mut().unwrap().force_update = 0;
     ask(&mut bed, |it| it.rollback = true).unwrap();
     assert_eq!((bed.service("web").spec, bed.service("web").previous_spec), (Some(wanted), None));
+}
+
+#[test]
+fn canaries_and_stable_tasks_each_have_the_limit_of_replicas_per_node() {
+    let (mut bed, mut web) = (Bed::upgraded(3), spec("web", 3, &[(8080, 80)]));
+    web.edit_balancing(|it| it.canary = 5_000);
+    web.task.get_or_insert_default().placement.get_or_insert_default().max_replicas = 1;
+    bed.create(web).unwrap();
+    bed.run_all("web");
+    force(&mut bed);
+    let nodes = |bed: &mut Bed| {
+        settled(bed);
+        [1, 2].map(|version| {
+            let running =
+                of(bed, version).into_iter().filter(|it| it.state() == TaskState::Running);
+            running.map(|task| task.node_id).collect::<std::collections::BTreeSet<_>>().len()
+        })
+    };
+    assert_eq!(nodes(&mut bed), [3, 2]);
+    of(&bed, 1).iter().for_each(|task| bed.report(task, TaskState::Failed));
+    assert_eq!(nodes(&mut bed), [3, 2]);
+    ask(&mut bed, |it| it.promote = true).unwrap();
+    assert_eq!(nodes(&mut bed), [0, 3]);
 }
