@@ -46,6 +46,31 @@ pub struct Balancing {
     /// Above this share of refused and reset connections, a canary is rolled back.
     #[prost(uint32, optional, tag = "5")]
     pub canary_max_failures: ::core::option::Option<u32>,
+    /// Tasks that serve much worse than the others keep their share.
+    #[prost(bool, tag = "6")]
+    pub no_outlier_ejection: bool,
+}
+/// How a task's node checks whether the task should get new connections. A failure stops no task.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadinessCheck {
+    /// `tcp`, `tcp:PORT` or `http:PORT/PATH`.
+    #[prost(string, tag = "1")]
+    pub probe: ::prost::alloc::string::String,
+    /// 0 means 1 s.
+    #[prost(uint64, tag = "2")]
+    pub interval_ns: u64,
+    /// 0 means 1 s.
+    #[prost(uint64, tag = "3")]
+    pub timeout_ns: u64,
+    /// Failures in a row that make a task not ready. 0 means 2.
+    #[prost(uint32, tag = "4")]
+    pub failures: u32,
+    /// Successes in a row that make it ready again. 0 means 2.
+    #[prost(uint32, tag = "5")]
+    pub successes: u32,
+    /// How long a new task may fail before its update has failed. 0 means 1 minute.
+    #[prost(uint64, tag = "6")]
+    pub start_period_ns: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EndpointSpec {
@@ -523,6 +548,8 @@ pub struct TaskSpec {
     /// itself: it gives this container the networks. Such a task belongs to no service.
     #[prost(string, tag = "8")]
     pub attached_container: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "9")]
+    pub readiness: ::core::option::Option<ReadinessCheck>,
 }
 /// How an update replaces tasks.
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
@@ -1656,6 +1683,9 @@ pub struct Scaling {
     /// The figures that led to it.
     #[prost(string, tag = "4")]
     pub reason: ::prost::alloc::string::String,
+    /// The slots that a scale-down removes first, if some tasks are idle and others are not.
+    #[prost(uint64, repeated, tag = "5")]
+    pub idle_slots: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Service {
@@ -1714,6 +1744,8 @@ pub struct TaskStatus {
     /// failed: another node may run it.
     #[prost(enumeration = "Obstacle", tag = "8")]
     pub obstacle: i32,
+    #[prost(enumeration = "TaskCondition", tag = "9")]
+    pub condition: i32,
 }
 /// A task's endpoint: its attachment to a network.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1827,6 +1859,15 @@ pub struct Task {
     /// whatever its restart policy says.
     #[prost(bool, tag = "25")]
     pub displaced: bool,
+    /// A user has taken it out of load balancing.
+    #[prost(bool, tag = "26")]
+    pub drained: bool,
+    /// When it last began or ceased to fail its readiness check, by the leader's clock.
+    #[prost(uint64, tag = "27")]
+    pub readiness_changed_at_ns: u64,
+    /// It has failed that check for too long, which its update has counted.
+    #[prost(bool, tag = "28")]
+    pub readiness_overdue: bool,
 }
 /// Why a task fits on no node.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2398,6 +2439,42 @@ impl TaskState {
         }
     }
 }
+/// Why a task's node withholds new connections from it. `TaskStatus.err` has the details.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum TaskCondition {
+    None = 0,
+    /// It fails its readiness check.
+    NotReady = 1,
+    /// It serves much worse than the other tasks of its service.
+    Ejected = 2,
+    /// It was ejected, and its share is growing again.
+    Recovering = 3,
+}
+impl TaskCondition {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::None => "TASK_CONDITION_NONE",
+            Self::NotReady => "TASK_CONDITION_NOT_READY",
+            Self::Ejected => "TASK_CONDITION_EJECTED",
+            Self::Recovering => "TASK_CONDITION_RECOVERING",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "TASK_CONDITION_NONE" => Some(Self::None),
+            "TASK_CONDITION_NOT_READY" => Some(Self::NotReady),
+            "TASK_CONDITION_EJECTED" => Some(Self::Ejected),
+            "TASK_CONDITION_RECOVERING" => Some(Self::Recovering),
+            _ => None,
+        }
+    }
+}
 /// Why a node cannot take a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -2830,6 +2907,9 @@ pub struct TaskOverview {
     pub usage: ::core::option::Option<Usage>,
     #[prost(bool, tag = "13")]
     pub is_canary: bool,
+    /// `drained`, `not ready`, `ejected` or `recovering`. Empty if it gets its full share.
+    #[prost(string, tag = "14")]
+    pub traffic: ::prost::alloc::string::String,
 }
 /// Answered from the manager's own store, so also without a quorum.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3422,6 +3502,16 @@ pub struct GetConfigResponse {
     #[prost(message, optional, tag = "1")]
     pub config: ::core::option::Option<Config>,
 }
+/// Takes a running task out of load balancing, or puts it back.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateTaskRequest {
+    #[prost(string, tag = "1")]
+    pub task_id: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub drained: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateTaskResponse {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateAddressRequest {
     #[prost(message, optional, tag = "1")]
@@ -4022,6 +4112,30 @@ pub mod control_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("shoal.v1.Control", "ListTasks"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn update_task(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UpdateTaskRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateTaskResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/UpdateTask",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "UpdateTask"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn find(
@@ -4672,6 +4786,13 @@ pub mod control_server {
             request: tonic::Request<super::ListTasksRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ListTasksResponse>,
+            tonic::Status,
+        >;
+        async fn update_task(
+            &self,
+            request: tonic::Request<super::UpdateTaskRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateTaskResponse>,
             tonic::Status,
         >;
         async fn find(
@@ -5387,6 +5508,51 @@ pub mod control_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListTasksSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Control/UpdateTask" => {
+                    #[allow(non_camel_case_types)]
+                    struct UpdateTaskSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::UpdateTaskRequest>
+                    for UpdateTaskSvc<T> {
+                        type Response = super::UpdateTaskResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::UpdateTaskRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::update_task(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = UpdateTaskSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -6837,6 +7003,13 @@ pub struct RouteBackend {
     /// Steps of its slow start that are still to come.
     #[prost(uint32, tag = "15")]
     pub cold: u32,
+    /// As in `Task`.
+    #[prost(bool, tag = "16")]
+    pub drained: bool,
+    /// It fails its readiness check. A starting task is then a last resort. For the rings of a running
+    /// one, nodes ask the task's node instead, which needs no quorum.
+    #[prost(bool, tag = "17")]
+    pub not_ready: bool,
 }
 /// Names by which tasks on the same network find a task.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -11863,7 +12036,7 @@ pub struct ManagerAddress {
 pub struct Write {
     #[prost(
         oneof = "write::Write",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24"
     )]
     pub write: ::core::option::Option<write::Write>,
 }
@@ -11917,6 +12090,8 @@ pub mod write {
         UpdateDenyList(super::UpdateDenyListRequest),
         #[prost(message, tag = "23")]
         UpdateVolumeLocation(super::UpdateVolumeLocationRequest),
+        #[prost(message, tag = "24")]
+        UpdateTask(super::UpdateTaskRequest),
     }
 }
 /// An update of the cluster, with the random values that the leader has drawn for it.
@@ -11993,7 +12168,7 @@ pub mod write_result {
         Secret(super::Secret),
         #[prost(message, tag = "8")]
         Config(super::Config),
-        /// Id of the task that was made.
+        /// Id of the task that was made or changed.
         #[prost(string, tag = "9")]
         TaskId(::prost::alloc::string::String),
         #[prost(message, tag = "10")]

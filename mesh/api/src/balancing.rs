@@ -58,6 +58,18 @@ pub fn prefer(text: &str) -> Result<String, String> {
     }
 }
 
+/// Reads `on` or `off`; true for `off`.
+///
+/// # Errors
+/// Another word.
+pub fn is_off(word: &str) -> Result<bool, String> {
+    match word {
+        "on" | "true" => Ok(false),
+        "off" | "false" | "none" => Ok(true),
+        _ => Err("use on or off".to_owned()),
+    }
+}
+
 /// Reads the time of a slow start, in nanoseconds; 0 for `none`.
 ///
 /// # Errors
@@ -202,6 +214,7 @@ impl Balancing {
             ("deny-from", networks(&endpoint.deny_from)),
             ("limit-client-rate", rate(endpoint.client_rate_limit)),
             ("limit-rate", rate(endpoint.rate_limit)),
+            ("outlier-ejection", self.no_outlier_ejection.then(|| "off".to_owned())),
             ("prefer", (!self.prefer.is_empty()).then(|| self.prefer.clone())),
             ("slow-start", slow_start.map(written)),
         ];
@@ -210,7 +223,7 @@ impl Balancing {
 }
 
 /// A duration in the largest unit that leaves a whole number.
-fn written(duration: Duration) -> String {
+pub(crate) fn written(duration: Duration) -> String {
     match (duration.subsec_nanos(), duration.as_secs()) {
         (0, seconds) if seconds % 3_600 == 0 => format!("{}h", seconds / 3_600),
         (0, seconds) if seconds % 60 == 0 => format!("{}m", seconds / 60),
@@ -238,6 +251,7 @@ static NO_POLICY: Balancing = Balancing {
     affinity_timeout_ns: 0,
     canary: 0,
     canary_max_failures: None,
+    no_outlier_ejection: false,
 };
 
 impl Service {

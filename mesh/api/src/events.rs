@@ -7,14 +7,20 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use crate::object::Object as Of;
-use crate::{Event, EventAction, Node, Service, Task, TaskState, VolumeLocation, VolumeState};
+use crate::{
+    Event, EventAction, Node, Service, Task, TaskCondition, TaskState, VolumeLocation, VolumeState,
+};
+
+/// The actions of tasks.
+pub const TASK_ACTIONS: [&str; 9] =
+    ["start", "complete", "fail", "unready", "ready", "eject", "readmit", "drain", "resume"];
 
 /// One event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
     /// `service`, `node`, `network`, `secret`, `config`, `address`, `volume` or `task`.
     pub kind: &'static str,
-    /// `create`, `update` or `remove`; of a task `start`, `complete` or `fail`; of a volume
+    /// `create`, `update` or `remove`; of a task one of [`TASK_ACTIONS`]; of a volume
     /// `empty`, `outdated`, `move` or `release`.
     pub action: &'static str,
     /// Of the object.
@@ -39,7 +45,7 @@ impl Message {
                 return None;
             }
             let old = event.old.as_ref().and_then(|old| match old.object.as_ref()? {
-                Of::Task(old) => Some(old.state()),
+                Of::Task(old) => Some(old),
                 _ => None,
             });
             return self::task(task, old, time(event).unwrap_or(now_ns));
@@ -116,19 +122,17 @@ impl Message {
     }
 }
 
-/// What its owner wants to hear of a task: that it runs, and where, and how it ended.
-///
-/// * `old` - its state before.
-fn task(task: &Task, old: Option<TaskState>, time_ns: u64) -> Option<Message> {
+/// What its owner wants to hear of a task: that it runs, and where, whether it gets traffic, and
+/// how it ended.
+fn task(task: &Task, old: Option<&Task>, time_ns: u64) -> Option<Message> {
+    let is_new = old.map(Task::state) != Some(task.state());
     let action = match task.state() {
-        TaskState::Running => "start",
-        TaskState::Complete => "complete",
-        TaskState::Failed | TaskState::Rejected => "fail",
+        TaskState::Running if is_new => "start",
+        TaskState::Complete if is_new => "complete",
+        TaskState::Failed | TaskState::Rejected if is_new => "fail",
+        TaskState::Starting | TaskState::Running => traffic_change(old?, task)?,
         _ => return None,
     };
-    if old == Some(task.state()) {
-        return None;
-    }
     let status = task.status.clone().unwrap_or_default();
     let mut attributes = BTreeMap::from([
         ("name", task.name()),
@@ -141,6 +145,20 @@ fn task(task: &Task, old: Option<TaskState>, time_ns: u64) -> Option<Message> {
     }
     let labels = BTreeMap::new();
     Some(Message { kind: "task", action, id: task.id.clone(), attributes, labels, time_ns })
+}
+
+fn traffic_change(old: &Task, new: &Task) -> Option<&'static str> {
+    if old.drained != new.drained {
+        return Some(if new.drained { "drain" } else { "resume" });
+    }
+    match (old.condition(), new.condition()) {
+        (old, new) if old == new => None,
+        (_, TaskCondition::NotReady) => Some("unready"),
+        (_, TaskCondition::Ejected) => Some("eject"),
+        (TaskCondition::NotReady, _) => Some("ready"),
+        (TaskCondition::Ejected, _) => Some("readmit"),
+        _ => None,
+    }
 }
 
 /// A task has started without the volume's current data, or a copy has gone out of use.

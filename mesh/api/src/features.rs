@@ -75,6 +75,10 @@ impl Feature {
     pub const ADDRESS_POOLS: Self = Self { name: "changing --default-addr-pool", level: 5 };
     const SHUTDOWN_DELAY: Self = Self { name: "--shutdown-delay", level: 5 };
     const HEALTH_ON_DRAIN: Self = Self { name: "--health-on-drain pass", level: 5 };
+    const READY: Self = Self { name: "--ready", level: 5 };
+    const NO_EJECTION: Self = Self { name: "--outlier-ejection off", level: 5 };
+    /// `task drain`.
+    pub const TASK_DRAIN: Self = Self { name: "task drain", level: 5 };
 
     /// The newest feature that a service's spec begins to use, or uses differently.
     #[must_use]
@@ -122,6 +126,7 @@ impl Feature {
             (Self::PREFER, !policy.prefer.is_empty()),
             (Self::SLOW_START, policy.slow_start_ns != 0),
             (Self::CANARY, policy.canary != 0 || policy.canary_max_failures.is_some()),
+            (Self::NO_EJECTION, policy.no_outlier_ejection),
             (Self::AFFINITY_TIMEOUT, policy.affinity_timeout_ns != 0),
             (Self::UDP_FLOW, endpoint.is_some_and(|it| it.affinity() == Affinity::UdpFlow)),
             (Self::AUTOSCALE, spec.autoscale.is_some()),
@@ -147,6 +152,7 @@ impl Feature {
             (Self::DEVICES, container.is_some_and(|it| !it.devices.is_empty())),
             (Self::PRIVILEGES, privileges.is_some_and(|it| !it.is_default())),
             (Self::API_READ_ONLY, container.is_some_and(|it| it.api_read_only)),
+            (Self::READY, spec.readiness.is_some()),
             (Self::BRIDGE, spec.networks.iter().any(NetworkAttachmentConfig::is_bridge)),
         ])
     }

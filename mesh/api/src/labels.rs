@@ -14,7 +14,7 @@ use crate::duration::{nanos, nanos_or_never};
 use crate::validate::client_network;
 use crate::{
     Affinity, Autoscale, ScaleTarget, Schedule, ScheduleOverlap, ServiceSpec, Words as _,
-    autoscale, balancing, deny_list, escape, rate, schedule,
+    autoscale, balancing, deny_list, escape, rate, readiness, schedule,
 };
 
 /// Names the stack of a service, container, network, secret, config or volume.
@@ -119,6 +119,55 @@ const CANARY_MAX_FAILURES: Setting<Option<u32>> = Setting {
     set: |spec, value| spec.edit_balancing(|it| it.canary_max_failures = value),
 };
 
+const OUTLIER_EJECTION: Setting<bool> = Setting {
+    name: "outlier-ejection",
+    parse: balancing::is_off,
+    get: |spec| spec.balancing().no_outlier_ejection,
+    set: |spec, value| spec.edit_balancing(|it| it.no_outlier_ejection = value),
+};
+
+const READY: Setting<String> = Setting {
+    name: "ready",
+    parse: readiness::probe,
+    get: |spec| spec.readiness().map(|it| it.probe.clone()).unwrap_or_default(),
+    set: |spec, value| spec.edit_readiness(|it| it.probe = value),
+};
+
+const READY_FAILURES: Setting<u32> = Setting {
+    name: "ready-failures",
+    parse: readiness::threshold,
+    get: |spec| spec.readiness().map_or(0, |it| it.failures),
+    set: |spec, value| spec.edit_readiness(|it| it.failures = value),
+};
+
+const READY_INTERVAL: Setting<u64> = Setting {
+    name: "ready-interval",
+    parse: readiness::period,
+    get: |spec| spec.readiness().map_or(0, |it| it.interval_ns),
+    set: |spec, value| spec.edit_readiness(|it| it.interval_ns = value),
+};
+
+const READY_START_PERIOD: Setting<u64> = Setting {
+    name: "ready-start-period",
+    parse: readiness::period,
+    get: |spec| spec.readiness().map_or(0, |it| it.start_period_ns),
+    set: |spec, value| spec.edit_readiness(|it| it.start_period_ns = value),
+};
+
+const READY_SUCCESSES: Setting<u32> = Setting {
+    name: "ready-successes",
+    parse: readiness::threshold,
+    get: |spec| spec.readiness().map_or(0, |it| it.successes),
+    set: |spec, value| spec.edit_readiness(|it| it.successes = value),
+};
+
+const READY_TIMEOUT: Setting<u64> = Setting {
+    name: "ready-timeout",
+    parse: readiness::period,
+    get: |spec| spec.readiness().map_or(0, |it| it.timeout_ns),
+    set: |spec, value| spec.edit_readiness(|it| it.timeout_ns = value),
+};
+
 const RESCHEDULE_AFTER: Setting<Option<u64>> = Setting {
     name: "reschedule-after",
     parse: |text| nanos_or_never(text).map(Some),
@@ -176,7 +225,7 @@ const SCALE_DOWN_DELAY: Setting<Option<u64>> = Setting {
 };
 
 /// The names that follow `shoal.`.
-pub const NAMES: [&str; 18] = [
+pub const NAMES: [&str; 25] = [
     AFFINITY.name,
     AFFINITY_TIMEOUT.name,
     ALLOW_FROM.name,
@@ -185,7 +234,14 @@ pub const NAMES: [&str; 18] = [
     DENY_FROM.name,
     LIMIT_CLIENT_RATE.name,
     LIMIT_RATE.name,
+    OUTLIER_EJECTION.name,
     PREFER.name,
+    READY.name,
+    READY_FAILURES.name,
+    READY_INTERVAL.name,
+    READY_START_PERIOD.name,
+    READY_SUCCESSES.name,
+    READY_TIMEOUT.name,
     REPLICAS_MAX.name,
     REPLICAS_MIN.name,
     RESCHEDULE_AFTER.name,
@@ -196,6 +252,12 @@ pub const NAMES: [&str; 18] = [
     SCHEDULE_OVERLAP.name,
     SLOW_START.name,
 ];
+
+/// Whether a service's label describes its tasks, and so is rolled back with them.
+#[must_use]
+pub fn is_of_tasks(key: &str) -> bool {
+    [STACK_IMAGE, API].contains(&key) || key.starts_with("shoal.ready")
+}
 
 /// Sets the options of a new or changed spec from its labels.
 ///
@@ -214,6 +276,13 @@ pub fn apply(spec: &mut ServiceSpec, stored: Option<&ServiceSpec>) -> Result<(),
     SLOW_START.apply(spec, stored)?;
     CANARY.apply(spec, stored)?;
     CANARY_MAX_FAILURES.apply(spec, stored)?;
+    OUTLIER_EJECTION.apply(spec, stored)?;
+    READY.apply(spec, stored)?;
+    READY_FAILURES.apply(spec, stored)?;
+    READY_INTERVAL.apply(spec, stored)?;
+    READY_START_PERIOD.apply(spec, stored)?;
+    READY_SUCCESSES.apply(spec, stored)?;
+    READY_TIMEOUT.apply(spec, stored)?;
     bind_ports(spec, stored)?;
     RESCHEDULE_AFTER.apply(spec, stored)?;
     apply_schedule(spec, stored)?;

@@ -33,6 +33,7 @@ pub mod pieces;
 mod ports;
 mod privileges;
 pub mod rate;
+pub mod readiness;
 mod reference;
 pub mod schedule;
 mod secrets;

@@ -18,7 +18,7 @@ pub enum WriteAnswer {
     Node(String),
     /// The network with that id, as stored.
     Network(String),
-    /// The task with that id was made.
+    /// The task with that id was made or changed.
     Task(String),
     /// The secret or config with that id, as stored, without its data.
     File(FileKind, String),

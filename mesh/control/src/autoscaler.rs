@@ -8,6 +8,8 @@
 //! * Down to the highest need within the scale-down delay. A missing report counts as a need for
 //!   all present tasks, and a new leader first watches for the whole delay.
 //! * Not at all during an update, unless that waits as a canary.
+//! * A task that has failed under load counts until its replacement's load is known: overload may
+//!   end every task within its warm-up.
 //!
 //! Reports stay in this role's memory. Only a decision is written, with its figures.
 //!
@@ -24,6 +26,7 @@ use shoal_api::{
 use crate::draft::{Draft, Touched};
 use crate::id::Id;
 use crate::log::LogLine;
+use crate::orchestrator::idle_first;
 use crate::role::{Role, StepContext};
 use crate::store::Store;
 
@@ -37,6 +40,10 @@ const TOLERANCE: f64 = 0.1;
 const DOUBLING_TIME: Duration = Duration::from_secs(60);
 /// A task's CPU counts only after this time: starting takes CPU that no further task relieves.
 const WARM_UP: Duration = Duration::from_secs(30);
+/// A task with less than this fraction of the mean of open connections is idle.
+const IDLE_BELOW: f64 = 0.25;
+/// Slots that one decision names.
+const IDLE_SLOTS_MAX: u16 = 1_000;
 
 /// The autoscaler.
 #[derive(Debug, Default)]
@@ -81,9 +88,8 @@ impl Autoscaler {
     /// Takes a node's samples. Those of other nodes' tasks are ignored.
     pub(crate) fn heard(&mut self, draft: &Draft<'_>, node_id: &str, samples: Vec<TaskSample>) {
         for TaskSample { task_id, usage } in samples {
-            let Some(task) = draft.task(&task_id).filter(|it| it.node_id == node_id) else {
-                continue;
-            };
+            let task = draft.task(&task_id).filter(|it| it.node_id == node_id);
+            let Some(task) = task.filter(|it| !it.state().is_terminal()) else { continue };
             let Some(scaled) = self.services.get_mut(&Id::of(&task.service_id)) else { continue };
             let load = scaled.loads.entry(Id::of(&task_id)).or_default();
             if load.is_used {
@@ -165,7 +171,9 @@ impl Scaled {
             tasks.filter(|it| it.desired_state() <= TaskState::Running).collect();
         let pending = tasks.iter().filter(|task| task.state() <= TaskState::Pending).count() as u64;
         self.loads.retain(|_, load| now.since(load.at) <= SAMPLE_LIFETIME);
-        let need_of = |target: &ScaleTarget| self.need(service, *target, &tasks, pending, now);
+        let failed = self.failed_under_load(draft, service);
+        let need_of =
+            |target: &ScaleTarget| self.need(service, *target, (&tasks, &failed), pending, now);
         let needs: Vec<Need> = policy.targets.iter().map(need_of).collect();
         self.loads.values_mut().for_each(|load| load.is_used = true);
 
@@ -195,7 +203,34 @@ impl Scaled {
             from: replicas,
             to,
             reason: reason(),
+            idle_slots: self.idle_slots(&tasks, replicas.saturating_sub(to)),
         })
+    }
+
+    /// By slot, the load of its last task that failed while it had clients.
+    fn failed_under_load(&self, store: &Store, service: &Service) -> BTreeMap<u64, &Load> {
+        let failed = store.tasks_of_service(&service.id);
+        let failed = failed.filter(|it| it.state() == TaskState::Failed && it.running_at_ns != 0);
+        let loads = failed.filter_map(|it| Some((it.slot, self.loads.get(&Id::of(&it.id))?)));
+        let mut loads: Vec<_> =
+            loads.filter(|(_, it)| it.sum.accepted + it.sum.open > 0.0).collect();
+        loads.sort_by_key(|(_, load)| load.at);
+        loads.into_iter().collect()
+    }
+
+    /// So many slots to remove, idle ones first. None if all tasks are alike.
+    fn idle_slots(&self, tasks: &[&Task], count: u64) -> Vec<u64> {
+        let open = |task: &Task| {
+            let load = self.loads.get(&Id::of(&task.id));
+            load.map_or(0.0, |load| load.sum.open / f64::from(load.reports))
+        };
+        let total: f64 = tasks.iter().map(|task| open(task)).sum();
+        let is_idle = |task: &Task| open(task) < IDLE_BELOW * total / tasks.len() as f64;
+        if total < 1.0 || !tasks.iter().any(|task| is_idle(task)) {
+            return Vec::new();
+        }
+        let count = u16::try_from(count).unwrap_or(u16::MAX).min(IDLE_SLOTS_MAX);
+        idle_first(tasks, is_idle).take(count.into()).collect()
     }
 
     /// * `pending` - tasks that have no node, and so are known to carry nothing.
@@ -203,23 +238,29 @@ impl Scaled {
         &self,
         service: &Service,
         target: ScaleTarget,
-        tasks: &[&Task],
+        (tasks, failed): (&[&Task], &BTreeMap<u64, &Load>),
         pending: u64,
         now: Timestamp,
     ) -> Need {
         let cpu_basis = service.spec.as_ref().and_then(shoal_api::ServiceSpec::cpu_basis);
-        let carried = |task: &&Task| {
-            let is_running = task.state() == TaskState::Running;
-            let load = self.loads.get(&Id::of(&task.id)).filter(|_| is_running)?;
+        let carried = |load: &Load| {
             let sum = match target.signal() {
-                ScaleSignal::Cpu if now.since(Timestamp(task.running_at_ns)) < WARM_UP => None,
                 ScaleSignal::Cpu => cpu_basis.map(|basis| 100.0 * load.sum.cpu / basis),
                 ScaleSignal::Connections => Some(load.sum.open),
                 ScaleSignal::Rate => Some(load.sum.accepted),
             };
             Some(sum? / f64::from(load.reports))
         };
-        let known: Vec<f64> = tasks.iter().filter_map(carried).collect();
+        let own = |task: &&Task| {
+            let is_warm = target.signal() != ScaleSignal::Cpu
+                || now.since(Timestamp(task.running_at_ns)) >= WARM_UP;
+            self.loads
+                .get(&Id::of(&task.id))
+                .filter(|_| is_warm && task.state() == TaskState::Running)
+        };
+        let reporting = tasks.iter().filter_map(own).filter_map(carried).count() as u64;
+        let loads = tasks.iter().filter_map(|it| own(it).or_else(|| failed.get(&it.slot).copied()));
+        let known: Vec<f64> = loads.filter_map(carried).collect();
         let (total, present) = (known.iter().sum::<f64>().abs(), service.replicas());
         let exact = total / target.value;
         #[expect(clippy::cast_possible_truncation, reason = "it is whole, and the cast saturates")]
@@ -229,7 +270,7 @@ impl Scaled {
             replicas: if is_near { present } else { rounded },
             target,
             each: total / known.len().max(1) as f64,
-            is_partial: known.is_empty() || known.len() as u64 + pending < present,
+            is_partial: reporting == 0 || reporting + pending < present,
         }
     }
 

@@ -63,6 +63,7 @@ pub fn check_features(
         Write::CreateNetwork(request) => {
             request.spec.as_ref().filter(|spec| spec.is_encrypted()).map(|_| Feature::ENCRYPTION)
         }
+        Write::UpdateTask(request) if request.drained => Some(Feature::TASK_DRAIN),
         Write::CreateAddress(_) => Some(Feature::ADDRESS),
         Write::UpdateDenyList(request) if !request.add.is_empty() => Some(Feature::DENY_FROM),
         _ => None,

@@ -73,6 +73,7 @@ mod sessions;
 mod store;
 mod subnets;
 mod taken_numbers;
+mod task_drain;
 mod volume_refusal;
 mod volumes;
 mod warnings;

@@ -89,6 +89,7 @@ pub(crate) fn task_status(stated: &TaskStatus) -> TaskStatus {
         exit_code: stated.exit_code,
         pid: stated.pid,
         container_id: name(&stated.container_id),
+        condition: stated.condition().into(),
         obstacle: stated.obstacle().into(),
     }
 }

@@ -428,6 +428,9 @@ pub enum Refusal {
     /// The service's tasks cannot be moved now, or at all.
     #[error("cannot rebalance service {service}: {why}")]
     NoRebalance { service: String, why: &'static str },
+    /// Draining the task would have no effect.
+    #[error("cannot drain task {task}: {why}")]
+    NoDrain { task: String, why: &'static str },
     /// The update cannot wait beside the stable version.
     #[error("cannot update service {service} as a canary: {why}, or use --canary none")]
     CanaryImpossible { service: String, why: &'static str },
@@ -514,6 +517,7 @@ impl Refusal {
             | Self::NothingEncrypted
             | Self::Volume(_)
             | Self::NoRebalance { .. }
+            | Self::NoDrain { .. }
             | Self::UpdatePaused { .. }
             | Self::NoCanary { .. }
             | Self::CanaryUnproven { .. }

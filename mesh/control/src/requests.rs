@@ -14,7 +14,7 @@ use crate::membership::{self, Reachable};
 use crate::refusal::Refusal;
 use crate::{
     addresses, attached, canary, cluster, deny_list, networks, rebalance, secrets, services,
-    volumes,
+    task_drain, volumes,
 };
 
 /// Stages one write. Whether the caller may ask for it was checked before.
@@ -34,6 +34,7 @@ pub(crate) fn write(
         write::Write::CreateService(request) => services::create(draft, ids, request),
         write::Write::UpdateService(request) => services::update(draft, request),
         write::Write::RemoveService(request) => services::remove(draft, &request),
+        write::Write::UpdateTask(request) => task_drain::update(draft, request),
         write::Write::UpdateNode(request) => membership::update(draft, request, reachable),
         write::Write::Join(request) => membership::join(draft, request),
         write::Write::RemoveNode(request) => membership::remove(draft, &request),

@@ -17,6 +17,7 @@ pub mod local_view;
 pub mod lower;
 pub mod meter;
 pub mod names;
+pub mod outlier;
 pub mod plan;
 pub mod ring;
 pub mod suspicion;

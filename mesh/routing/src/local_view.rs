@@ -22,15 +22,23 @@ pub enum Reach {
     Down,
 }
 
-/// A backend that its own node knows to be of no use for new connections.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Why a backend should not get its share of new connections, from the mildest reason on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Condition {
-    /// Its task leaves connections in the accept queue.
-    NotAccepting,
-    /// Its task has closed a published port.
-    Closed,
+    /// It was ejected, and so many steps of a slow start are still to come.
+    Recovering(u8),
+    /// Its task is an [outlier](crate::outlier).
+    Ejected,
+    /// Its task fails its readiness check.
+    NotReady,
+    /// Its task is of an update, and has never passed that check. Only the routes say this.
+    Unproven,
+    /// A user has drained its task. Only the routes say this.
+    Drained,
     /// It still serves, and is about to stop.
     Draining,
+    /// Its task has closed a published port.
+    Closed,
     /// Its task has ended.
     Ended,
 }
@@ -76,22 +84,24 @@ impl LocalView {
         if self.nodes.is_empty() && self.backends.is_empty() {
             return None;
         }
-        let condition = |member: &Member| self.backends.get(&member.number).copied();
-        let is_closed = |member: &Member| condition(member) == Some(Condition::Closed);
-        let active = members.iter().filter(|it| it.state == BackendState::Active && !is_closed(it));
-        let ailing = active.clone().filter(|it| condition(it) == Some(Condition::NotAccepting));
-        // Where most tasks do not accept, the service is overloaded: fewer would be worse.
-        let ejects = ailing.count() * 2 <= active.count();
-        let rank = |member: &Member| {
-            let mut reach = self.nodes.get(&node_of(member.number)).copied();
-            let mut is_leaving = member.state == BackendState::Draining;
-            match condition(member) {
-                Some(Condition::Ended) => reach = reach.max(Some(Reach::Lost)),
-                Some(Condition::Draining) => is_leaving = true,
-                Some(Condition::NotAccepting) => is_leaving |= ejects,
-                Some(Condition::Closed) | None => {}
+        let standing = |member: &Member| {
+            let known = self.backends.get(&member.number).copied();
+            let drains = (member.state == BackendState::Draining).then_some(Condition::Draining);
+            let reach = self.nodes.get(&node_of(member.number)).copied();
+            match known.filter(|it| *it >= Condition::Ejected) {
+                Some(Condition::Ended) => (reach.max(Some(Reach::Lost)), drains),
+                known => (reach, known.max(drains)),
             }
-            (reach.filter(|reach| *reach >= Reach::Silent), is_closed(member), is_leaving, reach)
+        };
+        let active = members.iter().filter(|it| it.state == BackendState::Active).map(standing);
+        let usable =
+            active.filter(|it| it.0 < Some(Reach::Silent) && it.1 <= Some(Condition::Ejected));
+        // Nodes eject their tasks independently, and others may have failed since.
+        let ejects = usable.clone().filter(|it| it.1.is_some()).count() * 2 <= usable.count();
+        let rank = |member: &Member| {
+            let (reach, condition) = standing(member);
+            let condition = condition.filter(|it| ejects || *it != Condition::Ejected);
+            (reach.filter(|reach| *reach >= Reach::Silent), condition, reach)
         };
         let runs = |member: &Member| member.state != BackendState::Starting;
         let best = members.iter().filter(|it| runs(it)).map(rank).min()?;
@@ -116,7 +126,7 @@ impl LocalView {
 #[cfg(test)]
 mod tests {
     use BackendState::{Active, Draining};
-    use Condition::{Closed, Ended, NotAccepting};
+    use Condition::{Closed, Drained, Ejected, Ended, NotReady, Unproven};
     use Reach::{Lost, Recovering, Silent};
 
     use super::*;
@@ -153,7 +163,7 @@ mod tests {
 
     #[test]
     fn tasks_that_do_not_accept_are_ejected_only_while_they_are_at_most_half() {
-        let ailing = [(1, NotAccepting), (2, NotAccepting)];
+        let ailing = [(1, Ejected), (2, Ejected)];
         assert_eq!(chosen(&[Active; 4], &[], &ailing), (vec![3, 4], None));
         assert_eq!(chosen(&[Active; 3], &[], &ailing), (vec![1, 2, 3], None));
     }
@@ -163,7 +173,25 @@ mod tests {
         let closed = [(1, Closed), (2, Closed)];
         assert_eq!(chosen(&[Active; 3], &[], &closed), (vec![3], None));
         assert_eq!(chosen(&[Active; 2], &[], &closed), (vec![1, 2], None));
-        assert_eq!(chosen(&[Active; 3], &[], &[(1, Closed), (2, NotAccepting)]), (vec![3], None));
+        assert_eq!(chosen(&[Active; 3], &[], &[(1, Closed), (2, Ejected)]), (vec![3], None));
+    }
+
+    #[test]
+    fn tasks_that_are_not_ready_get_traffic_only_if_none_is() {
+        let failing = [(1, NotReady), (2, NotReady)];
+        assert_eq!(chosen(&[Active; 3], &[], &failing), (vec![3], None));
+        assert_eq!(chosen(&[Active; 2], &[], &failing), (vec![1, 2], None));
+        assert_eq!(chosen(&[Active, Active, Draining], &[], &failing), (vec![1, 2], None));
+        assert_eq!(chosen(&[Active; 3], &[(3, Silent)], &failing), (vec![1, 2], None));
+        let worse = [(1, NotReady), (2, Unproven), (3, Drained)];
+        assert_eq!(chosen(&[Active; 3], &[], &worse), (vec![1], None));
+    }
+
+    #[test]
+    fn ejections_leave_half_of_the_tasks_that_are_otherwise_usable() {
+        let conditions = [(1, Ejected), (2, Ejected), (3, Drained)];
+        assert_eq!(chosen(&[Active; 5], &[], &conditions), (vec![4, 5], None));
+        assert_eq!(chosen(&[Active; 5], &[(5, Lost)], &conditions), (vec![1, 2, 4], None));
     }
 
     #[test]

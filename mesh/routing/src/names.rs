@@ -99,6 +99,10 @@ impl Names {
         if named.iter().any(|(backend, _)| backend.state() == BackendState::Active) {
             named.retain(|(backend, _)| backend.state() == BackendState::Active);
         }
+        // As in a ring, a task that is not ready or is drained is a last resort.
+        let rank = |backend: &RouteBackend| (backend.drained, backend.not_ready);
+        let best = named.iter().filter(|(_, is_service)| *is_service).map(|it| rank(it.0)).min();
+        named.retain(|(backend, is_service)| !is_service || Some(rank(backend)) == best);
         let is_of_service = named.iter().any(|(_, is_service)| *is_service);
         // Addresses that lead to tasks without IPv6.
         let mut plain = BTreeSet::new();
@@ -278,7 +282,7 @@ fn all_names(backend: &RouteBackend) -> Vec<(String, bool)> {
     let short_id = backend.task_id.chars().take(SHORT_ID).collect();
     let own = [names.task.clone(), short_id, names.hostname.clone()];
     let own = own.into_iter().filter(|name| !name.is_empty());
-    let services = names.service.iter().filter(|_| backend.state() == BackendState::Active);
+    let services = names.service.iter().filter(|_| backend.may_serve());
     let services = services.map(|name| (name.to_ascii_lowercase(), true));
     services.chain(own.map(|name| (name.to_ascii_lowercase(), false))).collect()
 }

@@ -319,6 +319,13 @@ impl State {
         published.chain(self.virtual_ips.values().map(|it| (it.number, &*it.service_id, &*it.name)))
     }
 
+    /// The balancing policy of a ring's service, if it has one.
+    #[must_use]
+    pub fn balancing(&self, ring: u32) -> Option<&shoal_api::Balancing> {
+        let published = self.services.get(&ring).map(|it| &it.balancing);
+        published.or_else(|| self.virtual_ips.get(&ring).map(|it| &it.balancing))?.as_ref()
+    }
+
     /// The keys of all rings that the last assignments may need.
     #[must_use]
     pub fn ring_keys(&self) -> Vec<u32> {
@@ -477,7 +484,7 @@ impl State {
             // A service with an invalid number gets no frontends, and `plan_frontends` reports it.
             let service = u16::try_from(backend.service).unwrap_or_default();
             backends.insert(*number, Backend { address, mac, node, service, ..Backend::default() });
-            let state = backend.state();
+            let state = backend.ring_state();
             if state != BackendState::Starting || backend.keeps_place {
                 let member =
                     Member { number: *number, place: place(backend.place, *number), state };

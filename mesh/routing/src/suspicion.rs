@@ -69,6 +69,8 @@ struct Peer {
     is_noticed: bool,
     /// This host has refused a probe since the last response.
     is_blocked: bool,
+    /// A bit for each of its last responses: whether it took a second probe.
+    losses: u128,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -216,6 +218,21 @@ impl Detector {
         self.suspects.iter().filter(|_| self.has_heard).filter_map(reach).collect()
     }
 
+    /// The percentage of probes that this node loses with most of the nodes that it watches. One
+    /// lossy peer does not raise it.
+    #[must_use]
+    pub fn loss(&self) -> u8 {
+        let behind = self.peers.range(self.own.saturating_add(1)..);
+        let watched = behind.chain(self.peers.range(..=self.own)).take(WATCHED).map(|(_, it)| it);
+        // The history of a silent peer stands still.
+        let heard = watched.filter(|peer| peer.suspected.is_none_or(|it| it.responds));
+        let mut counts: Vec<u32> = heard.map(|peer| peer.losses.count_ones()).collect();
+        counts.sort_unstable();
+        // With one peer, either end may be the cause.
+        let median = if counts.len() < 2 { 0 } else { counts[(counts.len() - 1) / 2] };
+        u8::try_from(median * 100 / u128::BITS).expect("it is at most 100")
+    }
+
     /// Whether a node has ever responded.
     #[must_use]
     pub fn has_responded(&self, number: u16) -> bool {
@@ -276,9 +293,12 @@ impl Peer {
 
     /// * `sent` - when the probe was sent that it responds to, if that was one of this daemon's.
     fn responded(&mut self, round: u64, sent: Option<Duration>, now: Duration) {
-        if let Some((sent, (_, last, _))) = sent.filter(|sent| *sent <= now).zip(self.unanswered) {
+        if let Some((sent, (first, last, _))) =
+            sent.filter(|sent| *sent <= now).zip(self.unanswered)
+        {
             // The response had not come when the last probe was sent.
             self.lag = last.saturating_sub(sent).min(LAG_MAX).max(self.lag * 15 / 16);
+            self.losses = self.losses << 1 | u128::from(sent > first);
         }
         let is_first = std::mem::replace(&mut self.round, round) == 0;
         (self.responded_at, self.unanswered, self.is_noticed) = (Some(now), None, false);

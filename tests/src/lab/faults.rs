@@ -55,6 +55,16 @@ impl Lab {
         self.sh(SWITCH, &format!("nft 'table netdev block-{from}-{to} {{ {chain}; }}'")).map(drop)
     }
 
+    /// Drops a percentage of the packets from one host to another, until [`Self::unblock`].
+    ///
+    /// # Errors
+    /// There is no such host.
+    pub fn lose(&self, from: &str, to: &str, percent: u8) -> Result<()> {
+        let action = format!("numgen random mod 100 < {percent} drop");
+        let chain = self.chain(-1, (from, to), &[action])?;
+        self.sh(SWITCH, &format!("nft 'table netdev block-{from}-{to} {{ {chain}; }}'")).map(drop)
+    }
+
     /// Ends every [`Self::block`] from one host to another.
     ///
     /// # Errors

@@ -186,6 +186,11 @@ fn load_is_balanced_as_its_page_says() {
 }
 
 #[test]
+fn a_task_is_checked_and_drained_as_its_page_says() {
+    follow_and_expect("mrd", &["(drained)"], "readiness.md");
+}
+
+#[test]
 fn clients_are_filtered_as_their_page_says() {
     follow_and_expect("mfi", &["no answer", "2001:db8:bad::/48"], "filtering.md");
 }

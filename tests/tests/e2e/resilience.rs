@@ -1,8 +1,11 @@
 //! Hosts, links, daemons and tasks that fail: traffic leaves them at once, and no healthy task is
 //! stopped for it.
 
+mod faulty;
 mod health;
 mod outages;
+mod outliers;
+mod readiness;
 mod scale;
 mod shutdown;
 mod tasks;

@@ -26,10 +26,17 @@ impl Conditions {
         });
     }
 
-    /// Marks a task as draining, unless it has a condition already.
+    /// Sets what a task's monitors have found, unless the task is about to stop.
+    pub(crate) fn observe(&self, task_id: &str, condition: Option<Condition>) {
+        let known = self.0.borrow().get(task_id).copied();
+        self.set(task_id, condition.max(known.filter(|it| *it == Condition::Draining)));
+    }
+
+    /// Marks a task as draining, unless it has a worse condition.
     pub(crate) fn drain(&self, task_id: &str) {
         self.0.send_modify(|tasks| {
-            tasks.entry(task_id.to_owned()).or_insert(Condition::Draining);
+            let known = tasks.entry(task_id.to_owned()).or_insert(Condition::Draining);
+            *known = Condition::Draining.max(*known);
         });
     }
 

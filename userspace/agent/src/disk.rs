@@ -39,6 +39,9 @@ struct StatusFile {
     /// As in the message. An earlier release did not write it.
     #[serde(default)]
     obstacle: i32,
+    /// The same.
+    #[serde(default)]
+    condition: i32,
 }
 
 impl TaskFiles {
@@ -103,6 +106,7 @@ impl TaskFiles {
             pid: status.pid,
             container_id: status.container_id.clone(),
             obstacle: status.obstacle,
+            condition: status.condition,
         };
         let json = serde_json::to_vec_pretty(&file).expect("plain fields have a JSON form");
         replace(&self.dir.join(task_id).join(STATUS), &json)
@@ -133,6 +137,7 @@ fn read_task(dir: &Path) -> io::Result<(Task, TaskStatus)> {
                 pid: file.pid,
                 container_id: file.container_id,
                 obstacle: file.obstacle,
+                condition: file.condition,
             }
         }
         // Assigned, and the daemon went before its first step.
@@ -195,6 +200,7 @@ mod tests {
             pid: 99,
             container_id: "c1".into(),
             obstacle: shoal_api::Obstacle::DiskFull.into(),
+            condition: shoal_api::TaskCondition::Ejected.into(),
         };
         files.put_status("t1", &status).unwrap();
         assert_eq!(files.load().unwrap(), [(task, status)]);

@@ -6,7 +6,6 @@
 //! not a stop. Whoever embeds it must route the hidden subcommand `shim` to [`shoal_shim::main`],
 //! and [`name_server::VERB`] to [`name_server::main`], before any thread starts.
 
-mod accept_queue;
 mod backoff;
 mod conditions;
 mod config;
@@ -27,6 +26,7 @@ pub mod logs;
 mod lookup;
 mod managers;
 pub mod name_server;
+mod netns;
 mod network;
 mod notifications;
 mod observations;
@@ -44,6 +44,7 @@ mod sock_diag;
 mod task;
 mod task_access;
 mod traces;
+mod traffic;
 mod usage;
 mod volumes;
 mod worker;
@@ -245,6 +246,7 @@ impl Agent {
         let dns = NameServer::start(options, tasks.clone(), kernel.names());
         let mut worker =
             Worker::new(node, executor, kernel.clone(), dns, sinks, eviction, obstacles.clone());
+        worker.peers = Some(peers.clone());
         worker.adopt().map_err(error(&tasks))?;
         let data_path = DataPath::watch(own, kernel.clone(), peers.receiver());
         let ways = data_path.ways(&kernel, config.data_path_port);

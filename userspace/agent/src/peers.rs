@@ -6,6 +6,7 @@
 
 mod message;
 mod queries;
+mod surveys;
 mod watcher;
 
 use std::io;
@@ -21,10 +22,12 @@ use shoal_loops::supervise_thread;
 use shoal_routing::LocalView;
 use shoal_routing::encryption::{self, Listener, Wireguard};
 use shoal_routing::lower::{ProbeResponses, Watchdog};
+use shoal_routing::outlier::Symptoms;
 use shoal_routing::suspicion::Detector;
 use tokio::sync::watch;
 
 use self::message::Message;
+pub(crate) use self::surveys::Survey;
 use self::watcher::{Event, Findings, Watcher};
 use crate::conditions::ByTask;
 use crate::data_path::Others;
@@ -67,6 +70,7 @@ impl Peers {
             epoch: Instant::now(),
             detector: Mutex::new(Detector::new(rand::random())),
             unreachable: Mutex::default(),
+            symptoms: Mutex::default(),
             shuts_down: AtomicBool::new(false),
         });
         let wireguard = wiring.wireguard.clone();
@@ -118,6 +122,27 @@ impl Peers {
     pub(crate) fn report(&self) -> Option<Reachability> {
         let report = self.findings.detector.lock().report(self.findings.epoch.elapsed());
         (report != Reachability::default()).then_some(report)
+    }
+
+    /// As in [`Detector::loss`].
+    pub(crate) fn loss(&self) -> u8 {
+        self.findings.detector.lock().loss()
+    }
+
+    /// Sets what surveys learn of one of this node's tasks.
+    pub(crate) fn share(&self, task_id: &str, symptoms: Option<Symptoms>) {
+        let mut all = self.findings.symptoms.lock();
+        match symptoms {
+            Some(symptoms) => all.insert(task_id.to_owned(), symptoms),
+            None => all.remove(task_id),
+        };
+    }
+
+    /// Asks how the other backends of a ring are.
+    pub(crate) fn survey(&self, ring: u32, backend: u32) -> Survey {
+        let survey = Survey::default();
+        let _ = self.events.try_send(Event::Survey { ring, backend, survey: survey.clone() });
+        survey
     }
 
     /// Host names of the nodes that do not respond.

@@ -4,13 +4,15 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::Ipv4Addr;
-use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
+use std::net::{IpAddr, Ipv4Addr};
+use std::os::fd::{AsRawFd as _, OwnedFd};
 
-use nix::sched::{CloneFlags, setns};
 use nix::sys::socket::{
     AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, send, socket,
 };
+use shoal_routing::outlier::Queue;
+
+use crate::netns;
 
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 /// Flags of a request for one socket, and for all that match.
@@ -18,6 +20,7 @@ const NLM_F_REQUEST: u16 = 1;
 const NLM_F_DUMP: u16 = 0x300;
 /// The state of a connection whose SYN has been answered, as a bit of `idiag_states`.
 const TCPF_SYN_RECV: u32 = 1 << 3;
+const TCPF_LISTEN: u32 = 1 << 10;
 /// Bytes of `nlmsghdr`, and of that with `inet_diag_req_v2`.
 const HEADER: usize = 16;
 const REQUEST: u32 = 72;
@@ -31,25 +34,13 @@ const BATCH: usize = 32 << 10;
 /// A connection's two ports and addresses, as `inet_diag_sockid` begins.
 pub(crate) type Ends = [u8; 36];
 
-/// A listening socket's accept queue.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Queue {
-    pub(crate) waiting: u32,
-    pub(crate) backlog: u32,
-}
-
 /// A netlink socket in a network namespace, which it keeps alive.
 #[derive(Debug)]
 pub(crate) struct SockDiag(OwnedFd);
 
 impl SockDiag {
     pub(crate) fn open(netns: &OwnedFd) -> io::Result<Self> {
-        // A thread of its own: it ends in the other namespace.
-        let open = || setns(netns.as_fd(), CloneFlags::CLONE_NEWNET).and_then(|()| Self::here());
-        std::thread::scope(|scope| {
-            let thread = std::thread::Builder::new().spawn_scoped(scope, open)?;
-            Ok(thread.join().map_err(|_| io::Error::other("a thread ended early"))??)
-        })
+        netns::inside(netns, || Ok(Self::here()?))
     }
 
     fn here() -> nix::Result<Self> {
@@ -66,7 +57,7 @@ impl SockDiag {
         let length = recv(self.0.as_raw_fd(), &mut response, MsgFlags::empty())?;
         let response = &response[..length];
         match (is_socket(response), word(response, QUEUE_AT).zip(word(response, QUEUE_AT + 4))) {
-            (true, Some((waiting, backlog))) => Ok(Some(Queue { waiting, backlog })),
+            (true, Some((waiting, backlog))) => Ok(Some(Queue { port, waiting, backlog })),
             _ => match errno(response) {
                 libc::ENOENT => Ok(None),
                 error => Err(io::Error::from_raw_os_error(error)),
@@ -77,10 +68,27 @@ impl SockDiag {
     /// The incoming connections whose handshake is incomplete. The kernel walks its whole table of
     /// connections for it, which takes milliseconds.
     pub(crate) fn half_open(&self) -> io::Result<BTreeSet<Ends>> {
-        let (mut found, mut batch) = (BTreeSet::new(), vec![0; BATCH]);
+        Ok(self.dump(TCPF_SYN_RECV)?.into_iter().map(|(_, ends)| ends).collect())
+    }
+
+    /// The ports and addresses of all listening sockets. The kernel walks only its table of those.
+    pub(crate) fn listeners(&self) -> io::Result<BTreeSet<(u16, IpAddr)>> {
+        let local = |(family, [high, low, _, _, addresses @ ..]): (libc::c_int, Ends)| {
+            let address = match family {
+                libc::AF_INET => IpAddr::from(*addresses.first_chunk::<4>()?),
+                _ => IpAddr::from(*addresses.first_chunk::<16>()?).to_canonical(),
+            };
+            Some((u16::from_be_bytes([high, low]), address))
+        };
+        Ok(self.dump(TCPF_LISTEN)?.into_iter().filter_map(local).collect())
+    }
+
+    /// All sockets in these states, each with its address family.
+    fn dump(&self, states: u32) -> io::Result<Vec<(libc::c_int, Ends)>> {
+        let (mut found, mut batch) = (Vec::new(), vec![0; BATCH]);
         for family in [libc::AF_INET, libc::AF_INET6] {
             let any = (Ipv4Addr::UNSPECIFIED, 0);
-            self.request(NLM_F_REQUEST | NLM_F_DUMP, family, TCPF_SYN_RECV, any)?;
+            self.request(NLM_F_REQUEST | NLM_F_DUMP, family, states, any)?;
             // It ends with a message of another type: done, or an error for a missing family.
             let mut is_done = false;
             while !is_done {
@@ -88,7 +96,7 @@ impl SockDiag {
                 for message in messages(&batch[..length]) {
                     is_done |= !is_socket(message);
                     let ends = message.get(ENDS_AT..).and_then(<[u8]>::first_chunk);
-                    found.extend(ends.filter(|_| !is_done));
+                    found.extend(ends.filter(|_| !is_done).map(|ends| (family, *ends)));
                 }
             }
         }
@@ -162,6 +170,9 @@ mod tests {
             let waiting =
                 || socket.listener(Ipv4Addr::LOCALHOST, port).unwrap().map(|it| it.waiting);
             assert_eq!(waiting(), Some(0));
+            assert!(
+                socket.listeners().unwrap().contains(&(port, server.local_addr().unwrap().ip()))
+            );
             let _clients = [(); 2].map(|()| TcpStream::connect(("127.0.0.1", port)).unwrap());
             let _accepted = server.accept().unwrap();
             assert!(waiting().is_some_and(|waiting| waiting <= 1));

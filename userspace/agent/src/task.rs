@@ -12,13 +12,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_api::template::TemplateError;
-use shoal_api::{Obstacle, Predefined, Task, TaskState, TaskStatus};
+use shoal_api::{Obstacle, Predefined, Task, TaskCondition, TaskState, TaskStatus};
 use shoal_routing::Condition;
 use shoal_routing::encryption::TaskPaths;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use crate::accept_queue::{AcceptMonitor, Refusal};
 use crate::backoff::Backoff;
 use crate::conditions::Conditions;
 use crate::desired_state::{DesiredState, DesiredTask, reached, reconnected};
@@ -33,10 +32,12 @@ use crate::name_server::{NameServer, Registration};
 use crate::network::{self, NetworkError};
 use crate::observations::{Observations, now_ns};
 use crate::obstacle::Obstacles;
+use crate::peers::Peers;
 use crate::readiness;
 use crate::reporter::Reporter;
 use crate::resolver;
 use crate::secrets::Secrets;
+use crate::traffic::{Findings, Monitors};
 use crate::usage::MeasuredTasks;
 use crate::volumes::{VolumeGuard, Volumes};
 
@@ -69,6 +70,7 @@ pub(crate) struct TaskLoop {
     /// Seen as of the task's last attachment.
     pub(crate) paths: watch::Receiver<Option<TaskPaths>>,
     pub(crate) name_server: NameServer,
+    pub(crate) peers: Option<Peers>,
     /// With the name server, to the task's end.
     pub(crate) registration: Option<Registration>,
     pub(crate) sinks: Sinks,
@@ -137,7 +139,7 @@ impl TaskLoop {
                 self.advance(TaskState::Running, "started", pid);
                 self.sinks.measured.begin(&self.task, pid, true);
                 let health = self.health(true);
-                return self.running(true, health).await;
+                return self.running(true, health, Findings::recall(&self.status)).await;
             }
             // Whether it can serve was not known yet.
             RunState::Running { pid } => return self.started(pid, true).await,
@@ -257,9 +259,13 @@ impl TaskLoop {
             (pressure, writer) = evicted => return self.evict(pressure, writer).await,
             exit = wait(&mut *self.controller, &self.task.id) => return End::exited(exit),
         };
-        let missing = missing.map_or_else(String::new, |missing| missing.to_string());
-        self.advance_with(TaskState::Running, "started", pid, missing);
-        self.running(adopted, health).await
+        let findings = Findings {
+            unopened: missing.map(|missing| missing.to_string()),
+            is_unchecked: self.task.readiness().is_some(),
+            ..Findings::recall(&self.status)
+        };
+        self.status.pid = pid;
+        self.running(adopted, health, findings).await
     }
 
     /// The task's checks, if it has any.
@@ -270,40 +276,37 @@ impl TaskLoop {
 
     /// From the command's start to its end. An adopted task's networks are looked after meanwhile:
     /// whatever is wrong with them, the task runs on.
-    async fn running(&mut self, adopted: bool, mut health: Option<Monitor>) -> End {
+    async fn running(
+        &mut self,
+        adopted: bool,
+        mut health: Option<Monitor>,
+        findings: Findings,
+    ) -> End {
+        self.found(&findings);
         let netns = if adopted { self.controller.netns().await.ok() } else { None };
         let mut attaching = netns.is_some();
         let mut attached = pin!(self.attach_again(netns, self.status.pid));
         let mut desired = self.desired.clone();
         let mut evicted = pin!(self.evicted());
-        let (pid, ports) = (self.status.pid, self.task.ports.clone());
-        let mut listens = pin!(async move { readiness::later(pid, &ports).await });
+        let pid = self.status.pid;
         let mut unhealthy = pin!(async {
             match &mut health {
                 Some(health) => health.unhealthy().await,
                 None => std::future::pending().await,
             }
         });
-        // An earlier daemon may have found that.
-        let mut refusing = Refusal::of_complaint(&self.status.err);
-        if refusing.is_some() {
-            self.refuses(refusing);
-        }
-        let mut accepting = self.accepting(refusing).await;
-        let mut is_awaited = refusing.is_none() && !self.status.err.is_empty();
+        let mut monitors = Monitors::new(&self.task, pid, findings);
         loop {
-            let accepts = async {
-                match &mut accepting {
-                    Some(accepting) => accepting.changed(refusing).await,
-                    None => std::future::pending().await,
-                }
-            };
+            if monitors.needs_netns()
+                && let Ok(netns) = self.controller.netns().await
+            {
+                let (measured, routes) = (&self.sinks.measured, self.kernel.routes());
+                monitors.start(&self.task, netns, self.peers.as_ref(), measured, routes);
+            }
             tokio::select! {
                 exit = wait(&mut *self.controller, &self.task.id) => return End::exited(exit),
-                refusal = accepts => {
-                    refusing = refusal;
-                    self.refuses(refusal);
-                }
+                () = sleep(RETRY.1), if monitors.needs_netns() => {}
+                findings = monitors.changed() => self.found(&findings),
                 () = reached(&mut desired, DesiredState::Stop) => {
                     self.finish_handshakes().await;
                     return self.stop().await;
@@ -311,10 +314,6 @@ impl TaskLoop {
                 unhealthy = &mut unhealthy => return self.stop_unhealthy(unhealthy).await,
                 (pressure, writer) = &mut evicted => {
                     return self.evict(pressure, writer).await;
-                }
-                () = &mut listens, if is_awaited => {
-                    is_awaited = false;
-                    self.observe(TaskStatus { err: String::new(), ..self.status.clone() });
                 }
                 registration = &mut attached, if attaching => {
                     self.attached(registration);
@@ -340,26 +339,23 @@ impl TaskLoop {
         }
     }
 
-    /// Begins to watch whether the task accepts connections, if it has published ports.
-    async fn accepting(&mut self, refusing: Option<Refusal>) -> Option<AcceptMonitor> {
-        if !AcceptMonitor::is_needed(&self.task) {
-            return None;
+    /// Tells the rings and the managers. The task counts as running once it has been ready.
+    fn found(&mut self, findings: &Findings) {
+        self.sinks.conditions.observe(&self.task.id, findings.condition());
+        let (condition, err) = findings.status();
+        if !findings.is_unchecked && condition != TaskCondition::NotReady {
+            self.advance_with(TaskState::Running, "started", self.status.pid, err.clone());
         }
-        let netns = self.controller.netns().await.ok()?;
-        let opened = AcceptMonitor::open(&self.task, &netns, refusing);
-        opened.inspect_err(|error| tracing::debug!(%error, "a task's ports are not watched")).ok()
-    }
-
-    /// The task has stopped accepting connections on a port, or accepts them again.
-    fn refuses(&mut self, refusal: Option<Refusal>) {
-        self.sinks.conditions.set(&self.task.id, refusal.map(Refusal::condition));
+        if (condition, &err) == (self.status.condition(), &self.status.err) {
+            return;
+        }
         let name = self.task.name();
-        let err = refusal.map(Refusal::complaint);
-        match refusal.map(|it| it.port) {
-            Some(port) => tracing::warn!("task {name} does not accept connections on port {port}"),
-            None => tracing::info!("task {name} accepts connections again"),
+        match condition {
+            _ if !err.is_empty() => tracing::warn!("task {name}: {err}"),
+            TaskCondition::Recovering => tracing::info!("task {name} is readmitted gradually"),
+            _ => tracing::info!("task {name} gets its full share of connections again"),
         }
-        self.observe(TaskStatus { err: err.unwrap_or_default(), ..self.status.clone() });
+        self.observe(TaskStatus { condition: condition.into(), err, ..self.status.clone() });
     }
 
     /// No node sends the task new connections any more, but some may be half-open.
@@ -603,6 +599,7 @@ impl TaskLoop {
             pid: self.status.pid,
             container_id: self.status.container_id.clone(),
             obstacle: end.obstacle.into(),
+            condition: TaskCondition::None.into(),
         });
     }
 

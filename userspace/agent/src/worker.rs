@@ -23,8 +23,10 @@ use crate::host_shutdown::ShutdownSignal;
 use crate::kernel::Kernel;
 use crate::name_server::NameServer;
 use crate::obstacle::Obstacles;
+use crate::peers::Peers;
 use crate::secrets::Secrets;
 use crate::task::{Sinks, TaskLoop};
+use crate::traffic::Findings;
 use crate::volumes::Volumes;
 
 /// First and longest delay before a task is taken over again whose loop has failed.
@@ -45,6 +47,8 @@ pub(crate) struct Worker {
     desired: HashMap<String, watch::Sender<DesiredTask>>,
     loops: JoinSet<()>,
     pub(crate) shutdown: ShutdownSignal,
+    /// Without them, no task is ejected.
+    pub(crate) peers: Option<Peers>,
 }
 
 impl Worker {
@@ -72,6 +76,7 @@ impl Worker {
             desired,
             loops,
             shutdown: ShutdownSignal::default(),
+            peers: None,
         }
     }
 
@@ -85,6 +90,8 @@ impl Worker {
             }
             if matches!(status.state(), TaskState::Starting | TaskState::Running) {
                 self.sinks.measured.expect(&task);
+                // Other nodes may ask before the task's loop runs.
+                self.sinks.conditions.set(&task.id, Findings::recall(&status).condition());
             }
             // An earlier release wrote down what this one does not.
             self.keep(&task);
@@ -199,7 +206,7 @@ impl Worker {
         let (sinks, secrets) = (self.sinks.clone(), self.secrets.clone());
         let (eviction, obstacles) = (Arc::clone(&self.eviction), Arc::clone(&self.obstacles));
         let (volumes, shutdown) = (self.volumes.clone(), self.shutdown.clone());
-        let name_server = self.name_server.clone();
+        let (name_server, peers) = (self.name_server.clone(), self.peers.clone());
         let take_over = move |status| TaskLoop {
             task: task.clone(),
             refusal: refusal.clone(),
@@ -210,6 +217,7 @@ impl Worker {
             kernel: kernel.clone(),
             paths: kernel.task_paths(),
             name_server: name_server.clone(),
+            peers: peers.clone(),
             registration: None,
             sinks: sinks.clone(),
             secrets: secrets.clone(),

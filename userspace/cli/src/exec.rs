@@ -13,7 +13,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, ensure};
-use shoal_api::{FindTaskRequest, FindTaskResponse, Task, TaskState};
+use shoal_api::{FindTaskRequest, FindTaskResponse, Task};
 use shoal_proxy::target::task_named;
 use shoal_shim::exec::{Exec, Streams};
 
@@ -106,7 +106,7 @@ async fn elsewhere(client: &Client, word: &str) -> Option<Task> {
     if let Some(task) = task_named(&tasks, word) {
         return Some(task.clone());
     }
-    tasks.retain(|task| task.state() == TaskState::Running);
+    tasks.retain(Task::is_up);
     tasks.retain(|task| !word.is_empty() && task.id.starts_with(word));
     tasks.pop().filter(|_| tasks.is_empty())
 }

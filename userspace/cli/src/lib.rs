@@ -45,6 +45,7 @@ mod overview;
 mod parse;
 mod partial_file;
 mod preflight;
+mod propagation;
 mod publish;
 mod reference;
 mod resolve;

@@ -89,7 +89,7 @@ pub fn service(service: &ServiceOverview) -> Value {
 }
 
 pub fn scaling(scaling: &Scaling) -> Value {
-    let Scaling { at_ns, from, to, reason } = scaling;
+    let Scaling { at_ns, from, to, reason, .. } = scaling;
     json!({ "Time": rfc3339(*at_ns), "From": from, "To": to, "Reason": reason })
 }
 
@@ -132,6 +132,7 @@ pub fn task(task: &TaskOverview) -> Value {
         "Error": task.error,
         "Outdated": task.is_outdated,
         "Canary": task.is_canary,
+        "Traffic": task.traffic,
         "Usage": task.usage.as_ref().map(usage),
     })
 }

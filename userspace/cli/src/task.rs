@@ -1,5 +1,6 @@
-//! `shoal task ls|inspect|logs|exec`, and the table of tasks that `service ps` and `node ps` print
-//! too.
+//! `shoal task`, and the table of tasks that `service ps` and `node ps` print too.
+
+mod drain;
 
 use std::collections::BTreeMap;
 
@@ -23,6 +24,10 @@ pub enum Verb {
     Logs(logs::Args),
     /// Run a command in a running task on any node.
     Exec(exec::Args),
+    /// Send no new connections to tasks. They keep running, and keep their connections.
+    Drain(drain::Args),
+    /// Send new connections to drained tasks again.
+    Resume(drain::Args),
     /// Show details of tasks, as JSON.
     Inspect {
         /// Output format: json, or a Go template such as '{{.Status.State}}'.
@@ -92,6 +97,8 @@ pub async fn run(client: &Client, verb: Verb) -> anyhow::Result<()> {
     match verb {
         Verb::Logs(args) => logs::run(client, args).await,
         Verb::Exec(args) => exec::run(client, args).await,
+        Verb::Drain(args) => drain::run(client, args, true).await,
+        Verb::Resume(args) => drain::run(client, args, false).await,
         Verb::Inspect { format, tasks: words } => {
             let mut tasks = client.tasks().await?;
             sort(&mut tasks);
@@ -235,7 +242,9 @@ fn render(mut tasks: Vec<Task>, names: &Names<'_>, list: &List, now_ns: u64) -> 
         let state = capitalized(task.state().word());
         let service = names.services.get(task.service_id.as_str());
         let is_canary = service.is_some_and(|service| service.is_canary(task));
-        let mark = if is_canary { " (canary)" } else { "" };
+        let marks = Vec::from_iter(is_canary.then_some("canary").into_iter().chain(task.traffic()));
+        let mark =
+            if marks.is_empty() { String::new() } else { format!(" ({})", marks.join(", ")) };
         let cells = vec![
             id,
             format!("{indent}{name}"),
@@ -253,6 +262,7 @@ fn render(mut tasks: Vec<Task>, names: &Names<'_>, list: &List, now_ns: u64) -> 
             ("FullID", task.id.clone().into()),
             ("Slot", task.slot.into()),
             ("Canary", is_canary.into()),
+            ("Traffic", task.traffic().unwrap_or_default().into()),
             ("PID", status.pid.into()),
         ];
         listing.push(&task.id, cells, extra);

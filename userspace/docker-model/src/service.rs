@@ -155,6 +155,9 @@ impl ServiceSpec {
             balancing: stored.and_then(|stored| stored.balancing.clone()),
         };
         spec.set_reschedule_after_ns(stored.and_then(cluster::ServiceSpec::reschedule_after_ns));
+        if let Some(check) = stored.and_then(cluster::ServiceSpec::readiness) {
+            spec.edit_readiness(|it| it.clone_from(check));
+        }
         Ok(spec)
     }
 }

@@ -20,7 +20,7 @@ mirror! {
         force_update: u64 = "ForceUpdate" always;
     }
     docker_only { runtime: String = "Runtime" => "container".into(); }
-    stored_only { attached_container }
+    stored_only { attached_container, readiness }
     check check_task;
 
     /// Resource limits and reservations.

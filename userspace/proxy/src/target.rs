@@ -14,7 +14,7 @@ const NODE_PREFIX_MIN: usize = 3;
 /// A task that the managers have replaced has lost its short name, whatever state its node reports.
 #[must_use]
 pub fn task_named<'t>(tasks: &'t [Task], word: &str) -> Option<&'t Task> {
-    tasks.iter().filter(|task| task.state() == TaskState::Running).find(|task| {
+    tasks.iter().filter(|task| task.is_up()).find(|task| {
         let name = task.name();
         task.id == word
             || format!("{name}.{}", task.id) == word
@@ -28,7 +28,7 @@ pub fn task_in_container<'t>(tasks: &'t [Task], word: &str) -> Option<&'t Task> 
     let has_it = |task: &&Task| task.status.as_ref().is_some_and(|it| it.container_id == word);
     let mut found = tasks.iter().filter(has_it);
     let task = found.next().filter(|_| is_engine_id(word) && found.next().is_none())?;
-    (task.state() == TaskState::Running).then_some(task)
+    task.is_up().then_some(task)
 }
 
 /// Whether a word has the form of a container's or a command's id: 64 hexadecimal digits.

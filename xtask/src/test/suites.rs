@@ -313,7 +313,8 @@ pub const SUITES: [Suite; 23] = [
 
 /// Tests of rotating suites that run every time: the README, Docker's tutorial, and some for each
 /// section of `docs/guarantees.md`.
-pub const CORE: [&str; 21] = [
+pub const CORE: [&str; 22] = [
+    "a_task_that_hangs_or_responds_500_is_avoided_with_and_without_quorum",
     "a_clouds_balancer_loses_no_request_through_an_update_a_drain_and_a_reboot",
     "postgres_keeps_its_rows_through_a_crash_loop_a_drain_and_an_interrupted_move",
     "an_encrypted_network_takes_no_cleartext_and_no_replay_from_anyone",

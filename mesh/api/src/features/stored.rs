@@ -66,7 +66,8 @@ impl ManagerLevel for Service {
 
 impl ManagerLevel for Task {
     fn manager_level(&self) -> u32 {
-        self.spec.as_ref().map_or(0, |spec| spec.node_level())
+        let drained = highest(self.drained.then_some(Feature::TASK_DRAIN));
+        self.spec.as_ref().map_or(0, |spec| spec.node_level()).max(drained)
     }
 }
 

@@ -354,7 +354,7 @@ impl StorePass<'_> {
             backends: task.attachments.iter().map(|it| it.backend).fold(0, u32::wrapping_add),
             holds_host_network_ports: task.holds_host_network_ports(),
         };
-        let is_in_rings = task.state() == TaskState::Running && !task.attachments.is_empty();
+        let is_in_rings = task.is_up() && !task.attachments.is_empty();
         let asked = task.meta.as_ref().map_or(self.now, |meta| Timestamp(meta.updated_at_ns));
         let timeout = asked + DRAIN_TIMEOUT;
         let until = self.grace_until.unwrap_or(timeout).clamp(timeout, timeout + RESTART_GRACE);

@@ -354,6 +354,10 @@ fn backends(store: &Store, task: &Task, is_kept: bool) -> Vec<(u32, RouteBackend
         _ if is_kept => BackendState::Draining,
         TaskState::Running if task.desired_state() <= TaskState::Complete => BackendState::Active,
         TaskState::Running => BackendState::Draining,
+        // It may have connections, as a last resort.
+        _ if task.is_not_ready() && task.desired_state() > TaskState::Complete => {
+            BackendState::Draining
+        }
         state if (TaskState::Assigned..TaskState::Running).contains(&state) => {
             BackendState::Starting
         }
@@ -369,11 +373,12 @@ fn backends(store: &Store, task: &Task, is_kept: bool) -> Vec<(u32, RouteBackend
     let place = if is_global { digest64(&task.node_id) } else { task.slot };
     let starts = state == BackendState::Starting;
     let keeps_place = is_kept || (starts && task.by_update);
+    let not_ready = task.is_not_ready();
     let route = |attachment: &Attachment| {
         let overlay = attachment.vni != 0;
         // A service that publishes nothing any more is reached on its overlay networks only.
         let publishes = service.is_some_and(|service| !service.ports.is_empty());
-        let unpublished = !publishes || (starts && !keeps_place);
+        let unpublished = !publishes || (starts && !keeps_place && !not_ready);
         if attachment.backend == 0 || (!overlay && unpublished) {
             return None;
         }
@@ -385,7 +390,8 @@ fn backends(store: &Store, task: &Task, is_kept: bool) -> Vec<(u32, RouteBackend
             Some(service) if !overlay => service.number,
             _ => virtual_ip().map_or(0, |it| it.number),
         };
-        let host_ports = task.ports.iter().filter(|port| port.is_host() && !overlay && !starts);
+        let has_host_ports = !overlay && (!starts || not_ready);
+        let host_ports = task.ports.iter().filter(|port| port.is_host() && has_host_ports);
         let route = RouteBackend {
             number: attachment.backend,
             task_id: task.id.clone(),
@@ -402,6 +408,8 @@ fn backends(store: &Store, task: &Task, is_kept: bool) -> Vec<(u32, RouteBackend
             names: overlay.then(|| names(store, service, task, node, attachment)),
             canary: service.is_some_and(|service| service.is_canary(task)),
             cold: 0,
+            drained: task.drained,
+            not_ready,
         };
         Some((attachment.backend, route))
     };

@@ -129,14 +129,17 @@ fn report_one(draft: &mut Draft<'_>, node_id: &str, update: &TaskStatusUpdate) -
     if task.node_id != node_id || task.state() < TaskState::Assigned {
         return false;
     }
-    let status = node_input::task_status(status);
+    let mut status = node_input::task_status(status);
     // States before `ACCEPTED` are written by the managers, and `REMOVE` is only a desired state.
     let theirs = status.state() >= TaskState::Accepted && status.state() != TaskState::Remove;
     // A running task may get, or lose, something that is wrong with it. Why it must leave its node
     // is the managers' to say, and stays.
     let known = task.status.as_ref().map_or("", |known| &known.err);
-    let is_remark =
-        status.state() == TaskState::Running && task.misplaced.is_empty() && status.err != known;
+    let runs = matches!(status.state(), TaskState::Starting | TaskState::Running);
+    if status.state() == task.state() && !task.misplaced.is_empty() {
+        known.clone_into(&mut status.err);
+    }
+    let is_remark = runs && (status.err != known || status.condition() != task.condition());
     let is_news = status.state() > task.state() || (status.state() == task.state() && is_remark);
     if !theirs || !is_news || status.state() == TaskState::Shutdown && awaits_reboot(draft, task) {
         return false;
@@ -151,7 +154,11 @@ fn report_one(draft: &mut Draft<'_>, node_id: &str, update: &TaskStatusUpdate) -
         if status.state() == TaskState::Running && task.running_at_ns == 0 {
             task.running_at_ns = now.nanos();
         }
+        let was_not_ready = task.is_not_ready();
         task.status = Some(status);
+        if task.is_not_ready() != was_not_ready {
+            task.readiness_changed_at_ns = now.nanos();
+        }
     });
     volumes::task_advanced(draft, &update.task_id, before);
     true

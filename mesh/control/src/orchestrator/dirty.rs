@@ -9,11 +9,16 @@
 //! Source: `SwarmKit`, manager/orchestrator/task.go, `IsTaskDirty`, which also replaces tasks if
 //! the restart policy or any port changed.
 
-use shoal_api::{ContainerSpec, PortConfig, Service, ServiceSpec, Task, TaskSpec, single_ports};
+use shoal_api::readiness::Probe;
+use shoal_api::{
+    ContainerSpec, PortConfig, ReadinessCheck, Service, ServiceSpec, Task, TaskSpec, single_ports,
+};
 
 /// Whether tasks of the old spec are up to date under the new one. The spec version stays then.
 pub(crate) fn stands_for(old: &ServiceSpec, new: &ServiceSpec) -> bool {
-    same_tasks(old, new) && ports_stand(old.ports(), new.ports())
+    same_tasks(old, new)
+        && ports_stand(old.ports(), new.ports())
+        && same_check_port(new.readiness(), old.ports(), new.ports())
 }
 
 /// The same, regardless of ports.
@@ -33,7 +38,14 @@ pub(crate) fn is_current(service: &Service, task: &Task) -> bool {
     task.spec_version == service.spec_version
         || (essence(task.spec.as_deref())
             == essence(service.spec.as_ref().and_then(|spec| spec.task.as_deref()))
-            && ports_stand(&task.ports, &service.ports))
+            && ports_stand(&task.ports, &service.ports)
+            && same_check_port(task.readiness(), &task.ports, &service.ports))
+}
+
+/// `--ready tcp` probes a port that the task was created with.
+fn same_check_port(check: Option<&ReadinessCheck>, old: &[PortConfig], new: &[PortConfig]) -> bool {
+    let probe = check.and_then(|check| check.probe.parse::<Probe>().ok());
+    probe.is_none_or(|probe| probe.port(old) == probe.port(new))
 }
 
 /// The parts of a task's spec that a running task depends on.

@@ -252,6 +252,8 @@ fn is_quiet<K: SlotKey>(
         && task.evicted.is_empty()
         && !task.surplus
         && !task.displaced
+        && task.traffic().is_none()
+        && !slots.sidelined.contains(&slot)
         && slots.checked_for.is_none()
         && (node.is_empty() || nodes.get(&node) == Some(&WELL))
         && slots.holder(slot).is_some_and(|holder| {

@@ -1,16 +1,22 @@
 //! The orchestrator of replicated services: keeps as many slots filled as the spec says, from 1 on.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use shoal_api::ServiceMode;
 use shoal_api::time::Timestamp;
 
 use super::reconciler::Reconciler;
 use super::service_pass::ServicePass;
+use super::slot_key::SlotState;
 use crate::draft::{Draft, Touched};
 use crate::role::{Role, StepContext};
 use crate::store::Store;
 use crate::volumes::{bound_slot, has_slot_volumes};
+
+/// For how long the slots that the autoscaler has found idle count as such.
+const IDLE_LIFETIME: Duration = Duration::from_secs(10);
 
 /// The orchestrator of replicated services.
 #[derive(Debug)]
@@ -66,6 +72,7 @@ fn fill(pass: &mut ServicePass<'_, '_, u64>) {
         let filled: BTreeSet<_> = pass.slots.holders().map(|(slot, _)| slot).collect();
         expendable.extend(filled.into_iter().rev());
     }
+    expendable.extend(unneeded(pass));
     let mut expendable = expendable.into_iter();
     while pass.slots.filled() > replicas {
         let may_go = |slot: &u64| Some(*slot) != kept;
@@ -76,4 +83,21 @@ fn fill(pass: &mut ServicePass<'_, '_, u64>) {
             return;
         }
     }
+}
+
+/// The slots that go before the usual order, if some running tasks get no traffic or are idle.
+fn unneeded(pass: &ServicePass<'_, '_, u64>) -> Vec<u64> {
+    let scaling = pass.service.last_scaling.iter();
+    let recent = scaling.filter(|it| pass.draft.now().since(Timestamp(it.at_ns)) < IDLE_LIFETIME);
+    let idle: Vec<u64> = recent.flat_map(|it| it.idle_slots.iter().copied()).collect();
+    if idle.is_empty() && pass.slots.sidelined.is_empty() {
+        return Vec::new();
+    }
+    let mut unserved =
+        Vec::from_iter(pass.slots.holders().map(|(slot, it)| (it.state, Reverse(slot))));
+    unserved.retain(|(state, slot)| {
+        *state != SlotState::Running || pass.slots.sidelined.contains(&slot.0)
+    });
+    unserved.sort_unstable();
+    unserved.into_iter().map(|(_, slot)| slot.0).chain(idle).collect()
 }

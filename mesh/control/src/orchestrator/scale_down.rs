@@ -8,6 +8,8 @@
 use std::array;
 use std::collections::{BTreeMap, BTreeSet};
 
+use shoal_api::Task;
+
 use super::slot_key::{SlotKey, SlotState};
 use crate::id::Id;
 
@@ -88,6 +90,29 @@ impl<K: SlotKey> ScaleDownOrder<K> {
             }
         }
     }
+}
+
+/// The slots of these tasks in the order in which they go, if idle tasks go before busy ones.
+pub(crate) fn idle_first(
+    tasks: &[&Task],
+    is_idle: impl Fn(&Task) -> bool,
+) -> impl Iterator<Item = u64> {
+    let mut slots = BTreeMap::new();
+    for task in tasks {
+        let rank = match SlotState::of(task) {
+            SlotState::Running if is_idle(task) => SlotState::Assigned,
+            SlotState::Running => SlotState::Running,
+            _ => SlotState::Unassigned,
+        };
+        let new = (rank, Id::of(&task.node_id));
+        slots.entry(task.slot).and_modify(|it| *it = new.max(*it)).or_insert(new);
+    }
+    let mut order = ScaleDownOrder::of(slots.iter().map(|(slot, it)| (*slot, it.0, it.1)));
+    std::iter::from_fn(move || {
+        let (slot, (rank, node)) = slots.remove_entry(&order.first()?)?;
+        order.remove(slot, rank, node);
+        Some(slot)
+    })
 }
 
 #[cfg(test)]

@@ -137,6 +137,10 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
     pub(super) fn keep(&mut self, slot: K, tasks: &[Arc<Task>]) {
         let wanted: Vec<_> = tasks.iter().filter(|task| is_wanted(task)).collect();
         let Some(head) = self.head(&wanted) else { return };
+        if self.note_overdue(slot, head) {
+            // The update may have been rolled back, so the slot is examined again.
+            return;
+        }
         let mut fresh = Vec::new();
         if wanted.len() > 1 {
             for other in wanted.iter().filter(|other| other.id != head.id) {
@@ -178,6 +182,9 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
         if head.state() == TaskState::Running {
             // A canary that was rolled back may be older than the stable task.
             let is_replaced = age_key(old) < age_key(head) && old.spec_version <= head.spec_version;
+            if is_replaced && self.serves(old) && head.is_not_ready() {
+                return;
+            }
             if is_replaced
                 && self.serves(old)
                 && let Some(until) = self.on_trial_until(head)

@@ -95,6 +95,8 @@ pub(crate) struct ServiceSlots<K> {
     pub(crate) urgent: BTreeSet<K>,
     /// Slots that must leave their node, but wait until the update has room for them.
     pub(crate) postponed: BTreeSet<K>,
+    /// Slots whose running task is not ready, ejected or drained.
+    pub(crate) sidelined: BTreeSet<K>,
     timers: BTreeMap<K, Timestamp>,
     due: BTreeSet<(Timestamp, K)>,
     /// When the update must go on.
@@ -133,6 +135,7 @@ impl<K: SlotKey> Default for ServiceSlots<K> {
             unchecked: BTreeSet::new(),
             urgent: BTreeSet::new(),
             postponed: BTreeSet::new(),
+            sidelined: BTreeSet::new(),
             timers: BTreeMap::new(),
             due: BTreeSet::new(),
             update_at: None,

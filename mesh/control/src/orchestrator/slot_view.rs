@@ -22,6 +22,12 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
             self.slots.unchecked.insert(slot);
         }
         self.slots.set_holder(slot, holder);
+        let running = tasks.iter().filter(|it| is_wanted(it) && it.state() == TaskState::Running);
+        if running.map(|task| task.traffic().is_some()).min() == Some(true) {
+            self.slots.sidelined.insert(slot);
+        } else {
+            self.slots.sidelined.remove(&slot);
+        }
         let doubled = tasks.iter().filter(|task| is_wanted(task)).count() > 1;
         let stops = |task: &Arc<Task>| !is_wanted(task) && !is_stopped(self.draft, task);
         self.slots.set_older(slot, doubled, tasks.iter().any(stops));
@@ -102,7 +108,7 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
             updating_to: service.spec_version,
             passed_over: passed_over || is_held,
             alone: tasks.len() == 1,
-            by_update: marked.is_some_and(|task| task.id == head.id),
+            by_update: marked.is_some_and(|task| task.id == head.id && !task.is_not_ready()),
         })
     }
 
@@ -141,7 +147,12 @@ fn progress_of(draft: &Draft<'_>, task: &Task) -> Progress {
     // One that is told in this very step was written last at another time.
     let before = draft.committed().task(&task.id).filter(|before| !is_wanted(before));
     let told = task.meta.as_ref().filter(|_| before.is_some());
-    if task.running_at_ns != 0 {
+    if task.is_not_ready() && is_wanted(task) {
+        match task.readiness_overdue {
+            true => Progress::Ran(task.readiness_changed_at_ns),
+            false => Progress::Starting,
+        }
+    } else if task.running_at_ns != 0 {
         Progress::Ran(task.running_at_ns)
     } else if let Some(meta) = told {
         Progress::Ran(meta.updated_at_ns)

@@ -143,17 +143,23 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
         let counts = (rolls_back || status.state() == UpdateState::Updating)
             && is_watched
             && task.spec_version == self.service.spec_version
+            && !task.readiness_overdue
             && ended_by_itself(task);
-        if !counts {
-            return;
+        if counts {
+            self.count_failure(&format!("due to failure or early termination of task {}", task.id));
         }
+    }
+
+    /// * `why` - ends the message of a pause or a rollback.
+    pub(super) fn count_failure(&mut self, why: &str) {
+        let (status, config) = (self.status(), self.config());
+        let rolls_back = status.state() == UpdateState::RollbackStarted;
         let status = UpdateStatus { failed: status.failed + 1, ..status };
         let borne = is_borne(status.failed, status.slots, config.max_failure_ratio);
         self.set_status(status);
         if borne {
             return;
         }
-        let why = format!("due to failure or early termination of task {}", task.id);
         match config.failure_action() {
             FailureAction::Continue => {}
             FailureAction::Pause => self.pause(format!("update paused {why}")),
@@ -296,9 +302,14 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
         u64::try_from(count).expect("a length fits in 64 bits")
     }
 
-    /// The next slot to update.
+    /// The next slot to update. One whose task gets no traffic is the least missed.
     pub(super) fn next_outdated(&mut self) -> Option<K> {
         let versions = self.outdated_versions();
+        let is_outdated =
+            |slot: &K| self.slots.holder(*slot).is_some_and(|it| versions.contains(&it.version));
+        if let Some(slot) = self.slots.sidelined.iter().copied().find(is_outdated) {
+            return Some(slot);
+        }
         SlotState::UPDATE_ORDER.iter().find_map(|state| {
             let slots = versions.iter().filter_map(|of| self.slots.of_version(*of, *state));
             slots.filter_map(|slots| slots.first()).min().copied()

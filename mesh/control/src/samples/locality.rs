@@ -53,6 +53,7 @@ pub(super) fn budgets(
     for task in store.tasks_of_service(&service.id) {
         let serves = task.state() == TaskState::Running
             && task.desired_state() == TaskState::Running
+            && task.traffic().is_none()
             && !service.is_canary(task);
         if let Some((zone, weight)) = nodes.get(task.node_id.as_str()).filter(|_| serves) {
             let zone = zones.entry(*zone).or_default();

@@ -237,7 +237,11 @@ impl<'a> View<'a> {
             labels: spec.filter(|_| is_requested).map(|it| it.labels.clone()).unwrap_or_default(),
             options: spec.map_or_else(BTreeMap::new, |spec| {
                 let requested = spec.endpoint.clone().filter(|_| is_requested);
-                spec.balancing().options(&requested.unwrap_or_default())
+                let mut options = spec.balancing().options(&requested.unwrap_or_default());
+                options.extend(
+                    spec.readiness().into_iter().flat_map(shoal_api::ReadinessCheck::options),
+                );
+                options
             }),
             previous_image: image(service.previous_spec.as_ref().filter(|_| is_requested)),
         }
@@ -310,6 +314,7 @@ impl<'a> View<'a> {
             error: task.status.as_ref().map(|status| status.err.clone()).unwrap_or_default(),
             is_outdated,
             is_canary: self.store.service(&task.service_id).is_some_and(|it| it.is_canary(task)),
+            traffic: task.traffic().unwrap_or_default().to_owned(),
             is_lost: node.is_some_and(|node| node.state() == NodeState::Down),
             usage: usage.copied(),
         }

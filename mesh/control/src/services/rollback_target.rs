@@ -9,9 +9,6 @@ use shoal_api::{
     validate,
 };
 
-/// Labels of the service that describe its tasks.
-const TASK_LABELS: [&str; 2] = [labels::STACK_IMAGE, labels::API];
-
 /// Copies the listed fields that differ between `old` and `new` to `target`. Every field must be
 /// named, so that a new option does not compile until it is handled here.
 macro_rules! carry {
@@ -27,7 +24,8 @@ macro_rules! carry {
 /// stays: a rollback days later must not lift a ban, or turn canaries off.
 pub(super) fn with_tasks_of(stable: &ServiceSpec, spec: &ServiceSpec) -> ServiceSpec {
     let mut spec = ServiceSpec { task: stable.task.clone(), ..spec.clone() };
-    for key in TASK_LABELS {
+    spec.labels.retain(|key, _| !labels::is_of_tasks(key));
+    for key in stable.labels.keys().filter(|key| labels::is_of_tasks(key)) {
         copy_label(&mut spec.labels, &stable.labels, key);
     }
     spec
@@ -40,7 +38,7 @@ pub(super) fn with_edit(target: &ServiceSpec, old: &ServiceSpec, new: &ServiceSp
         replicas, max_concurrent, update, rollback, schedule, autoscale
     } except { name, mode, labels, task, endpoint, balancing });
     for key in old.labels.keys().chain(new.labels.keys()) {
-        if old.labels.get(key) != new.labels.get(key) && !TASK_LABELS.contains(&key.as_str()) {
+        if old.labels.get(key) != new.labels.get(key) && !labels::is_of_tasks(key) {
             copy_label(&mut merged.labels, &new.labels, key);
         }
     }
@@ -105,7 +103,7 @@ fn task(target: &mut TaskSpec, old: &TaskSpec, new: &TaskSpec) {
 
 fn balancing(target: &mut Balancing, old: &Balancing, new: &Balancing) {
     carry!(target, old, new, Balancing {
-        prefer, slow_start_ns, affinity_timeout_ns, canary, canary_max_failures
+        prefer, slow_start_ns, affinity_timeout_ns, canary, canary_max_failures, no_outlier_ejection
     } except {});
 }
 

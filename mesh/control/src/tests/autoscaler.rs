@@ -187,3 +187,43 @@ fn new_bounds_leave_a_paused_update_paused_and_its_rollback_intact() {
     let service = bed.service("web");
     assert_eq!((service.update_status, service.previous_spec), (Some(paused), good));
 }
+
+/// Reports each task's usage, by its slot, for some seconds.
+fn report_for(bed: &mut Bed, seconds: u64, usage: impl Fn(u64) -> Usage) {
+    for _ in 0..seconds / REPORT {
+        bed.run_all("web");
+        for task in bed.live("web").into_iter().filter(|it| it.state() == TaskState::Running) {
+            let samples = vec![TaskSample { task_id: task.id, usage: Some(usage(task.slot)) }];
+            bed.step(vec![Input::Usage { caller: task.node_id, samples }]);
+        }
+        bed.pass(Duration::from_secs(REPORT));
+    }
+}
+
+#[test]
+fn a_scale_down_keeps_the_tasks_that_have_connections() {
+    let mut web = Scaled::new(0, 0.0);
+    web.carry(400.0, MINUTE);
+    let usage = |slot| Usage { open: if slot > 2 { 20.0 } else { 0.0 }, ..Usage::default() };
+    report_for(&mut web.bed, 6 * MINUTE, usage);
+    let mut slots = Vec::from_iter(web.bed.live("web").iter().map(|task| task.slot));
+    slots.sort_unstable();
+    assert_eq!(slots, [3, 4]);
+}
+
+#[test]
+fn tasks_that_fail_within_their_warm_up_count_only_if_they_had_clients() {
+    for (accepted, grows) in [(10.0, true), (0.0, false)] {
+        let mut edited = Scaled::new(0, 0.0).bed.service("web").spec.unwrap();
+        edited.autoscale.as_mut().unwrap().targets = autoscale::targets("cpu=50%").unwrap();
+        let resources = edited.task.get_or_insert_default().resources.get_or_insert_default();
+        resources.limits.get_or_insert_default().nano_cpus = 1_000_000_000;
+        let mut web = Bed::upgraded(3);
+        web.create(edited).unwrap();
+        for _ in 0..3 {
+            report_for(&mut web, 20, |_| Usage { cpu: 1.0, accepted, ..Usage::default() });
+            web.live("web").iter().for_each(|task| web.report(task, TaskState::Failed));
+        }
+        assert_eq!(web.service("web").replicas() > 2, grows);
+    }
+}

@@ -25,6 +25,7 @@ mod node_input;
 mod outages;
 mod paused;
 mod ports;
+mod readiness;
 mod reaper;
 mod rebalance;
 mod replicated;

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_api::BackendState;
 use shoal_datapath::abi::{Links, NODE_LOCAL};
 
 use super::{Plan, State};
@@ -27,7 +26,7 @@ impl State {
         }
         let mut services: BTreeMap<u16, ByNode> = BTreeMap::new();
         for (number, backend) in plan.backends.iter().filter(|(_, it)| it.service != 0) {
-            if self.backends[number].state() != BackendState::Starting {
+            if self.backends[number].may_serve() {
                 let nodes = services.entry(backend.service).or_default();
                 nodes.entry(backend.node).or_default().push(*number);
             }

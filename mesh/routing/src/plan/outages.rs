@@ -10,18 +10,34 @@ use shoal_api::{BackendState, RouteBackend};
 use shoal_datapath::abi::Peer;
 
 use super::{Plan, State};
-use crate::local_view::{LocalView, Reach};
+use crate::local_view::{Condition, LocalView, Reach};
 
 fn is_down(backend: &RouteBackend) -> bool {
     backend.keeps_place && backend.state() == BackendState::Draining
 }
 
+/// What the managers alone can say against a backend.
+fn assigned_condition(backend: &RouteBackend) -> Option<Condition> {
+    let was_never_ready = backend.not_ready && backend.state() == BackendState::Starting;
+    match was_never_ready {
+        true if backend.keeps_place || backend.canary => Some(Condition::Unproven),
+        true => Some(Condition::NotReady),
+        false => backend.drained.then_some(Condition::Drained),
+    }
+}
+
 impl State {
-    /// The local view, and the nodes that the managers have declared down.
+    /// The local view, with the nodes and backends that the managers have taken out.
     pub(super) fn view_with_outages(&self) -> LocalView {
         let mut view = self.local_view.clone();
         let down = self.backends.values().filter(|backend| is_down(backend));
         view.nodes.extend(down.filter_map(|it| Some((u16::try_from(it.node).ok()?, Reach::Down))));
+        for (number, backend) in &self.backends {
+            if let Some(assigned) = assigned_condition(backend) {
+                let known = view.backends.entry(*number).or_insert(assigned);
+                *known = assigned.max(*known);
+            }
+        }
         view
     }
 

@@ -9,6 +9,7 @@ use shoal_api::{Affinity, BackendState, Balancing, RouteBackend, RouteNode};
 use shoal_datapath::abi::{BACKENDS_MAX, Backend, Slot, ring_key};
 
 use super::{Plan, State, is_same};
+use crate::local_view::Condition;
 use crate::ring::{self, Member, Policy};
 
 /// For how long after a ring's last change its moved slots search for UDP sessions: longer than a
@@ -144,7 +145,11 @@ impl State {
             let weight = self.nodes.get(&backend.node).map(|node| weight_of(&node.labels));
             let weight = weight.filter(|weight| *weight != DEFAULT_WEIGHT);
             policy.weights.extend(weight.map(|weight| (backend.number, weight)));
-            policy.cold.extend((backend.cold != 0).then_some((backend.number, backend.cold)));
+            let cold = match self.local_view.backends.get(&backend.number) {
+                Some(Condition::Recovering(cold)) => backend.cold.max((*cold).into()),
+                _ => backend.cold,
+            };
+            policy.cold.extend((cold != 0).then_some((backend.number, cold)));
             policy.canaries.extend(backend.canary.then_some(backend.number));
         }
         policy.canary_share = assigned.balancing.map_or(0, |it| it.canary);

@@ -213,3 +213,26 @@ fn probes_that_the_host_refuses_are_not_repeated_at_once_and_only_the_managers_h
     detector.tick(now, |_| 2);
     assert_eq!(detector.report(now).reached, [2]);
 }
+
+#[test]
+fn only_the_node_that_loses_packets_finds_a_loss() {
+    for (nodes, rtt) in [(3, 1), (3, 60), (20, 1)] {
+        let mut cluster = Cluster::new(nodes, MS * rtt);
+        for _ in 0..15 {
+            cluster.isolate(1);
+            cluster.pass(MS * 100);
+            cluster.cut.clear();
+            cluster.pass(MS * 900);
+        }
+        let losses: Vec<u8> = cluster.detectors.iter().map(Detector::loss).collect();
+        assert!(
+            (8..=11).contains(&losses[0]) && losses[1..].iter().all(|it| *it == 0),
+            "{losses:?}"
+        );
+    }
+    for rtt in [99, 101, 140, 300] {
+        let mut distant = Cluster::new(3, MS * rtt);
+        distant.pass(MS * 15_000);
+        assert_eq!(distant.detectors[0].loss(), 0, "{rtt} ms");
+    }
+}

@@ -252,6 +252,8 @@ impl<L: Lower> Owner<L> {
         // The kernel's rings may avoid dead hosts: the first plan waits until those are known
         // again.
         self.outputs.names.send_replace(self.state.names().clone());
+        // They may avoid failing tasks, too. Reports of those are read only from known nodes.
+        publish(&self.outputs.nodes, self.others());
         self.outputs.routes.send_replace(self.routes.clone().unwrap_or_default());
         self.retry_at = Some(Instant::now() + FIRST_PROBES);
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use shoal_api::{BackendState, EncryptionPhase};
+use shoal_api::{BackendState, Balancing, EncryptionPhase, RouteBackend};
 use shoal_routing::{Condition, State};
 
 use crate::conditions::ByTask;
@@ -25,6 +25,19 @@ pub(crate) struct Routes {
     pub(crate) numbers: BTreeMap<IpAddr, u16>,
     /// This node's backends by number, with the ids of their tasks.
     own_backends: BTreeMap<u32, (String, BackendState)>,
+    /// This node's tasks that may be ejected, by id.
+    pub(crate) ejectable: BTreeMap<String, Ejectable>,
+    /// For their rings, the backends that they are compared with, each with its node.
+    pub(crate) siblings: BTreeMap<u32, Vec<(u32, u16)>>,
+}
+
+/// A task that may be ejected, in one of its rings.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Ejectable {
+    pub(crate) ring: u32,
+    pub(crate) backend: u32,
+    /// It is a canary whose failed connections the leader counts, which an ejection would hide.
+    pub(crate) is_on_trial: bool,
 }
 
 /// Another node.
@@ -62,13 +75,34 @@ impl Routes {
         for backend in state.backends().filter(|backend| backend.service != 0) {
             let Ok(node) = u16::try_from(backend.node) else { continue };
             if node == routes.own {
-                let own = (backend.task_id.clone(), backend.state());
+                let own = (backend.task_id.clone(), backend.ring_state());
                 routes.own_backends.insert(backend.number, own);
-            } else if backend.state() != BackendState::Starting {
+                routes.note_ejectable(backend, state.balancing(backend.service));
+            } else if backend.may_serve() {
                 routes.peers.entry(node).and_modify(|peer| peer.backends.push(backend.number));
             }
         }
+        for backend in state.backends().filter(|it| gets_traffic(it) && !it.canary) {
+            if let Some(siblings) = routes.siblings.get_mut(&backend.service) {
+                siblings.extend(u16::try_from(backend.node).map(|node| (backend.number, node)));
+            }
+        }
         routes
+    }
+
+    fn note_ejectable(&mut self, backend: &RouteBackend, policy: Option<&Balancing>) {
+        if gets_traffic(backend) && policy.is_none_or(|it| !it.no_outlier_ejection) {
+            let is_on_trial =
+                backend.canary && policy.is_some_and(|it| it.canary_max_failures.is_some());
+            let task = Ejectable { ring: backend.service, backend: backend.number, is_on_trial };
+            self.ejectable.insert(backend.task_id.clone(), task);
+            self.siblings.entry(backend.service).or_default();
+        }
+    }
+
+    /// The id of the task of one of this node's backends.
+    pub(crate) fn task_of(&self, backend: u32) -> Option<&str> {
+        self.own_backends.get(&backend).map(|(task, _)| task.as_str())
     }
 
     /// This node's backends that get new connections by the routes, and should not.
@@ -86,6 +120,10 @@ impl Routes {
             return is_newer.then_some(Condition::Ended);
         };
         let drains = is_newer && *state == BackendState::Draining;
-        tasks.get(task).copied().or_else(|| drains.then_some(Condition::Draining))
+        tasks.get(task).copied().max(drains.then_some(Condition::Draining))
     }
+}
+
+fn gets_traffic(backend: &RouteBackend) -> bool {
+    backend.state() == BackendState::Active && !backend.drained
 }

@@ -1,16 +1,25 @@
 //! Messages between nodes about hosts and tasks, sent over the data path.
 //!
 //! A node is believed only about itself, and only in response to a request with a random round. So
-//! no message needs a key, and a compromised node can take no other out of the rings.
+//! no message needs a key, and a compromised node can take no healthy task of another out of
+//! the rings.
 
 use std::net::{IpAddr, SocketAddr};
 
 use shoal_routing::Condition;
 use shoal_routing::datagram::Datagram;
 use shoal_routing::lower::probe::KIND_REACHABILITY;
+use shoal_routing::outlier::{Symptoms, Tally};
 
 const NOTICE: u8 = 4;
 const BACKENDS: u8 = 5;
+const SYMPTOMS: u8 = 7;
+
+/// A condition with this bit is `Recovering`; the bits below it are its steps. Older releases read
+/// it as no condition.
+const RECOVERING: u8 = 8;
+/// Siblings that a task is compared with.
+pub(super) const SURVEYED_MAX: usize = 15;
 
 /// Backends in one query: it fits in the smallest MTU that the tunnel works with.
 pub(super) const QUERIED_MAX: usize = 256;
@@ -30,6 +39,10 @@ pub(super) enum Message {
     Query { round: u64, index: u64, backends: Vec<u32> },
     /// The response, in the query's order. `is_ahead`: the sender has a manager and newer routes.
     Report { round: u64, is_ahead: bool, conditions: Vec<Option<Condition>> },
+    /// Asks for the symptoms of some of the receiver's backends.
+    Survey { round: u64, backends: Vec<u32> },
+    /// The response, for those that the sender knows.
+    Symptoms { round: u64, backends: Vec<(u32, Symptoms)> },
 }
 
 impl Message {
@@ -55,13 +68,22 @@ impl Message {
             Self::Report { round, is_ahead, conditions } => {
                 let conditions = conditions.iter().map(|condition| match condition {
                     None => 0,
-                    Some(Condition::NotAccepting) => 1,
-                    Some(Condition::Draining) => 2,
+                    Some(Condition::Ejected) => 1,
+                    Some(Condition::Draining | Condition::Drained) => 2,
                     Some(Condition::Ended) => 3,
                     Some(Condition::Closed) => 4,
+                    Some(Condition::NotReady | Condition::Unproven) => 5,
+                    Some(Condition::Recovering(cold)) => RECOVERING | cold,
                 });
                 let body: Vec<u8> = [u8::from(*is_ahead)].into_iter().chain(conditions).collect();
                 (true, BACKENDS, *round, body)
+            }
+            Self::Survey { round, backends } => {
+                (false, SYMPTOMS, *round, backends.iter().flat_map(|it| it.to_be_bytes()).collect())
+            }
+            Self::Symptoms { round, backends } => {
+                let words = backends.iter().copied().flat_map(symptom_words);
+                (true, SYMPTOMS, *round, words.flat_map(u32::to_be_bytes).collect())
             }
         };
         take(Datagram { is_response, kind, round, body: &body })
@@ -86,17 +108,43 @@ impl Message {
             (BACKENDS, true) => {
                 let (is_ahead, conditions) = body.split_first()?;
                 let conditions = conditions.iter().take(QUERIED_MAX).map(|byte| match byte {
-                    1 => Some(Condition::NotAccepting),
+                    1 => Some(Condition::Ejected),
                     2 => Some(Condition::Draining),
                     3 => Some(Condition::Ended),
                     4 => Some(Condition::Closed),
+                    5 => Some(Condition::NotReady),
+                    RECOVERING..16 => Some(Condition::Recovering(byte - RECOVERING)),
                     _ => None,
                 });
                 Self::Report { round, is_ahead: *is_ahead == 1, conditions: conditions.collect() }
             }
+            (SYMPTOMS, false) => {
+                let backends = body.as_chunks().0.iter().take(SURVEYED_MAX);
+                Self::Survey {
+                    round,
+                    backends: backends.copied().map(u32::from_be_bytes).collect(),
+                }
+            }
+            (SYMPTOMS, true) => {
+                let records = body.as_chunks().0.as_chunks().0.iter().take(SURVEYED_MAX);
+                let backends = records.map(|words| symptoms_of(words.map(u32::from_be_bytes)));
+                Self::Symptoms { round, backends: backends.collect() }
+            }
             _ => return None,
         })
     }
+}
+
+fn symptom_words((backend, symptoms): (u32, Symptoms)) -> [u32; 6] {
+    let Symptoms { tallies: [short, long], loss, is_congested, is_ejected } = symptoms;
+    let rest = u32::from_be_bytes([loss, is_congested.into(), is_ejected.into(), 0]);
+    [backend, short.served, short.failed, long.served, long.failed, rest]
+}
+
+fn symptoms_of([backend, counts @ .., rest]: [u32; 6]) -> (u32, Symptoms) {
+    let tallies = [0, 2].map(|at| Tally { served: counts[at], failed: counts[at + 1] });
+    let [loss, congested, ejected, _] = rest.to_be_bytes();
+    (backend, Symptoms { tallies, loss, is_congested: congested != 0, is_ejected: ejected != 0 })
 }
 
 #[cfg(test)]
@@ -109,14 +157,20 @@ mod tests {
             None,
             Some(Condition::Ended),
             Some(Condition::Closed),
-            Some(Condition::NotAccepting),
+            Some(Condition::Ejected),
+            Some(Condition::NotReady),
+            Some(Condition::Recovering(7)),
         ];
+        let tallies = [Tally { served: 1, failed: 2 }, Tally { served: 3, failed: u32::MAX }];
+        let symptoms = Symptoms { tallies, loss: 9, is_congested: true, is_ejected: false };
         for message in [
             Message::Probe { round: u64::MAX, node: 4_095, digest: 7 },
             Message::Alive { round: 1, node: 1 },
             Message::Notice { node: 258 },
             Message::Query { round: 2, index: 9, backends: vec![524_287; QUERIED_MAX] },
             Message::Report { round: 2, is_ahead: true, conditions },
+            Message::Survey { round: 3, backends: vec![7; SURVEYED_MAX] },
+            Message::Symptoms { round: 3, backends: vec![(7, symptoms); SURVEYED_MAX] },
         ] {
             let own = IpAddr::from([127, 0, 0, 1]);
             let packet = message.write(own, SocketAddr::new(own, 4_789));

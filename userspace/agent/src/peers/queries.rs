@@ -13,6 +13,9 @@ use crate::kernel::Routes;
 const REQUERY_INTERVAL: Duration = Duration::from_secs(5);
 /// Between two turns while there is no manager.
 const ROUND_ROBIN_INTERVAL: Duration = Duration::from_millis(500);
+/// After a notice, an unanswered query is repeated after each of these.
+const RETRY_DELAYS: [Duration; 3] =
+    [Duration::from_millis(200), Duration::from_millis(400), Duration::from_millis(800)];
 /// Nodes that are asked in one turn.
 const IN_TURN: usize = 16;
 
@@ -21,6 +24,8 @@ const IN_TURN: usize = 16;
 pub(super) struct Queries {
     /// Nodes to ask next.
     due: BTreeSet<u16>,
+    /// The nodes that have not responded since their notice: when to ask, and how often they were.
+    noticed: BTreeMap<u16, (Duration, usize)>,
     /// By node, the backends of its last queries, by their rounds.
     asked: BTreeMap<u16, BTreeMap<u64, Vec<u32>>>,
     /// By node, the conditions that it has reported.
@@ -35,7 +40,7 @@ pub(super) struct Queries {
 
 impl Queries {
     pub(super) fn notice(&mut self, node: u16) {
-        self.due.insert(node);
+        self.noticed.insert(node, (Duration::ZERO, 0));
     }
 
     /// Forgets what the routes no longer have.
@@ -56,6 +61,17 @@ impl Queries {
         now: Duration,
     ) -> Vec<(u16, Message)> {
         self.is_behind &= !has_manager;
+        self.noticed.retain(|node, (at, tries)| {
+            if *tries > 0 && self.asked.get(node).is_none_or(BTreeMap::is_empty) {
+                return false;
+            }
+            if *at <= now {
+                self.due.insert(*node);
+                let Some(delay) = RETRY_DELAYS.get(*tries) else { return false };
+                (*at, *tries) = (now + *delay, *tries + 1);
+            }
+            true
+        });
         if now >= self.again_at {
             self.again_at = now + REQUERY_INTERVAL;
             self.due.extend(self.reported.keys());

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use shoal_loops::{End, may_fail};
 use shoal_routing::encryption::Wireguard;
 use shoal_routing::lower::{ProbeResponses, staleness};
+use shoal_routing::outlier::Symptoms;
 use shoal_routing::suspicion::{Detector, RETRY};
 use shoal_routing::{Condition, LocalView, Reach, Unhealthy};
 use socket2::{Domain, Protocol, Socket, Type};
@@ -21,6 +22,7 @@ use tracing::{info, warn};
 use super::Wiring;
 use super::message::Message;
 use super::queries::Queries;
+use super::surveys::{Survey, Surveys};
 use crate::kernel::Routes;
 
 /// Between two looks at the routes while there is no other node.
@@ -38,6 +40,12 @@ pub(super) enum Event {
     Received(IpAddr, Message),
     /// Out of WireGuard, from the node with this number.
     Decrypted(u16, Message),
+    /// One of this node's backends asks about the others of its ring.
+    Survey {
+        ring: u32,
+        backend: u32,
+        survey: Survey,
+    },
     Wake,
 }
 
@@ -49,6 +57,8 @@ pub(super) struct Findings {
     pub(super) detector: Mutex<Detector>,
     /// The nodes that the log has named as unreachable, by number.
     pub(super) unreachable: Mutex<BTreeMap<u16, String>>,
+    /// Of this node's tasks, by id.
+    pub(super) symptoms: Mutex<HashMap<String, Symptoms>>,
     pub(super) shuts_down: AtomicBool,
 }
 
@@ -63,6 +73,7 @@ pub(super) struct Watcher {
     findings: Arc<Findings>,
     routes: Arc<Routes>,
     queries: Queries,
+    surveys: Surveys,
     /// What the others were last told to ask about, and when they are told again.
     announced: (BTreeMap<u32, Condition>, bool),
     announce_at: Option<Duration>,
@@ -98,6 +109,7 @@ impl Watcher {
             findings,
             routes: Arc::default(),
             queries: Queries::default(),
+            surveys: Surveys::default(),
             announced: (BTreeMap::new(), false),
             announce_at: None,
             alone_since: None,
@@ -128,6 +140,7 @@ impl Watcher {
                         self.receive(sender, message);
                     }
                 }
+                Ok(Event::Survey { ring, backend, survey }) => self.survey(ring, backend, &survey),
                 Ok(Event::Wake) | Err(RecvTimeoutError::Timeout) => {
                     deadline = self.tick();
                     continue;
@@ -195,6 +208,9 @@ impl Watcher {
             return;
         }
         self.queries.follow(&routes);
+        // A daemon that has just started has missed all notices.
+        let new = routes.peers.iter().filter(|(node, _)| !self.routes.peers.contains_key(node));
+        new.filter(|(_, it)| !it.backends.is_empty()).for_each(|it| self.queries.notice(*it.0));
         self.passed.retain(|node, _| routes.peers.contains_key(node));
         let peers = routes.peers.keys().copied().collect();
         self.findings.detector.lock().set_peers(routes.own, &peers, |node| self.latest(node));
@@ -225,7 +241,7 @@ impl Watcher {
             Message::Query { round, index, backends } => {
                 let tasks = self.wiring.conditions.borrow();
                 let leaving = self.shuts_down().then_some(Condition::Draining);
-                let condition = |number| self.routes.condition(number, &tasks, index).or(leaving);
+                let condition = |number| self.routes.condition(number, &tasks, index).max(leaving);
                 let has_manager = self.wiring.alone_since.borrow().is_none();
                 let is_ahead = has_manager && self.routes.index > index;
                 Message::Report {
@@ -238,8 +254,42 @@ impl Watcher {
                 self.queries.report(sender, round, is_ahead, conditions);
                 return self.publish(self.findings.epoch.elapsed());
             }
+            Message::Survey { round, backends } => {
+                let known = self.findings.symptoms.lock();
+                let of = |number| Some((number, *known.get(self.routes.task_of(number)?)?));
+                Message::Symptoms { round, backends: backends.into_iter().filter_map(of).collect() }
+            }
+            Message::Symptoms { round, backends } => {
+                return self.surveys.respond(sender, round, backends);
+            }
         };
-        let _ = self.send(sender, &response);
+        self.deliver(sender, response);
+    }
+
+    /// Leaves out the siblings that get no traffic for another reason than an ejection.
+    fn survey(&mut self, ring: u32, asker: u32, survey: &Survey) {
+        self.follow_routes();
+        let mut siblings = self.routes.siblings.get(&ring).cloned().unwrap_or_default();
+        let (view, tasks) = (self.wiring.local_view.borrow(), self.wiring.conditions.borrow());
+        siblings.retain(|(backend, node)| {
+            let own = self.routes.task_of(*backend).and_then(|task| tasks.get(task));
+            *backend != asker
+                && own.or_else(|| view.backends.get(backend)) <= Some(&Condition::Ejected)
+                && view.nodes.get(node) < Some(&Reach::Silent)
+        });
+        drop((view, tasks));
+        for (node, request) in self.surveys.begin(survey, siblings) {
+            self.deliver(node, request);
+        }
+    }
+
+    /// Sends a message, also to this node itself.
+    fn deliver(&mut self, node: u16, message: Message) {
+        if node == self.routes.own {
+            self.receive(node, message);
+        } else {
+            let _ = self.send(node, &message);
+        }
     }
 
     /// Tells the others to ask when this node's own backends are not as the routes say. With a

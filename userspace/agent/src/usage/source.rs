@@ -72,12 +72,18 @@ impl Source {
         reading
     }
 
-    /// The counters that outlast the task's process.
-    pub(super) fn lasting(&self, meter: Option<&dyn Meter>) -> Totals {
+    /// The data plane's counters.
+    pub(super) fn connections(&self, meter: Option<&dyn Meter>) -> Totals {
         let mut totals = Totals::default();
         for connections in self.keys.iter().filter_map(|key| meter?.connections(*key)) {
             totals.count(&connections);
         }
+        totals
+    }
+
+    /// The counters that outlast the task's process.
+    pub(super) fn lasting(&self, meter: Option<&dyn Meter>) -> Totals {
+        let mut totals = self.connections(meter);
         let cpu = self.of_cgroup("cpu.stat").unwrap_or_default();
         totals[Total::CpuMicros] = field(&cpu, "usage_usec").unwrap_or(0);
         totals[Total::ThrottledMicros] = field(&cpu, "throttled_usec").unwrap_or(0);

@@ -111,6 +111,12 @@ impl MeasuredTasks {
         }
     }
 
+    /// A task's connection events, as the data plane has counted them until now.
+    pub(crate) fn connections(&self, task_id: &str) -> Totals {
+        let source = self.state.lock().running.get(task_id).and_then(|task| task.source.clone());
+        source.map(|source| source.connections(self.meter.as_deref())).unwrap_or_default()
+    }
+
     /// Reads all tasks. Their loops can go on meanwhile.
     pub(super) fn read(&self) {
         let source = |(id, task): (&String, &Measured)| Some((id.clone(), task.source.clone()?));

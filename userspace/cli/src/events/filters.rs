@@ -1,7 +1,7 @@
 //! Event filters: which events `shoal events` shows.
 
 use anyhow::ensure;
-use shoal_api::events::Message;
+use shoal_api::events::{Message, TASK_ACTIONS};
 
 use crate::filter::{Filter, Filters};
 
@@ -10,10 +10,7 @@ const KEYS: &[&str] = &[
     "volume",
 ];
 const TYPES: &[&str] = &["service", "node", "network", "secret", "config", "task", "volume"];
-const ACTIONS: &[&str] = &[
-    "create", "update", "remove", "start", "complete", "fail", "empty", "outdated", "move",
-    "release",
-];
+const ACTIONS: &[&str] = &["create", "update", "remove", "empty", "outdated", "move", "release"];
 const SCOPES: &[&str] = &["swarm", "local"];
 
 /// What the user wants to see.
@@ -35,7 +32,7 @@ impl<'a> Wanted<'a> {
     ) -> anyhow::Result<Self> {
         let filters = Filters::new(given, KEYS)?;
         filters.words("type", TYPES)?;
-        filters.words("event", ACTIONS)?;
+        filters.words("event", &[ACTIONS, &TASK_ACTIONS].concat())?;
         filters.words("scope", SCOPES)?;
         if let (Some(since), Some(until)) = (since, until) {
             ensure!(
@@ -56,7 +53,7 @@ impl<'a> Wanted<'a> {
     /// Whether any event of a task may be wanted.
     pub fn asks_for_tasks(&self) -> bool {
         self.filters.any("type", |kind| kind == "task")
-            && self.filters.any("event", |action| ["start", "complete", "fail"].contains(&action))
+            && self.filters.any("event", |action| TASK_ACTIONS.contains(&action))
     }
 
     /// Whether any event of a node may be wanted.

@@ -40,7 +40,8 @@ pub struct Args {
     #[arg(long, value_name = "TIME")]
     until: Option<String>,
     /// Filter by type=service|node|network|secret|config|task|volume, event=create|update|remove
-    /// (start|complete|fail for tasks, empty|outdated|move|release for volumes), service, node,
+    /// (start|complete|fail|unready|ready|eject|readmit|drain|resume for tasks,
+    /// empty|outdated|move|release for volumes), service, node,
     /// network, secret, config, task, volume (ID or name), label (of the object) or scope=swarm.
     #[arg(short, long, value_name = "KEY=VALUE", value_parser = Filter::parse)]
     filter: Vec<Filter>,

@@ -194,6 +194,9 @@ impl Document for Task {
         if !status.err.is_empty() {
             shown["Err"] = status.err.into();
         }
+        if let Some(traffic) = self.traffic() {
+            shown["Traffic"] = traffic.into();
+        }
         let attachments: Value = self
             .attachments
             .iter()

@@ -4,6 +4,8 @@
 //! differences that scripts rely on: defaults are filled in, a few empty fields are written, and
 //! empty objects are not.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
 use shoal_api::balancing::WHOLE;
 use shoal_api::duration::NEVER_NS;
@@ -51,6 +53,7 @@ pub fn service(spec: &ServiceSpec) -> Value {
             "AffinityTimeout": policy.affinity_timeout_ns,
             "Canary": ratio(policy.canary),
             "CanaryMaxFailures": policy.canary_max_failures.map(ratio),
+            "OutlierEjection": !policy.no_outlier_ejection,
         });
     }
     for config in ["/UpdateConfig", "/RollbackConfig"] {
@@ -75,6 +78,17 @@ pub fn task(spec: &TaskSpec) -> Value {
     if let Some(after) = spec.placement.as_ref().and_then(|it| it.reschedule_after_ns) {
         let after = if after == NEVER_NS { "never".to_owned() } else { go_duration(after) };
         document["Placement"]["RescheduleAfter"] = after.into();
+    }
+    if let Some(check) = &spec.readiness {
+        let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
+        document["Readiness"] = json!({
+            "Check": check.probe,
+            "Interval": nanos(check.interval()),
+            "Timeout": nanos(check.timeout()),
+            "StartPeriod": nanos(check.start_period()),
+            "Failures": check.threshold(false),
+            "Successes": check.threshold(true),
+        });
     }
     for (parent, name) in OMITTED {
         if let Some(Value::Object(fields)) = document.pointer_mut(parent) {

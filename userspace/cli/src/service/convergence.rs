@@ -387,7 +387,7 @@ fn stuck<'t>(service: &Service, tasks: &[&'t Task]) -> Option<&'t Task> {
     let newest = *tasks.first()?;
     let is_over = matches!(newest.state(), TaskState::Failed | TaskState::Rejected);
     let serves = tasks.iter().any(|task| runs(task)) || has_completed(service, tasks);
-    ((waits(newest) || is_over) && !serves).then_some(newest)
+    ((waits(newest) || is_over || newest.readiness_overdue) && !serves).then_some(newest)
 }
 
 /// The newest task of a place that is to run.

@@ -38,6 +38,7 @@ pub fn differences(old: &ServiceSpec, new: &ServiceSpec) -> Vec<&'static str> {
         ("healthcheck", c.healthcheck != d.healthcheck),
         ("labels", c.labels != d.labels || old.labels != new.labels),
         ("registry login", c.pull_options != d.pull_options),
+        ("readiness check", a.readiness != b.readiness),
         ("networks", a.networks != b.networks),
         ("ports", ports(old).unwrap_or_default() != ports(new).unwrap_or_default()),
         ("filters", !old.access().has_filters_of(&new.access())),

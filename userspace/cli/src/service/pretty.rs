@@ -34,6 +34,9 @@ fn write(out: &mut String, service: &Value, now_ns: u64) -> Result {
     if let Some(given) = service["Spec"].get("Balancing") {
         balancing(out, given)?;
     }
+    if let Some(given) = service["Spec"]["TaskTemplate"].get("Readiness") {
+        readiness(out, given)?;
+    }
     if let Some(given) = service["Spec"].get("Schedule") {
         schedule(out, given, &service["JobStatus"], now_ns)?;
     }
@@ -131,9 +134,20 @@ fn balancing(out: &mut String, policy: &Value) -> Result {
         ("Affinity Timeout", time("AffinityTimeout")),
         ("Canary", share("Canary").filter(|it| it != "0%")),
         ("Canary Max Failures", share("CanaryMaxFailures")),
+        ("Outlier Ejection", (policy["OutlierEjection"] == false).then(|| "off".to_owned())),
     ];
     let line = |(name, value): (&str, Option<String>)| Some(format!("{name}:\t{}", value?));
     section(out, "Balancing", lines.into_iter().filter_map(line))
+}
+
+fn readiness(out: &mut String, check: &Value) -> Result {
+    let time = |name: &str| go_duration(check[name].as_u64().unwrap_or_default());
+    writeln!(out, "Readiness:\t{}", word(&check["Check"]))?;
+    writeln!(out, " Interval:\t{}", time("Interval"))?;
+    writeln!(out, " Timeout:\t{}", time("Timeout"))?;
+    writeln!(out, " Start Period:\t{}", time("StartPeriod"))?;
+    writeln!(out, " Failures:\t{}", check["Failures"])?;
+    writeln!(out, " Successes:\t{}", check["Successes"])
 }
 
 fn schedule(out: &mut String, schedule: &Value, job: &Value, now_ns: u64) -> Result {

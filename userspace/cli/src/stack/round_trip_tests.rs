@@ -267,6 +267,8 @@ fn task() -> TaskSpec {
         }],
         // No service has one.
         attached_container: String::new(),
+        // Docker's JSON has it only as labels.
+        readiness: None,
     }
 }
 
@@ -351,6 +353,7 @@ fn every_field_is_set() {
         "task.container.api_read_only",
         "task.container.pull_options.registry_auth",
         "task.placement.platforms",
+        "task.readiness",
     ];
     assert_eq!(Vec::from_iter(is_set.keys()), unset);
 }

@@ -197,6 +197,7 @@ fn service(service: &ServiceOverview) -> Row {
 
 fn task(task: &TaskOverview) -> Row {
     let note = match task.error.as_str() {
+        "" if !task.traffic.is_empty() => &task.traffic,
         "" if task.is_outdated => "outdated",
         "" if task.is_canary => "canary",
         error => error,

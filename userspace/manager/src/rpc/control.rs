@@ -23,8 +23,8 @@ use shoal_api::{
     UpdateClusterRequest, UpdateClusterResponse, UpdateClusterWrite, UpdateConfigRequest,
     UpdateConfigResponse, UpdateDenyListRequest, UpdateDenyListResponse, UpdateNodeRequest,
     UpdateNodeResponse, UpdateSecretRequest, UpdateSecretResponse, UpdateServiceRequest,
-    UpdateServiceResponse, UpdateVolumeLocationRequest, UpdateVolumeLocationResponse, WatchRequest,
-    Write,
+    UpdateServiceResponse, UpdateTaskRequest, UpdateTaskResponse, UpdateVolumeLocationRequest,
+    UpdateVolumeLocationResponse, WatchRequest, Write,
 };
 use shoal_control::{Refusal, Store, check_features, network_warnings, service_warnings};
 use tonic::{Request, Response, Status};
@@ -375,6 +375,16 @@ impl Control for ControlRpc {
     ) -> Result<Response<ListAddressesResponse>, Status> {
         let addresses = self.read(&request, |store| store.addresses().cloned().collect()).await?;
         Ok(Response::new(ListAddressesResponse { addresses }))
+    }
+
+    async fn update_task(
+        &self,
+        request: Request<UpdateTaskRequest>,
+    ) -> Result<Response<UpdateTaskResponse>, Status> {
+        match self.write(request, Kind::UpdateTask).await? {
+            Of::TaskId(_) => Ok(Response::new(UpdateTaskResponse {})),
+            _ => Err(status::unexpected()),
+        }
     }
 
     async fn update_deny_list(

@@ -139,6 +139,8 @@ fn backends(store: &Store, now: Timestamp) -> BTreeMap<u32, RouteBackend> {
             let backend = RouteBackend {
                 canary: false,
                 cold: 0,
+                drained: false,
+                not_ready: false,
                 number: attachment.backend,
                 task_id: task.id.clone(),
                 service: if ingress { service.number } else { own.map_or(0, |own| own.number) },

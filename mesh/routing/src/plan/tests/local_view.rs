@@ -98,3 +98,17 @@ fn saved_routes_restore_the_tunnel_bypass_though_the_kernel_does_not_hold_it() {
     state.nodes.values_mut().for_each(|node| node.tunnel_bypass = true);
     assert!(State::restore(&state.save(), &held, "n1").unwrap().plan("n1").tunnel_bypass);
 }
+
+#[test]
+fn a_recovering_task_gets_its_slots_back_in_steps() {
+    use crate::Condition::{Ejected, Recovering};
+    let mut state = three();
+    let steps = [Some(Ejected), Some(Recovering(7)), Some(Recovering(4)), None];
+    let sixteenths = steps.map(|condition| {
+        let backends = condition.map(|it| (3, it)).into_iter().collect();
+        state.set_local_view(LocalView { backends, ..LocalView::default() });
+        let ring = state.plan("n1").rings[&5].clone();
+        (ring.iter().filter(|slot| slot.backend() == 3).count() * 16 + ring.len() / 2) / ring.len()
+    });
+    assert_eq!(sixteenths, [0, 1, 4, 8]);
+}

@@ -49,7 +49,7 @@ function tasks(route, data) {
     h('span.what', h('a.name.swatch', { class: show.hue(it.Service), href: link({ service: it.ServiceID }) }, it.Name),
       h('span.note', it.Error));
   const state = (it) => [badge(it.State, TONES[it.State] ?? 'warn'), it.Outdated && badge('old'),
-    it.Canary && badge('canary', 'accent')];
+    it.Canary && badge('canary', 'accent'), it.Traffic && badge(it.Traffic, 'warn')];
   const node = (it) => it.NodeID && h('a', { href: link({ node: it.NodeID }) }, it.Node);
   return panel('Tasks', [part.pager(route, 'offset', ROWS, data.Matching.Tasks), part.filter(route, 'tasks')],
     data.Tasks.length

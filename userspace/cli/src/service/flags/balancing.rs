@@ -26,6 +26,10 @@ pub struct Flags {
     /// 1%; or none [default: none].
     #[arg(long, value_name = "PERCENT", value_parser = max_failures)]
     canary_max_failures: Option<MaxFailures>,
+    /// Send no new connections to tasks that serve much worse than the others: on or off [default:
+    /// on].
+    #[arg(long = "outlier-ejection", value_name = "MODE", value_parser = balancing::is_off)]
+    no_outlier_ejection: Option<bool>,
 }
 
 /// `None` stands for no limit.
@@ -44,6 +48,8 @@ impl Flags {
                 self.affinity_timeout.unwrap_or(policy.affinity_timeout_ns);
             policy.slow_start_ns = self.slow_start.unwrap_or(policy.slow_start_ns);
             policy.canary = self.canary.unwrap_or(policy.canary);
+            policy.no_outlier_ejection =
+                self.no_outlier_ejection.unwrap_or(policy.no_outlier_ejection);
             if let Some(prefer) = &self.prefer {
                 policy.prefer.clone_from(prefer);
             }

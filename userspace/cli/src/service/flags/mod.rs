@@ -13,6 +13,7 @@ pub mod health;
 pub mod later;
 pub mod lists;
 pub mod policies;
+pub mod readiness;
 pub mod resources;
 pub mod schedule;
 pub mod security;
@@ -48,6 +49,8 @@ pub struct Flags {
     affinity: Option<Affinity>,
     #[command(flatten)]
     balancing: balancing::Flags,
+    #[command(flatten)]
+    readiness: readiness::Flags,
     /// Limit new connections and UDP datagrams to published ports, on each node: 5000/s, or none
     /// [default: none].
     #[arg(long, value_name = "RATE", value_parser = shoal_api::rate::parse)]
@@ -200,6 +203,7 @@ impl Flags {
             spec.set_reschedule_after_ns(after);
         }
         self.balancing.apply(spec);
+        self.readiness.apply(spec);
         self.schedule.apply(spec);
         self.update.apply(&mut spec.update);
         self.rollback.apply(&mut spec.rollback);

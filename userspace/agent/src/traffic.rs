@@ -1,0 +1,105 @@
+//! The monitors that decide whether a running task gets new connections. None of them stops it.
+
+mod findings;
+mod listeners;
+mod outliers;
+mod ready_check;
+
+use std::net::Ipv4Addr;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
+use futures::StreamExt as _;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use ipnetwork::Ipv4Network;
+use shoal_api::Task;
+use tokio::sync::watch;
+
+pub(crate) use self::findings::Findings;
+use self::listeners::Listeners;
+use self::outliers::OutlierMonitor;
+use self::ready_check::ReadyCheck;
+use crate::kernel::Routes;
+use crate::peers::Peers;
+use crate::readiness;
+use crate::usage::MeasuredTasks;
+
+/// Those of one task. They run while [`Self::changed`] is awaited.
+pub(crate) struct Monitors {
+    running: FuturesUnordered<BoxFuture<'static, ()>>,
+    findings: watch::Sender<Findings>,
+    news: watch::Receiver<Findings>,
+    needs_netns: bool,
+}
+
+impl Monitors {
+    /// * `pid` - the task's first process.
+    pub(crate) fn new(task: &Task, pid: u32, known: Findings) -> Self {
+        let (findings, news) = watch::channel(known);
+        let running = FuturesUnordered::<BoxFuture<'static, ()>>::new();
+        if findings.borrow().unopened.is_some() {
+            let (findings, ports) = (findings.clone(), task.ports.clone());
+            running.push(Box::pin(async move {
+                readiness::later(pid, &ports).await;
+                findings.send_modify(|it| it.unopened = None);
+            }));
+        }
+        let needs_netns = task.readiness().is_some() || address(task).is_some();
+        Self { running, findings, news, needs_netns }
+    }
+
+    /// Whether [`Self::start`] is still due.
+    pub(crate) fn needs_netns(&self) -> bool {
+        self.needs_netns
+    }
+
+    /// Starts the monitors that look into the task's network namespace.
+    pub(crate) fn start(
+        &mut self,
+        task: &Task,
+        netns: OwnedFd,
+        peers: Option<&Peers>,
+        measured: &MeasuredTasks,
+        routes: watch::Receiver<Arc<Routes>>,
+    ) {
+        self.needs_netns = false;
+        if let Some((address, peers)) = address(task).zip(peers) {
+            let closed = self.findings.borrow().closed;
+            match Listeners::open(&netns, address, &task.ports, closed) {
+                Ok(listeners) => {
+                    let (task_id, peers, measured) =
+                        (task.id.clone(), peers.clone(), measured.clone());
+                    let monitor = OutlierMonitor { task_id, listeners, peers, measured, routes };
+                    self.running.push(Box::pin(monitor.run(self.findings.clone())));
+                }
+                Err(error) => {
+                    tracing::debug!(%error, "cannot monitor a task's ports");
+                    self.findings.send_modify(|it| (it.closed, it.outlier) = (None, None));
+                }
+            }
+        }
+        let address = address(task).unwrap_or(Ipv4Addr::LOCALHOST);
+        match ReadyCheck::of(task, address, netns) {
+            Some(check) => self.running.push(Box::pin(check.run(self.findings.clone()))),
+            None => self.findings.send_modify(|it| it.is_unchecked = false),
+        }
+    }
+
+    /// Waits for news. May be dropped and called again.
+    pub(crate) async fn changed(&mut self) -> Findings {
+        loop {
+            tokio::select! {
+                _ = self.news.changed() => return self.news.borrow_and_update().clone(),
+                Some(()) = self.running.next() => {}
+            }
+        }
+    }
+}
+
+/// Where clients reach a service's task: on the ingress network, if it is on that.
+fn address(task: &Task) -> Option<Ipv4Addr> {
+    let attachment = task.attachments.iter().min_by_key(|it| it.vni != 0)?;
+    let network = attachment.address.parse::<Ipv4Network>().ok();
+    network.filter(|_| task.attached_container().is_none()).map(Ipv4Network::ip)
+}

@@ -1,0 +1,81 @@
+//! What a task's monitors have found, as the rings and the task's status express it.
+
+use shoal_api::{TaskCondition, TaskStatus};
+use shoal_routing::Condition;
+
+const NOT_ACCEPTING: &str = "the task does not accept connections on port ";
+
+/// The default is a task that serves.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Findings {
+    /// Its readiness check has had no result yet.
+    pub(crate) is_unchecked: bool,
+    /// Why it fails that check.
+    pub(crate) not_ready: Option<String>,
+    /// Which published port it has never opened, in words.
+    pub(crate) unopened: Option<String>,
+    /// A published port that it has closed.
+    pub(crate) closed: Option<u16>,
+    /// A port whose accept queue does not move. That alone ejects no task.
+    pub(crate) stalled: Option<u16>,
+    /// Its ejection with the figures, or its recovery.
+    pub(crate) outlier: Option<(Condition, String)>,
+}
+
+impl Findings {
+    /// Those of an earlier daemon.
+    pub(crate) fn recall(status: &TaskStatus) -> Self {
+        let err = Some(status.err.clone()).filter(|it| !it.is_empty());
+        let port = || status.err.strip_prefix(NOT_ACCEPTING)?.strip_suffix("/tcp")?.parse().ok();
+        let none = Self::default();
+        match (status.condition(), port()) {
+            (TaskCondition::NotReady, _) => Self { not_ready: err, ..none },
+            (TaskCondition::Ejected, _) => {
+                Self { outlier: err.map(|it| (Condition::Ejected, it)), ..none }
+            }
+            // The first reading tells whether it was only stalled.
+            (_, Some(port)) => Self { closed: Some(port), ..none },
+            (_, None) => Self { unopened: err, ..none },
+        }
+    }
+
+    /// For the rings.
+    pub(crate) fn condition(&self) -> Option<Condition> {
+        let not_ready = self.not_ready.as_ref().map(|_| Condition::NotReady);
+        let outlier = self.outlier.as_ref().map(|(condition, _)| *condition);
+        self.closed.map(|_| Condition::Closed).max(not_ready).max(outlier)
+    }
+
+    /// The condition and the error of the task's status.
+    pub(crate) fn status(&self) -> (TaskCondition, String) {
+        let refusal = self.closed.or(self.stalled).map(|it| format!("{NOT_ACCEPTING}{it}/tcp"));
+        let other = refusal.or_else(|| self.unopened.clone()).unwrap_or_default();
+        match (&self.not_ready, &self.outlier) {
+            (Some(why), _) => (TaskCondition::NotReady, why.clone()),
+            (_, Some((Condition::Ejected, why))) => (TaskCondition::Ejected, why.clone()),
+            (_, Some(_)) => (TaskCondition::Recovering, other),
+            (_, None) => (TaskCondition::None, other),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_next_daemon_recalls_what_keeps_traffic_from_a_task() {
+        let none = Findings::default;
+        for findings in [
+            none(),
+            Findings { not_ready: Some("status 500".into()), ..none() },
+            Findings { unopened: Some("nothing listens".into()), ..none() },
+            Findings { closed: Some(80), ..none() },
+            Findings { outlier: Some((Condition::Ejected, "9 of 9".into())), ..none() },
+        ] {
+            let (condition, err) = findings.status();
+            let status = TaskStatus { condition: condition.into(), err, ..TaskStatus::default() };
+            assert_eq!(Findings::recall(&status), findings);
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! A task's listening TCP sockets and their accept queues.
+//!
+//! Each costs one hash lookup in the kernel, however many connections the task has.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr};
+use std::os::fd::OwnedFd;
+
+use shoal_api::{PortConfig, Protocol};
+use shoal_routing::outlier::Queue;
+
+use crate::sock_diag::SockDiag;
+
+/// Published ports that are watched, and as many others.
+const PORTS_MAX: usize = 8;
+
+#[derive(Debug)]
+pub(super) struct Listeners {
+    socket: SockDiag,
+    address: Ipv4Addr,
+    /// Each with whether it was ever open: only then can it be closed.
+    published: BTreeMap<u16, bool>,
+    /// Those that only virtual IPs lead to.
+    others: BTreeMap<u16, Ipv4Addr>,
+}
+
+impl Listeners {
+    /// * `closed` - what an earlier daemon found.
+    pub(super) fn open(
+        netns: &OwnedFd,
+        address: Ipv4Addr,
+        ports: &[PortConfig],
+        closed: Option<u16>,
+    ) -> io::Result<Self> {
+        // Not those of a range: a server may open and close these for each call.
+        let ports = ports.iter().filter(|it| it.protocol() == Protocol::Tcp && it.ports() == 1);
+        let ports = ports.filter_map(|it| u16::try_from(it.target_port).ok()).take(PORTS_MAX);
+        let published = ports.map(|port| (port, closed == Some(port))).collect();
+        Ok(Self { socket: SockDiag::open(netns)?, address, published, others: BTreeMap::new() })
+    }
+
+    /// Finds the ports that are not published.
+    pub(super) fn discover(&mut self) {
+        let Ok(all) = self.socket.listeners() else { return };
+        let others = all.into_iter().filter_map(|(port, address)| match address {
+            _ if address.is_loopback() || self.published.contains_key(&port) => None,
+            IpAddr::V4(address) if !address.is_unspecified() => Some((port, address)),
+            _ => Some((port, self.address)),
+        });
+        self.others = others.take(PORTS_MAX).collect();
+    }
+
+    /// The queues of the open ports, and a published port that was closed.
+    pub(super) fn read(&mut self) -> (Vec<Queue>, Option<u16>) {
+        let others = self.others.iter().map(|(port, ip)| self.socket.listener(*ip, *port));
+        let (mut queues, mut closed) = (Vec::from_iter(others.flatten().flatten()), None);
+        for (port, was_open) in &mut self.published {
+            // An error says nothing about the task.
+            let Ok(queue) = self.socket.listener(self.address, *port) else { continue };
+            *was_open |= queue.is_some();
+            closed = closed.or_else(|| (*was_open && queue.is_none()).then_some(*port));
+            queues.extend(queue);
+        }
+        (queues, closed)
+    }
+}

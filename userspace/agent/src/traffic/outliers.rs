@@ -1,0 +1,139 @@
+//! Gives a task's [`Tracker`] its readings, and the symptoms of the task's siblings.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use shoal_routing::Condition;
+use shoal_routing::meter::ConnectionEvent;
+use shoal_routing::outlier::{Fault, INTERVALS, Reading, SURVEY_TIME, Tracker};
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::findings::Findings;
+use super::listeners::Listeners;
+use crate::kernel::Routes;
+use crate::observations::now_ns;
+use crate::peers::{Peers, Survey};
+use crate::usage::MeasuredTasks;
+
+/// Between two searches for a task's listening sockets, while it gets connections: usually, and
+/// while it has none or is ejected.
+const DISCOVERY_INTERVALS: [Duration; 2] = [Duration::from_secs(10), Duration::from_millis(900)];
+
+pub(super) struct OutlierMonitor {
+    pub(super) task_id: String,
+    pub(super) listeners: Listeners,
+    pub(super) peers: Peers,
+    pub(super) measured: MeasuredTasks,
+    pub(super) routes: watch::Receiver<Arc<Routes>>,
+}
+
+impl OutlierMonitor {
+    /// Runs until it is dropped.
+    pub(super) async fn run(mut self, findings: watch::Sender<Findings>) {
+        let (epoch, mut survey) = (Instant::now(), None);
+        let (mut tracker, mut figures) = match findings.borrow().outlier.clone() {
+            Some((_, figures)) => (Tracker::ejected(Duration::ZERO), figures),
+            None => Default::default(),
+        };
+        let mut discovered = Reading::default();
+        loop {
+            let is_ejected = tracker.condition() == Some(Condition::Ejected);
+            let (reading, closed) = self.read(epoch.elapsed(), &mut discovered, is_ejected);
+            // Its failures have a known cause then, and must not outlast it.
+            let is_out = closed.is_some() || findings.borrow().not_ready.is_some();
+            if is_out || tracker.condition().is_some() && self.is_exempt() {
+                tracker = Tracker::default();
+            }
+            tracker.observe(reading);
+            if let Some(why) = self.compare(&mut tracker, &mut survey) {
+                figures = format!("ejected: {why}");
+            }
+            self.peers.share(&self.task_id, Some(tracker.symptoms()));
+            let stalled = match tracker.fault() {
+                Some(Fault::Backlog(queue, 0)) => Some(queue.port),
+                _ => None,
+            };
+            let outlier = tracker.condition().map(|condition| (condition, figures.clone()));
+            findings.send_if_modified(|known| {
+                let new = Findings { closed, stalled, outlier, ..known.clone() };
+                std::mem::replace(known, new) != *known
+            });
+            sleep(until_multiple_of(INTERVALS[usize::from(tracker.is_alert())])).await;
+        }
+    }
+
+    /// Also returns a published port that the task has closed.
+    ///
+    /// * `discovered` - the reading of the last search for listening sockets.
+    fn read(
+        &mut self,
+        at: Duration,
+        discovered: &mut Reading,
+        is_ejected: bool,
+    ) -> (Reading, Option<u16>) {
+        let counts = self.measured.connections(&self.task_id);
+        let attempts = counts[ConnectionEvent::Attempted];
+        let interval = DISCOVERY_INTERVALS[usize::from(is_ejected || discovered.listeners == 0)];
+        let discovers =
+            (is_ejected || attempts != discovered.attempts) && at >= discovered.at + interval;
+        if discovers {
+            self.listeners.discover();
+        }
+        let (queues, closed) = self.listeners.read();
+        let reading = Reading {
+            at,
+            attempts,
+            handshakes: counts[ConnectionEvent::Accepted],
+            resets: counts[ConnectionEvent::TaskReset],
+            listeners: queues.len(),
+            queue: queues.into_iter().max_by_key(|queue| queue.waiting).unwrap_or_default(),
+            loss: self.peers.loss(),
+        };
+        if discovers {
+            *discovered = reading;
+        }
+        (reading, closed)
+    }
+
+    /// Whether the routes are known, and forbid ejecting the task.
+    fn is_exempt(&self) -> bool {
+        let routes = self.routes.borrow();
+        routes.own != 0 && !routes.ejectable.contains_key(&self.task_id)
+    }
+
+    /// Surveys the siblings for as long as the task has a fault. Returns why it was just ejected.
+    fn compare(
+        &self,
+        tracker: &mut Tracker,
+        survey: &mut Option<(Instant, Survey)>,
+    ) -> Option<String> {
+        let open = survey.take();
+        let fault = tracker.fault()?;
+        let task = *self.routes.borrow().ejectable.get(&self.task_id)?;
+        if task.is_on_trial && matches!(fault, Fault::Failures(..)) {
+            return None;
+        }
+        if open.as_ref().is_some_and(|(at, _)| at.elapsed() + INTERVALS[1] / 2 < SURVEY_TIME) {
+            *survey = open;
+            return None;
+        }
+        let figures = open.and_then(|(_, done)| tracker.compare(&done.siblings()));
+        if figures.is_none() {
+            *survey = Some((Instant::now(), self.peers.survey(task.ring, task.backend)));
+        }
+        figures
+    }
+}
+
+impl Drop for OutlierMonitor {
+    fn drop(&mut self) {
+        self.peers.share(&self.task_id, None);
+    }
+}
+
+/// By the wall clock, so that all tasks wake the daemon once, and siblings are read together.
+fn until_multiple_of(interval: Duration) -> Duration {
+    let interval = u64::try_from(interval.as_nanos()).expect("it is a second at most");
+    Duration::from_nanos(interval - now_ns() % interval)
+}

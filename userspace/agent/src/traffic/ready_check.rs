@@ -1,0 +1,135 @@
+//! Runs a task's readiness check.
+//!
+//! Probes start inside the task's network namespace and go to its own address. So they need no tool
+//! in the image, reach nothing that the task could not, and are not counted as its traffic.
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::os::fd::OwnedFd;
+use std::time::Duration;
+
+use http_body_util::{BodyExt as _, Empty, Limited};
+use hyper::Request;
+use hyper::body::Bytes;
+use hyper::client::conn::http1;
+use hyper::header::{ACCEPT, CONNECTION, HOST, USER_AGENT};
+use hyper_util::rt::TokioIo;
+use shoal_api::readiness::Probe;
+use shoal_api::{ReadinessCheck, Task};
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use super::findings::Findings;
+use crate::netns;
+
+/// The longest interval until the first result, so that a long one does not delay a task's start.
+const START_INTERVAL: Duration = Duration::from_millis(500);
+/// Another cause of failure is reported after this time at the earliest: each is a write to Raft.
+const CAUSE_LIFETIME: Duration = Duration::from_secs(10);
+/// The most that is read of a response's header, and of its body.
+const RESPONSE_BYTES: usize = 64 << 10;
+
+pub(super) struct ReadyCheck {
+    options: ReadinessCheck,
+    probe: Probe,
+    target: SocketAddr,
+    netns: OwnedFd,
+}
+
+impl ReadyCheck {
+    pub(super) fn of(task: &Task, address: Ipv4Addr, netns: OwnedFd) -> Option<Self> {
+        let options = task.readiness()?.clone();
+        let probe: Probe = options.probe.parse().ok()?;
+        let target = (address, probe.port(&task.ports)?).into();
+        Some(Self { options, probe, target, netns })
+    }
+
+    /// Runs until it is dropped.
+    pub(super) async fn run(self, findings: watch::Sender<Findings>) {
+        let mut was_ready = !findings.borrow().is_unchecked;
+        // The last result, and how often in a row it came.
+        let (mut streak, mut told_at) = ((true, 0_u32), Instant::now());
+        loop {
+            let began = Instant::now();
+            match netns::inside(&self.netns, TcpSocket::new_v4) {
+                // That says nothing about the task.
+                Err(error) => tracing::debug!(%error, "cannot open a socket for a readiness check"),
+                Ok(socket) => {
+                    let failure = self.attempt(socket).await.err();
+                    let passes = failure.is_none();
+                    streak =
+                        (passes, if streak.0 == passes { streak.1.saturating_add(1) } else { 1 });
+                    let is_decided =
+                        streak.1 >= self.options.threshold(passes) || passes && !was_ready;
+                    was_ready |= passes;
+                    if is_decided && tell(&findings, failure, told_at.elapsed()) {
+                        told_at = Instant::now();
+                    }
+                }
+            }
+            let longest = if was_ready { Duration::MAX } else { START_INTERVAL };
+            sleep_until(began + self.options.interval().min(longest)).await;
+        }
+    }
+
+    async fn attempt(&self, socket: TcpSocket) -> Result<(), String> {
+        let (limit, mut status) = (self.options.timeout(), None);
+        let exchange = async {
+            let stream = socket.connect(self.target).await?;
+            // A connection to a free port may get that very port, and meet itself.
+            if stream.local_addr()? == self.target {
+                return Err(io::ErrorKind::ConnectionRefused.into());
+            }
+            match &self.probe {
+                Probe::Tcp(_) => Ok(()),
+                Probe::Http(port, path) => get(stream, *port, path, &mut status).await,
+            }
+        };
+        let why = match (timeout_at(Instant::now() + limit, exchange).await, status) {
+            (_, Some(200..400)) | (Ok(Ok(())), None) => return Ok(()),
+            (_, Some(status)) => format!("status {status}"),
+            (Ok(Err(error)), None) if error.raw_os_error().is_some() => error.kind().to_string(),
+            (Ok(Err(error)), None) => error.to_string(),
+            (Err(_), None) => format!("timeout after {limit:?}"),
+        };
+        Err(format!("not ready: {why} (--ready {})", self.probe))
+    }
+}
+
+/// Returns whether that was news.
+fn tell(findings: &watch::Sender<Findings>, failure: Option<String>, since: Duration) -> bool {
+    findings.send_if_modified(|known| {
+        let is_news = known.is_unchecked
+            || known.not_ready.is_some() != failure.is_some()
+            || known.not_ready != failure && since >= CAUSE_LIFETIME;
+        if is_news {
+            (known.is_unchecked, known.not_ready) = (false, failure);
+        }
+        is_news
+    })
+}
+
+/// Sets the status as soon as it is known. The body is read only to spare the server a reset.
+async fn get(stream: TcpStream, port: u16, path: &str, status: &mut Option<u16>) -> io::Result<()> {
+    let request = Request::get(path)
+        // A server that checks the host's name cannot list its tasks' addresses.
+        .header(HOST, format!("localhost:{port}"))
+        .header(USER_AGENT, "shoal-readiness")
+        .header(ACCEPT, "*/*")
+        .header(CONNECTION, "close")
+        .body(Empty::<Bytes>::new())
+        .map_err(io::Error::other)?;
+    let mut builder = http1::Builder::new();
+    builder.max_buf_size(RESPONSE_BYTES).title_case_headers(true);
+    let (mut sender, connection) =
+        builder.handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
+    let exchange = async move {
+        let response = sender.send_request(request).await.map_err(io::Error::other)?;
+        *status = Some(response.status().as_u16());
+        let _ = Limited::new(response.into_body(), RESPONSE_BYTES).collect().await;
+        Ok(())
+    };
+    // The connection's own error reaches the request, too.
+    tokio::join!(exchange, connection).0
+}

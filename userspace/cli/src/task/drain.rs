@@ -1,0 +1,37 @@
+//! `shoal task drain` and `shoal task resume`.
+
+use shoal_api::access::hostnames;
+use shoal_api::{NodeState, TaskState, UpdateTaskRequest};
+
+use crate::client::{Client, needs_upgrade};
+use crate::each::each;
+use crate::propagation::unconfirmed;
+use crate::resolve::resolve;
+use crate::warn;
+
+/// The tasks of either verb.
+#[derive(clap::Args)]
+pub struct Args {
+    /// IDs or names, such as web.2.
+    #[arg(required = true, value_name = "TASK")]
+    tasks: Vec<String>,
+}
+
+/// Returns once the nodes route accordingly.
+pub(super) async fn run(client: &Client, args: Args, drained: bool) -> anyhow::Result<()> {
+    let (mut tasks, control) = (client.tasks().await?, client.control().await?);
+    // The task history has the same names.
+    tasks.retain(|task| task.desired_state() <= TaskState::Complete);
+    each(&args.tasks, async |word| {
+        let request = UpdateTaskRequest { task_id: resolve(word, &tasks)?.id.clone(), drained };
+        control.clone().update_task(request).await.map_err(needs_upgrade)?;
+        Ok(())
+    })
+    .await?;
+    let mut nodes = client.nodes().await?;
+    nodes.retain(|node| node.state() != NodeState::Down);
+    warn::print(hostnames(unconfirmed(client, &nodes).await?).map(|names| {
+        format!("these nodes have not applied the change yet: {names}. See `shoal network doctor`")
+    }));
+    Ok(())
+}
