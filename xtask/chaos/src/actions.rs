@@ -8,6 +8,7 @@ use anyhow::{Context as _, Result, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use shoal_tests::lab::faults::Traffic;
+use shoal_tests::lab::tasks::Task;
 use shoal_tests::lab::wait_for;
 
 use crate::cluster::{Cluster, Operator};
@@ -17,10 +18,13 @@ use crate::plant;
 /// None of the clients.
 const BANNED: &str = "203.0.113.7/32";
 const DEADLINE: Duration = Duration::from_secs(60);
+/// With the time for a failover, this makes the 5 s within which a task is ejected.
+const EJECTION: Duration = Duration::from_secs(3);
 
 struct Performer<'a> {
     cluster: &'a Cluster,
     operator: Operator<'a>,
+    sidelined: Option<Task>,
 }
 
 /// When a step's faults happened.
@@ -30,15 +34,22 @@ pub struct Times {
     pub blows: Vec<Range<Instant>>,
     /// When the last action had ended.
     pub ended: Option<Instant>,
+    /// The ID of the task that is drained or frozen.
+    pub sidelined: Option<String>,
 }
 
 pub fn perform(cluster: &Cluster, step: &Step, times: &mut Times) -> Result<()> {
-    let performer = Performer { cluster, operator: cluster.operator(Some(step)) };
+    let sidelines = step.has(|it| matches!(it, Action::DrainTask | Action::FreezeTask));
+    let sidelined = sidelines.then(|| cluster.process(Service::Web)).transpose()?;
+    times.sidelined = sidelined.as_ref().map(|task| task.id.clone());
+    let performer = Performer { cluster, operator: cluster.operator(Some(step)), sidelined };
     for action in &step.actions {
         let start = Instant::now();
         performer.begin(*action).with_context(|| format!("cannot begin `{action}`"))?;
         if Step::from(*action).loses_packets() || matches!(action, Action::KillTask(_)) {
             times.blows.push(start..Instant::now());
+        } else if *action == Action::FreezeTask {
+            times.blows.push(start..start + EJECTION);
         }
     }
     std::thread::sleep(Duration::from_secs(step.seconds));
@@ -85,6 +96,8 @@ impl Performer<'_> {
             Action::BadImage(service) => self.fail_update(service, "--image rootfs:/mistyped"),
             Action::CrashLoop(service) => self.fail_update(service, "--env-add CRASH=1"),
             Action::KillTask(service) => lab.kill_task(&cluster.process(service)?),
+            Action::DrainTask => self.command_task("drain"),
+            Action::FreezeTask => self.signal_task(Signal::SIGSTOP),
             Action::Restart(host) => lab.stop(host.name(), Signal::SIGTERM),
             Action::Kill(host) => lab.kill(host.name()),
             Action::Freeze(host) => self.signal(host, Signal::SIGSTOP),
@@ -107,6 +120,8 @@ impl Performer<'_> {
             Action::BadImage(service) | Action::CrashLoop(service) => {
                 self.run(&format!("service rollback -d {service}"))
             }
+            Action::DrainTask => self.command_task("resume"),
+            Action::FreezeTask => self.signal_task(Signal::SIGCONT),
             Action::Restart(host) | Action::Kill(host) => lab.start(host.name()),
             Action::Freeze(host) => self.signal(host, Signal::SIGCONT),
             Action::Cut(host) => lab.heal(host.name()),
@@ -149,6 +164,22 @@ impl Performer<'_> {
     fn ban(&self, verb: &str) -> Result<()> {
         let flags = format!("--deny-from-{verb} {BANNED}");
         [Service::Web, Service::Db].into_iter().try_for_each(|it| self.update(it, &flags))
+    }
+
+    /// The sidelined task, unless a fault or the autoscaler has ended it.
+    fn sidelined(&self) -> Option<&Task> {
+        self.sidelined.as_ref().filter(|task| self.cluster.lab.tasks().contains(task))
+    }
+
+    fn command_task(&self, verb: &str) -> Result<()> {
+        wait_for("a command to succeed", DEADLINE, || {
+            let line = self.sidelined().map(|task| format!("task {verb} {}", task.id));
+            line.map_or(Ok(()), |line| self.operator.ask(&line).map(drop))
+        })
+    }
+
+    fn signal_task(&self, signal: Signal) -> Result<()> {
+        Ok(self.sidelined().map_or(Ok(()), |task| kill(Pid::from_raw(task.pid), signal))?)
     }
 
     fn signal(&self, host: Host, signal: Signal) -> Result<()> {

@@ -123,6 +123,7 @@ impl Cluster {
             Service::Web => [
                 "--network back --replicas 3 -p 8080:80 -p 8080:80/udp",
                 self.flags(Feature::Affinity, "--affinity client-ip"),
+                self.flags(Feature::Readiness, "--ready tcp"),
                 self.flags(Feature::Locality, "--prefer node"),
                 self.flags(Feature::Autoscaling, "--replicas-min 3 --replicas-max 5"),
                 self.flags(

@@ -13,10 +13,13 @@ struct Dice(Xoshiro256PlusPlus);
 pub fn plan(seed: u64, length: usize) -> Plan {
     let mut dice = Dice(Xoshiro256PlusPlus::seed_from_u64(seed));
     // Not by the dice, so that the fixed seeds keep their steps, and long runs have both forms.
-    let is_tunnel_only = seed % 5 == 2;
+    let (is_tunnel_only, has_readiness) = (seed % 5 == 2, seed % 7 < 3);
     let features = Feature::value_variants().iter().copied().filter(|it| it.cloud().is_none());
-    let features = features
-        .filter(|it| if *it == Feature::TunnelOnly { is_tunnel_only } else { dice.0.random() });
+    let features = features.filter(|it| match it {
+        Feature::TunnelOnly => is_tunnel_only,
+        Feature::Readiness => has_readiness,
+        _ => dice.0.random(),
+    });
     let mut plan = Plan { features: features.collect(), steps: Vec::new() };
     for pair in Feature::CONFLICTS {
         if pair.iter().all(|it| plan.features.contains(it)) {
@@ -41,7 +44,10 @@ impl Dice {
         let (change, fault) = (self.change(plan), self.fault(host));
         // Below and above the 3 s after which a host is down.
         let outage = self.pick(&[1, 2, 5, 8]);
+        let has_readiness = plan.features.contains(&Feature::Readiness);
         let (actions, seconds) = match self.0.random_range(0..20) {
+            0 if has_readiness => (vec![Action::DrainTask, fault], outage),
+            4 if has_readiness => (vec![Action::FreezeTask], 10),
             0..4 => (vec![change], 0),
             4..8 => (vec![fault], outage),
             8 => (vec![change, fault], outage),

@@ -27,6 +27,7 @@ pub enum Feature {
     Ipv6,
     Xdp,
     TunnelOnly,
+    Readiness,
     Aws,
     Gcp,
     Azure,
@@ -124,6 +125,8 @@ pub enum Action {
     BadImage(Service),
     CrashLoop(Service),
     KillTask(Service),
+    DrainTask,
+    FreezeTask,
     Restart(Host),
     Kill(Host),
     Freeze(Host),
@@ -152,7 +155,9 @@ impl Action {
     /// The service of which it may replace or stop every task.
     fn subject(self) -> Option<Service> {
         match self {
-            Self::Update | Self::StartFirst | Self::Canary => Some(Service::Web),
+            Self::Update | Self::StartFirst | Self::Canary | Self::DrainTask | Self::FreezeTask => {
+                Some(Service::Web)
+            }
             Self::StopDb | Self::RemoveDb | Self::MoveDb(_) | Self::KillTask(Service::Db) => {
                 Some(Service::Db)
             }
@@ -291,6 +296,8 @@ impl Display for Action {
             Self::BadImage(service) => write!(f, "bad-image {service}"),
             Self::CrashLoop(service) => write!(f, "crash-loop {service}"),
             Self::KillTask(service) => write!(f, "kill-task {service}"),
+            Self::DrainTask => write!(f, "drain-task"),
+            Self::FreezeTask => write!(f, "freeze-task"),
             Self::Restart(host) => write!(f, "restart {host}"),
             Self::Kill(host) => write!(f, "kill {host}"),
             Self::Freeze(host) => write!(f, "freeze {host}"),
@@ -325,6 +332,8 @@ impl FromStr for Action {
             ["bad-image", service] => Self::BadImage(value(service)?),
             ["crash-loop", service] => Self::CrashLoop(value(service)?),
             ["kill-task", service] => Self::KillTask(value(service)?),
+            ["drain-task"] => Self::DrainTask,
+            ["freeze-task"] => Self::FreezeTask,
             ["restart", host] => Self::Restart(value(host)?),
             ["kill", host] => Self::Kill(value(host)?),
             ["freeze", host] => Self::Freeze(value(host)?),

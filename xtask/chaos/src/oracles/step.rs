@@ -33,6 +33,7 @@ impl Record<'_> {
     /// The oracle that an incident violates, if any.
     pub fn judge(&self, Incident { entry, at, kind, .. }: &Incident) -> Option<Oracle> {
         let step = self.step;
+        let is_sidelined = |flow: &Flow| self.times.sidelined.as_ref() == Some(&flow.task);
         let (oracle, is_explained) = match kind {
             Kind::Failed { began, how } => {
                 (Oracle::Requests, self.may_fail(*entry, *began..*at, *how))
@@ -45,11 +46,16 @@ impl Record<'_> {
                 let is_address_down = entry.host.is_some_and(|host| step.reboots(host));
                 (Oracle::Connections, is_address_down || !self.lives(flow, *at))
             }
-            Kind::Stalled(flow) => (Oracle::Connections, self.is_cut_off(*entry, flow)),
+            Kind::Stalled(flow) => {
+                let is_frozen = is_sidelined(flow) && step.actions.contains(&Action::FreezeTask);
+                (Oracle::Connections, is_frozen || self.is_cut_off(*entry, flow))
+            }
             // Sticky clients leave a task when it drains.
             Kind::Moved(flow) => (
                 Oracle::Moves,
-                !self.after.contains_key(&flow.task) || self.is_cut_off(*entry, flow),
+                !self.after.contains_key(&flow.task)
+                    || is_sidelined(flow)
+                    || self.is_cut_off(*entry, flow),
             ),
             Kind::Silent => (Oracle::Sessions, false),
             Kind::Admitted => (Oracle::Access, false),
